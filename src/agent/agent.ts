@@ -54,6 +54,7 @@ import { warnOfRestartSettings } from './reloading.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
 import { startTelemetry } from './telemetry.ts'
 import { meshMetrics } from './traffic/metrics.ts'
+import { leftNodes } from './traffic/left-sidecars.ts'
 import { Traffic } from './traffic/traffic.ts'
 import { WriteFailures } from './traffic/write-failures.ts'
 
@@ -394,7 +395,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ? undefined
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
-    const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, datacenter, clock })
+    const leftWithSidecars = () => leftNodes(roster.list(), ca.leafTtlMs, clock.nowMs())
+    const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left: leftWithSidecars, datacenter, clock })
     closing.keep(traffic, each => each.reports.close())
     const access = {
       ...names,

@@ -103,6 +103,28 @@ t.test('a node whose agent is killed is lost after 10 seconds, and passing when 
   await becomes('alive, serfHealth passing, service:web passing')
 })
 
+t.test('commands warn of the sidecars of a node that has left, until it is back', async t => {
+  const register = (Name: string, Status: string) => {
+    const body = { Name, Port: 8080, Connect: { SidecarService: { Checks: [{ Name: 'up', TTL: '10m', Status }] } } }
+    return call(http, '/v1/agent/service/register', { method: 'PUT', body })
+  }
+  const warnings = async (service: string) => (await server.cli('intention', 'match', service)).stderr
+  await isUp()
+  await register('payments', 'passing')
+  await register('stopped', 'critical')
+  await call(http, '/v1/agent/leave', { method: 'PUT' })
+  await becomes('left')
+  const warning = /^Warning: The sidecar of payments ran on app-1 when the node left.* up to 7\dh.* isthmus force-leave --prune app-1$/m
+  await until('the warning', async () => warning.test(await warnings('payments')))
+  t.match((await server.cli('why', 'orders', 'payments', '--format', 'json')).stderr, warning)
+  t.notMatch(await warnings('stopped'), /Warning/)
+  node = startNode()
+  await until('the node is back', async () => !/when the node left/.test(await warnings('payments')))
+  await isUp()
+  for (const id of ['payments', 'stopped']) await call(http, `/v1/agent/service/deregister/${id}`, { method: 'PUT' })
+  await becomes('alive, serfHealth passing, service:web passing')
+})
+
 /** With it, a node is removed although it is connected. */
 const idOfNode = async () => {
   const members = (await server.api('GET', '/v1/agent/members')).json as { Name: string; Tags: Record<string, string> }[]

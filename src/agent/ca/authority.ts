@@ -134,6 +134,10 @@ export class CertificateAuthority {
     return ca
   }
 
+  get leafTtlMs(): number {
+    return this.#state.settings.leafTtlMs
+  }
+
   /** `<uuid>.consul`. */
   get trustDomain(): string {
     return `${this.#state.configuration.clusterId}.consul`

@@ -43,6 +43,8 @@ export const Member = z.object({
   refusedProcess: z.string().optional(),
   /** The node of a server itself, which has no certificate of a node. */
   isServer: z.boolean().optional(),
+  /** Only of a node that has left: the services whose sidecars ran when it was last heard. They may still run, with their last rules. */
+  leftSidecars: z.array(z.string()).optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
 })

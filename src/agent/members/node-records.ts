@@ -127,8 +127,20 @@ export class NodeRecords {
   /** Removes a node from the catalog with all that runs on it. It stays a member, and may connect again. */
   leave(id: string): Promise<void> {
     return this.#judge(id, async member => {
-      if (member) await this.#write(member, this.#inState(member, 'left'), { register: [], deregister: this.#ownNodes(member) })
+      if (!member) return
+      const deregister = this.#ownNodes(member)
+      const leftSidecars = deregister.flatMap(({ node }) => this.#runningSidecars(node))
+      const next = { ...this.#inState(member, 'left'), ...(leftSidecars.length > 0 && { leftSidecars }) }
+      await this.#write(member, next, { register: [], deregister })
     })
+  }
+
+  /** By the checks of each sidecar itself: an alias check is about its app. */
+  #runningSidecars(node: string): string[] {
+    const { tables } = this.#options
+    const isDown = (id: string) => tables.checksOfInstance(node, id).some(({ type, status }) => type !== 'alias' && status === 'critical')
+    const sidecars = (tables.nodeServices(node).value?.services ?? []).filter(({ id, kind }) => kind === 'connect-proxy' && !isDown(id))
+    return [...new Set(sidecars.map(({ proxy }) => proxy.destinationServiceName ?? ''))]
   }
 
   /** Removes the member, too. Its agent has to join again, also after this cluster was restored from a later backup. */
@@ -194,7 +206,9 @@ export class NodeRecords {
   }
 
   #inState(member: Member, state: MemberState): Member {
-    return member.state === state ? member : { ...member, state, changedAt: this.#options.clock.nowMs() }
+    if (member.state === state) return member
+    const { leftSidecars: _, ...rest } = member
+    return { ...rest, state, changedAt: this.#options.clock.nowMs() }
   }
 
   #newestOf(member: Member): Position {

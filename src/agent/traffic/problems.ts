@@ -44,8 +44,8 @@ const denialWords = new Map([
   ['token-needed', 'for lack of a valid JWT'],
 ])
 
-export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, ofServers: Iterable<Found>): Problem[] {
-  const found = [...ofServers, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
+export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
+  const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
   for (const rows of services)
     for (const of of [ofProxies, ofApp, ofDenials, ofClosed, ofUpstreams])
       for (const each of of(rows)) found.push({ ...each, service: rows.traffic.service })
@@ -216,7 +216,7 @@ const percent = (share: number) => `${Math.round(100 * share)}%`
 const severityOf = (share: number) => (share >= 0.5 ? 'critical' : 'warning')
 const seeWhy = (source: string, destination: string) => `See why: isthmus why ${shellWord(source)} ${shellWord(destination)}`
 
-function nodesOf(proxies: readonly ProxyCondition[]): string {
+export function nodesOf(proxies: readonly { node: string }[]): string {
   const nodes = [...new Set(proxies.map(({ node }) => node))]
   return `${nodes.slice(0, maxNamed).join(', ')}${nodes.length > maxNamed ? ` and ${nodes.length - maxNamed} more nodes` : ''}`
 }

@@ -12,6 +12,7 @@ import { serverApi } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
+import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
 import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
 import { RefusedProxies } from './refused-proxies.ts'
@@ -29,6 +30,7 @@ export interface TrafficOptions {
   writes: Pick<WriteFailures, 'message'>
   /** May take a second, and fails if no member of the store answers. */
   health: () => Promise<ServersHealth>
+  left: () => LeftNode[]
   datacenter: string
   clock: Clock
 }
@@ -45,6 +47,7 @@ type View = TrafficRows & { problems: Problem[] }
 interface Round {
   scene: TrafficScene
   servers: ServerFacts
+  left: LeftNode[]
   /** By authorizer. */
   views: LRUCache<string, View>
   /** By authorizer and selection. */
@@ -79,11 +82,12 @@ export class Traffic {
 
   /** A `TrafficSummary` as JSON. */
   async summary(by: Authorizer, selection: Selection): Promise<string> {
-    const { scene, servers, views, texts } = await (this.#round ??= this.#gather())
+    const round = await (this.#round ??= this.#gather())
+    const { scene, views, texts } = round
     const key = JSON.stringify([by.id, selection])
     const known = texts.get(key)
     if (known !== undefined) return known
-    const view = views.get(by.id) ?? viewOf(scene, servers, by)
+    const view = views.get(by.id) ?? viewOf(round, by)
     views.set(by.id, view)
     const summary: TrafficSummary = {
       datacenter: this.#options.datacenter,
@@ -119,6 +123,7 @@ export class Traffic {
           nowMs: clock.nowMs(),
         },
         servers: { ownNode: servers.own.node, health, silent, writeFailures },
+        left: this.#options.left(),
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
       }
@@ -136,9 +141,9 @@ export class Traffic {
   }
 }
 
-function viewOf(scene: TrafficScene, servers: ServerFacts, by: Authorizer): View {
+function viewOf({ scene, servers, left }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
-  const problems = problemsOf(rows, clusterFacts(scene, by), serverProblems(servers, by))
+  const problems = problemsOf(rows, clusterFacts(scene, by), [...serverProblems(servers, by), ...leftSidecarProblems(left, by)])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>

@@ -45,12 +45,18 @@ t.test('the cluster key is replaced', async t => {
   t.same(await keyOf('full.tgz'), { IDs: [next], Included: true })
   t.match(await cli('snapshot', 'inspect', join(dir, 'before.tgz')), `\n Cluster key  ${former} (not in the file: `)
 
-  await cli('acl', 'token', 'create', '-service-identity', 'api', '-description', 'later')
+  const accessorOf = (json: string) => (JSON.parse(json) as { AccessorID: string }).AccessorID
+  const later = accessorOf(await cli('acl', 'token', 'create', '-service-identity', 'api', '-description', 'later', '-format', 'json'))
+  const listed = JSON.parse(await cli('acl', 'token', 'list', '-format', 'json')) as { AccessorID: string; Description: string }[]
+  const revoked = listed.find(({ Description }) => Description === 'kept')!.AccessorID
+  await cli('acl', 'token', 'delete', '-accessor-id', revoked)
   const restored = await cli('snapshot', 'restore', join(dir, 'before.tgz'))
-  t.equal(
-    restored,
-    'Restored snapshot\nACL tokens and policies were replaced by those of the archive: 1 of this cluster was deleted, 0 of the archive were added. Use a token of the archive, or the initial management token of the configuration.\n',
-  )
+  t.match(restored.split('\n'), [
+    'Restored snapshot',
+    'ACL tokens and policies were replaced by those of the archive: 1 of this cluster was deleted, 1 of the archive was added. Use a token of the archive, or the initial management token of the configuration.',
+    `Deleted tokens: ${later} (service api, "later"). A proxy that has one of them keeps the intentions and exports from before the restore`,
+    `Tokens that were deleted after the backup are valid again: ${revoked} (`,
+  ])
   t.match(await cli('acl', 'token', 'list'), /kept/)
   await agent.close()
 

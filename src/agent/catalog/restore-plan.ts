@@ -2,6 +2,7 @@
  * Decides what a restore takes from an archive. The CA is replaced only by a caller who has the cluster key, because any local user can send
  * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
  */
+import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
 import type { StoredPeering } from '../../mesh/peering.ts'
 import type { Entry } from '../store/store.ts'
@@ -42,6 +43,7 @@ const isAcl = (key: string) => key.startsWith('acl/')
 const isToken = (key: string) => key.startsWith(keys.aclToken(''))
 const isPeeringSecret = (key: string) => key.startsWith(keys.peeringSecrets(''))
 
+const maxNamedTokens = 20
 const onlyWithKey = 'ACLs are not enforced and the caller did not prove to have the cluster key'
 
 export function planRestore(request: RestoreRequest): RestorePlan {
@@ -86,7 +88,7 @@ export function planRestore(request: RestoreRequest): RestorePlan {
     const why = lostTokens.length > 0 ? `their cluster key ${closed.get(lostTokens[0]!)} is not here` : onlyWithKey
     notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
   }
-  if (!keepsAcl) notes.push(...tokenNote(request))
+  if (!keepsAcl) notes.push(...tokenNotes(request))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
   const waiting = saved.filter(({ key }) => key.startsWith(keys.peering(''))).map(({ value }) => parse(value) as StoredPeering)
@@ -121,17 +123,36 @@ function servicesOfOtherServers({ saved, present }: RestoreRequest): string[] {
   )
 }
 
-/** Callers whose tokens are gone are refused from now on. */
-function tokenNote({ saved, closed, present }: RestoreRequest): string[] {
-  const restored = new Set(saved.map(({ key }) => key).filter(isToken))
-  const own = [...present.keys()].filter(isToken)
-  const deleted = own.filter(key => !restored.has(key) && !closed.has(key)).length
-  if (deleted === 0) return []
-  const added = [...restored].filter(key => !present.has(key)).length
-  const change = `${deleted} of this cluster ${deleted === 1 ? 'was' : 'were'} deleted, ${added} of the archive ${added === 1 ? 'was' : 'were'} added`
-  return [
-    `ACL tokens and policies were replaced by those of the archive: ${change}. Use a token of the archive, or the initial management token of the configuration.`,
-  ]
+/** Callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup count again. */
+function tokenNotes({ saved, closed, present }: RestoreRequest): string[] {
+  const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
+  const own = [...present.values()].filter(({ key }) => isToken(key))
+  const deleted = own.filter(({ key }) => !restored.has(key) && !closed.has(key))
+  const added = [...restored.values()].filter(({ key }) => !present.has(key))
+  const count = ({ length }: unknown[], whose: string) => `${length} of ${whose} ${length === 1 ? 'was' : 'were'}`
+  const notes: string[] = []
+  if (deleted.length > 0) {
+    notes.push(
+      `ACL tokens and policies were replaced by those of the archive: ${count(deleted, 'this cluster')} deleted, ${count(added, 'the archive')} added. Use a token of the archive, or the initial management token of the configuration.`,
+      `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them keeps the intentions and exports from before the restore until its token file has a valid one; "isthmus top" names these proxies.`,
+    )
+  }
+  // In a new cluster, every token of the archive is an added one.
+  if (added.length > 0 && added.length < restored.size)
+    notes.push(`Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. Delete those that were revoked once more.`)
+  return notes
+}
+
+function tokenNames(records: readonly { value: Uint8Array }[]): string {
+  const names = records.slice(0, maxNamedTokens).map(({ value }) => {
+    const { accessorId, description, serviceIdentities = [] } = parse(value) as AclToken
+    const facts = [
+      ...serviceIdentities.map(({ serviceName }) => `service ${serviceName}`),
+      ...(description ? [JSON.stringify(description)] : []),
+    ]
+    return facts.length === 0 ? accessorId : `${accessorId} (${facts.join(', ')})`
+  })
+  return `${names.join(', ')}${records.length > names.length ? ` and ${records.length - names.length} more` : ''}`
 }
 
 /** Says whether requests are judged as in the saved cluster. */

@@ -1,6 +1,6 @@
 /** `isthmus acl mode` and `isthmus acl report`: the steps from a cluster without ACLs to one that enforces them. */
 import type { Command } from 'commander'
-import { reportSince, reportText, type ReportView } from './acl-report.ts'
+import { refusedProxiesText, reportSince, reportText, type ReportView } from './acl-report.ts'
 import { fields, show } from './acl-text.ts'
 import { agentCommand, checkFormat, doing, durationMs, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -30,10 +30,13 @@ export function registerAclMode(acl: Command, context: CliContext): void {
       const [wanted] = args
       if (wanted !== undefined && !Object.hasOwn(meanings, wanted))
         throw new CliError(`Unknown mode; it is one of: ${Object.keys(meanings).join(', ')}`)
+      // Read before the change: the report begins anew with each mode.
+      const before = wanted === 'enforce' ? await client.json<ReportView>('GET', '/v1/acl/report').catch(() => undefined) : undefined
       const found = await (wanted === undefined
         ? doing('reading the ACL mode', client.json<ModeView>('GET', '/v1/acl/mode'))
         : doing('changing the ACL mode', client.json<ModeView>('PUT', '/v1/acl/mode', { body: { Mode: wanted } })))
       show(context, format, found, modeText)
+      if (before?.Mode === 'report') context.stderr.write(refusedProxiesText(before, Date.now()))
     },
   )
   withFormat(mode).argument('[mode]', 'off, report or enforce')

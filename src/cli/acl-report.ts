@@ -60,6 +60,21 @@ export function reportText(
   return parts.join('\n\n')
 }
 
+/** A server notes what a running proxy lacks once a minute. */
+const runningMs = 90_000
+
+/** A warning about the proxies that lose their agent when ACLs are enforced; empty if there are none. */
+export function refusedProxiesText(report: ReportView, nowMs: number): string {
+  const denials = reportSince(report, nowMs - runningMs).Tokens.flatMap(({ Denials }) => Denials)
+  const isRefusal = ({ Request, Resource, Access }: DenialView) =>
+    Request.includes(snapshotPath) && (Resource === 'token' || Access === 'write')
+  const proxies = [...new Set(denials.filter(isRefusal).map(({ From }) => From))]
+  if (proxies.length === 0) return ''
+  return `Warning: these ran without a sufficient token within the last ${ageText(runningMs)}: ${proxies.join(', ')}. A proxy that is refused enforces no new intention, and fails when its certificate ends. Give them tokens, or go back: isthmus acl mode report\n`
+}
+
+const snapshotPath = '/v1/internal/isthmus/snapshot'
+
 const openText = `The default policy is allow: only requests that a rule denies, and those that manage tokens, are reported.
 To learn what a closed cluster denies, set acl.default_policy = "deny", restart the agent, and look again.`
 

@@ -6,6 +6,7 @@ import { readEntries } from './config-documents.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
 import { isMissing, KnownNames, printNotes } from './known-names.ts'
+import { warnOfDetached } from './detached-proxies.ts'
 import { withNextStep } from './next-steps.ts'
 import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 import { parseConfigEntry } from '../mesh/config/config-entry.ts'
@@ -55,6 +56,8 @@ function registerWrite(config: Command, context: CliContext): void {
     for (const entry of entries) checkForm(entry, entries.length > 1)
     const known = new KnownNames(call.client)
     for (const entry of entries) await writeEntry(call, entry, cas, known)
+    const guarded = entries.filter(each => field(each, 'kind') === 'service-intentions').map(each => entryName(each, 'service-intentions'))
+    if (guarded.length > 0) await warnOfDetached(call, guarded)
   })
   withCas(command.argument('[files...]', 'HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
 }
@@ -101,6 +104,7 @@ function registerDelete(config: Command, context: CliContext): void {
     )
     if (answer === false) throw new CliError(`Config entry not deleted: ${kind}/${name}`)
     say(context, `Config entry deleted: ${kind}/${name}`)
+    if (kind === 'service-intentions') await warnOfDetached(call, [name])
     if (wasMissing)
       printNotes(context, [`there was no such entry, so nothing changed; "isthmus config list -kind ${kind}" shows the names`])
   })

@@ -1,17 +1,31 @@
 /** Warns of sidecars that get no changes, such as those with a deleted token: they enforce the rules that they got last, whatever the agent says. */
+import { apiPath } from './agent-path.ts'
 import type { AgentCall } from './command.ts'
 
 interface ProblemsView {
-  Problems?: { Kind: string; Service: string; Text: string }[]
+  Problems?: { Kind: string; Service: string; Text: string; Advice: string }[]
 }
 
 const kinds = new Set(['proxy-detached', 'token-refused', 'agent-lost'])
+/** With more names than this, the whole summary is read. */
+const maxNames = 50
 
-/** Prints nothing if the agent cannot tell, as an older one or that of Consul. */
+/** `*` stands for all services. Prints nothing if the agent cannot tell, as an older one or that of Consul. */
 export async function warnOfDetached({ client, context }: AgentCall, services: string[]): Promise<void> {
-  const summary = await client.json<ProblemsView>('GET', '/v1/isthmus/traffic', { query: { name: services } }).catch(() => undefined)
-  for (const { Kind, Service, Text } of summary?.Problems ?? []) {
-    if (!kinds.has(Kind) || !services.includes(Service)) continue
-    context.stderr.write(`Warning: ${Text} It follows the rules that it got last; its log says why.\n`)
+  const isAll = services.includes('*')
+  const query = { name: isAll || services.length > maxNames ? [] : services }
+  const summary = await client.json<ProblemsView>('GET', '/v1/isthmus/traffic', { query }).catch(() => undefined)
+  for (const { Kind, Service, Text, Advice } of summary?.Problems ?? []) {
+    if (!kinds.has(Kind) || !(isAll || services.includes(Service))) continue
+    context.stderr.write(`Warning: ${Text} It follows the rules that it got last. ${Advice}\n`)
+  }
+  if (summary === undefined || !client.hasToken) return
+  for (const service of query.name) {
+    const answer = await client.call('GET', apiPath`/v1/catalog/connect/${service}`).catch(() => undefined)
+    if (answer?.headers['x-consul-results-filtered-by-acls'] !== 'true') continue
+    const needs = `read rules for ${service}-sidecar-proxy and its nodes`
+    context.stderr.write(
+      `Note: this token does not see all sidecars of ${service}. To be warned of one with old rules, it needs ${needs}.\n`,
+    )
   }
 }

@@ -9,11 +9,13 @@ import { agentEntries, entryOf, type AgentEntries } from './agent-entries.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, checkFormat, readText, say, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
+import { warnOfDetached } from './detached-proxies.ts'
 import { parseDocument } from './document.ts'
 
 export function registerIntentionTest(intention: Command, context: CliContext): void {
   const what = 'Test the decisions of intentions and routes: exit code 0 if all cases pass, else 1'
-  const command = agentCommand<{ format: string }>(intention, 'test', what, context, async ({ args, client, flags }) => {
+  const command = agentCommand<{ format: string }>(intention, 'test', what, context, async call => {
+    const { args, client, flags } = call
     const format = checkFormat(flags.format)
     const [name, ...more] = args
     if (name === undefined || more.length > 0) throw new CliError('Missing the file with the test cases: isthmus intention test FILE')
@@ -40,6 +42,8 @@ export function registerIntentionTest(intention: Command, context: CliContext): 
       for (const { title, differs } of failed) say(context, `FAILED ${title}\n${differs.map(each => `  ${each}`).join('\n')}`)
       say(context, `${results.length - failed.length} passed, ${failed.length} failed`)
     }
+    const served = file.cases.flatMap(({ destination }) => (destination.peer ? [] : [destination.service]))
+    if (file.entries === undefined && served.length > 0) await warnOfDetached(call, [...new Set(served)])
     if (failed.length > 0) throw new CliError('')
   })
   withFormat(command).argument('[file]', 'test cases as JSON or YAML; - for standard input')

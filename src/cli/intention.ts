@@ -59,6 +59,7 @@ export function registerIntention(program: Command, context: CliContext): void {
     const wasMissing = await isMissing(call.client, `${base}/exact`, { source, destination })
     await doing('deleting the intention', call.client.call('DELETE', `${base}/exact`, { query: { source, destination } }))
     say(context, 'Intention deleted.')
+    await warnOfDetached(call, [destination])
     if (wasMissing)
       printNotes(context, [`there was no intention ${source} => ${destination}, so nothing changed; "isthmus intention list" shows all`])
   }).arguments('[source] [destination]')

@@ -1,6 +1,7 @@
 /** Next steps for errors whose text the API shares with Consul, where it has none. The command line prints them on a line of their own. */
 
 const steps: readonly [error: RegExp, next: string][] = [
+  [/\(No cluster leader\)$/, 'no server leads the cluster, as when etcd does not answer; the log of a server says why'],
   [/^Error creating intention .* more than once/, 'this intention exists; add --replace to change it'],
   [
     /incompatible with L7 intentions permissions|does not permit advanced routing/,

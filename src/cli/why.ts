@@ -25,9 +25,10 @@ export function registerWhy(program: Command, context: CliContext): void {
     const decoded = decode(WhyReport, answer)
     if (!decoded.ok) throw new CliError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
     const live = flags.live ? await probe(decoded.value, query.path, flags.header ?? []) : undefined
-    if (format === 'json') return say(context, JSON.stringify(live === undefined ? answer : { ...answer, Live: live }, undefined, 2))
-    say(context, reportText(decoded.value, call.sameAgent))
+    const json = live === undefined ? answer : { ...answer, Live: live }
+    say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
     await warnOfDetached(call, [decoded.value.source, decoded.value.destination])
+    if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live)}`)
     const { verdict, next, probe: facts, source } = decoded.value
     if (verdict === 'allow' && next === undefined && facts !== undefined)

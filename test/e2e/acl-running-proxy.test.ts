@@ -17,10 +17,29 @@ t.test('the report names a proxy that connected before it began, and commands wa
   const { stdout } = await isthmus(['acl', 'report', '--since', '24h'], { env })
   t.match(stdout, /service:write on "api" +GET \/v1\/internal\/isthmus\/snapshot[^]*--service-identity/)
 
-  t.equal((await isthmus(['acl', 'mode', 'enforce'], { env })).code, 0)
+  t.match(await isthmus(['acl', 'mode', 'enforce'], { env }), { code: 0, stderr: /^Warning: these ran without .*api-sidecar-proxy/ })
   const warning = /^Warning: The sidecar of api on .* its token is refused.* It follows the rules that it got last/m
   await until('the warning', async () => warning.test((await isthmus(['intention', 'match', 'api'], { env })).stderr))
-  for (const command of ['why web api', 'intention create --deny web api', 'intention check web api']) {
+  const dir = t.testdir({
+    'cases.json': JSON.stringify({ cases: [{ source: 'web', destination: 'api', expect: 'deny' }] }),
+    'all.json': JSON.stringify({ Kind: 'service-intentions', Name: '*', Sources: [{ Name: '*', Action: 'deny' }] }),
+  })
+  for (const command of [
+    'why web api',
+    'why web api --format json',
+    'intention create --deny web api',
+    'intention check web api',
+    `intention test ${dir}/cases.json`,
+    'intention delete web api',
+    `config write ${dir}/all.json`,
+    'config delete --kind service-intentions --name api',
+  ]) {
     t.match((await isthmus(command.split(' '), { env })).stderr, warning, command)
   }
+
+  const rules = 'service "api" { policy = "read" intentions = "read" }'
+  await isthmus(['acl', 'policy', 'create', '--name', 'audit', '--rules', rules], { env })
+  const created = await isthmus(['acl', 'token', 'create', '--policy-name', 'audit', '--format', 'json'], { env })
+  const narrow = { ...env, ISTHMUS_HTTP_TOKEN: (JSON.parse(created.stdout) as { SecretID: string }).SecretID }
+  t.match((await isthmus(['intention', 'match', 'api'], { env: narrow })).stderr, /^Note: this token does not see all sidecars of api/m)
 })

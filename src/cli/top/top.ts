@@ -84,15 +84,10 @@ async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: nu
 
 async function ask({ client, flags, args }: AgentCall<Flags>, signal?: AbortSignal): Promise<{ json: unknown; summary: TrafficSummary }> {
   const query = { name: args, limit: flags.limit }
-  const json = await doing('reading the traffic', client.json<unknown>('GET', '/v1/isthmus/traffic', { query, signal }).catch(withCause))
+  const json = await doing('reading the traffic', client.json<unknown>('GET', '/v1/isthmus/traffic', { query, signal }))
   const { data, error } = TrafficSummary.safeParse(withOwnKeys(json))
   if (error) throw new CliError(`this version cannot read the response of ${client.address}: unexpected ${error.issues[0]!.path.join('.')}`)
   return { json, summary: data }
-}
-
-function withCause(error: unknown): never {
-  if (!messageOf(error).endsWith('(No cluster leader)')) throw error
-  throw new CliError('no server leads the cluster, as when etcd does not answer; the log of a server says why', 1, { cause: error })
 }
 
 /** `ProxyID` becomes `proxyId`. `decode` would refuse the members that a later agent adds. */

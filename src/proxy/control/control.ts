@@ -95,7 +95,8 @@ export class Control {
       onUnknown: options.onUnknown,
       validUntil: () => this.#plan && this.#certificateUntil(),
     })
-    this.#leaf = new Leaf({ agent, proxyId, logger, onLeaf: identity => this.#newLeaf(identity) })
+    const isDeregistered = () => this.#plan?.self.deregistered === true
+    this.#leaf = new Leaf({ agent, proxyId, logger, isDeregistered, onLeaf: identity => this.#newLeaf(identity) })
     metrics.gauges.snapshotAgeSeconds = () => this.ageSeconds
     metrics.gauges.agentConnected = () => (this.#client.connected ? 1 : 0)
     metrics.gauges.leafExpirySeconds = () => (this.#leaf.identity ? (this.#leaf.identity.validBeforeMs - Date.now()) / 1000 : 0)

@@ -23,6 +23,8 @@ export interface LeafOptions {
   proxyId: string
   logger: Logger
   onLeaf: (identity: ProxyIdentity) => void
+  /** True while a failure is no news: the proxy was deregistered, which has a warning of its own. */
+  isDeregistered?: () => boolean
   clock?: Clock
   /** Returns numbers in [0, 1). */
   random?: () => number
@@ -149,7 +151,7 @@ export class Leaf {
       this.failure = messageOf(error)
       const waitMs = Math.round(this.#backoff.nextMs())
       const certificateUntil = this.#identity && new Date(this.#identity.validBeforeMs).toISOString()
-      this.#options.logger.warn(
+      this.#options.logger[this.#options.isDeregistered?.() ? 'debug' : 'warn'](
         { error: this.failure, certificateUntil, retryMs: waitMs },
         'failed to get a new certificate from the agent; retrying',
       )

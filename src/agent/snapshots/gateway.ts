@@ -9,7 +9,7 @@ import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { neverExported, withinCluster } from '../../mesh/routing/exported.ts'
+import { neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
 import { dialledServers, type StoredPeering } from '../../mesh/peering.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/service.ts'
@@ -130,7 +130,7 @@ function addExported(service: string, instance: CheckServiceNode, builder: Snaps
   const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain }))
   if (!compiled.ok) return
   const { chain } = compiled
-  const ends = isHttpLike(chain.protocol) && (chain.nodes[chain.startNode]!.type !== 'resolver' || isAsked(instance))
+  const ends = readsRequests(chain) || (isHttpLike(chain.protocol) && isAsked(instance))
   const endpoints = ends ? names.upstream(service, '') : passedEndpoints(chain, builder, context)
   if (endpoints === undefined) return
   // Without the roots of a peer its callers cannot be verified.

@@ -2,6 +2,7 @@
  * Which peers a service is exported to, and the part of its discovery chain that callers from a peer may use: no targets in other peers or
  * datacenters, and no failover. The `consul` service is never exported.
  */
+import { isHttpLike } from '../protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
 import { NameIndex } from '../name-index.ts'
 import { isSameName } from '../service-name.ts'
@@ -41,4 +42,9 @@ function restricted(chain: DiscoveryChain): DiscoveryChain {
 
 export function leadsTo({ targets, datacenter }: DiscoveryChain, service: string): boolean {
   return Object.values(targets).some(target => isSameName(target.service, service) && target.datacenter === datacenter)
+}
+
+/** True if the chain begins with a router or a splitter: the gateway of an exported service then ends TLS. */
+export function readsRequests({ protocol, nodes, startNode }: DiscoveryChain): boolean {
+  return isHttpLike(protocol) && nodes[startNode]!.type !== 'resolver'
 }

@@ -33,14 +33,15 @@ export interface GatewayLimits {
   tunnelIdleMs: number
   /** Most connections at a time. */
   maxConnections: number
-  /** A tunnel whose endpoint has left the plan is closed once it was idle for `drainQuietMs`, at the latest after `drainLimitMs`. */
+  /** A tunnel to a server that has left the plan is closed once it was idle for this time. */
   drainQuietMs: number
+  /** A tunnel whose endpoint has left the plan is closed after this time. Not before: one that waits for an answer looks idle. */
   drainLimitMs: number
-  /** A tunnel with requests is closed only after this time: one that waits for a response looks idle, and its ends close it themselves. */
+  /** The same for a tunnel with requests, whose ends close it themselves. */
   requestsLimitMs: number
   /**
-   * Replaces `drainLimitMs` for a tunnel whose TLS should end at this gateway from now on. Pooled connections of isthmus proxies are not
-   * older than this.
+   * The same for a tunnel that is in use and whose TLS should end at this gateway from now on. An isthmus sidecar asks its callers to leave
+   * such a tunnel, and pooled connections of isthmus proxies are not older than this.
    */
   changeLimitMs: number
 }
@@ -162,7 +163,7 @@ export class Gateway {
       if (!route && connection.scope === 'server') this.#drainLater(connection)
       else if (!route && isWithdrawn(connection, plan)) connection.tunnel.destroy()
       else if (!route) this.#drainConnection(connection)
-      else if (route.upstream !== undefined) connection.tunnel.drain(this.#limits.drainQuietMs, this.#limits.changeLimitMs)
+      else if (route.upstream !== undefined) connection.tunnel.drain(this.#limits.requestsLimitMs, this.#limits.changeLimitMs)
       else if (!hasEndpoint(route, connection.endpoint)) this.#drainConnection(connection)
     }
     await Promise.all(tried)
@@ -315,10 +316,10 @@ export class Gateway {
     setTimeout(() => this.#drainConnection(connection), this.#limits.drainQuietMs).unref()
   }
 
-  #drainConnection({ tunnel, hasRequests }: ForwardedConnection): void {
+  #drainConnection({ tunnel, hasRequests, scope }: ForwardedConnection): void {
     const { drainQuietMs, drainLimitMs, requestsLimitMs } = this.#limits
-    if (hasRequests) tunnel.drain(Infinity, requestsLimitMs)
-    else tunnel.drain(drainQuietMs, drainLimitMs)
+    const isToServer = scope === 'server' || scope === 'peer-server'
+    tunnel.drain(isToServer ? drainQuietMs : Infinity, hasRequests ? requestsLimitMs : drainLimitMs)
   }
 }
 

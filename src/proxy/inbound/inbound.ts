@@ -40,6 +40,9 @@ const maxAuditedRules = 1024
 /** Handshakes at a time. One more closes the oldest. */
 export const maxHandshakes = 1024
 
+/** Time for the gateway to get a change of routes, and the certificate that it needs for it. */
+const gatewayChangeMs = 1000
+
 interface InboundCaller extends Caller {
   /** Protocol of the service when the connection began. When it changes, the connection is closed. */
   protocol: string
@@ -309,6 +312,16 @@ export class Inbound {
       else caller.served.reauthorize()
       if (draining) caller.served.drain()
     }
+    if (before && !before.plan.self.isRoutedAtGateway && binding.plan.self.isRoutedAtGateway)
+      this.#drainPeers(binding.plan.self.trustDomain)
+  }
+
+  /** Their connections pass through the gateway unread, so only this end can tell them to connect again. */
+  #drainPeers(ownDomain: string): void {
+    const drain = () => {
+      for (const { tlsPeer, served } of this.#tlsServer.callers) if (tlsPeer.trustDomain !== ownDomain) served.drain()
+    }
+    setTimeout(drain, gatewayChangeMs).unref()
   }
 
   /** Drains every connection, also those that are accepted later. */

@@ -244,24 +244,19 @@ t.test('more connections than the limit are reset', async t => {
   t.equal(await (await dial()).end, 'ECONNRESET')
 })
 
-t.test('a tunnel to an endpoint that is gone runs until it is quiet; one whose name alone is gone is closed at once', async t => {
-  const { route, dial } = await start(t, { drainQuietMs: 150, drainLimitMs: 2000 })
+t.test('a tunnel to an endpoint that is gone may be silent until the limit; one whose name alone is gone is closed at once', async t => {
+  const { route, dial } = await start(t, { drainQuietMs: 20, drainLimitMs: 600 })
   const [one, two] = [await endpoint(t), await endpoint(t)]
   await route({ [apiSni]: [endpointAt(one.port)], [dbSni]: [endpointAt(two.port)] })
   const [api, db] = [await dial(), await dial()]
   api.socket.write(await helloFor(apiSni))
   db.socket.write(await helloFor(dbSni))
   await until(() => one.sockets.length === 1 && two.sockets.length === 1)
-  await route({ [apiSni]: [endpointAt(two.port)] })
-  await db.end
-  for (let i = 0; i < 4; i += 1) {
-    await new Promise(resolve => setTimeout(resolve, 60))
-    t.equal(api.socket.destroyed, false)
-    api.socket.write('still busy')
-  }
   const began = performance.now()
+  await route({ [apiSni]: [endpointAt(two.port)] })
+  t.equal(await Promise.race([db.end.then(() => 'db'), api.end.then(() => 'api')]), 'db')
   await api.end
-  t.ok(performance.now() - began < 1500)
+  t.ok(performance.now() - began >= 590)
   const next = await dial()
   next.socket.write(await helloFor(apiSni))
   await until(() => two.sockets.length === 2)

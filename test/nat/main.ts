@@ -142,6 +142,13 @@ try {
     eastNet.sh('ip route replace default via 198.51.100.2')
   }
   saw('ms after a new public address', await backAfter(move))
+  // A gateway's end is announced over the peering, whose stream the cut and the new address have broken, too.
+  const movedMs = Date.now()
+  await west.api('PUT', '/v1/agent/service/register', { Name: 'api', ID: 'marker', Port: 9 })
+  const isMarked = async () => JSON.stringify(await east.api('GET', '/v1/health/service/api?peer=west')).includes('"marker"')
+  await until('the peering is back', isMarked, 120_000)
+  saw('ms until the peering is back', Date.now() - movedMs)
+  await west.api('PUT', '/v1/agent/service/deregister/marker')
 
   for (const site of [west, east]) {
     await underTraffic(`a gateway of ${site.name} by another`, async () => {

@@ -1,5 +1,7 @@
 // A client agent restarts, for an update, while other hosts call the services of its host.
+import { cpSync, existsSync, readdirSync } from 'node:fs'
 import type { AddressInfo } from 'node:net'
+import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { startApp } from '../support/one-cluster.ts'
@@ -39,4 +41,21 @@ t.test('the restart of a client agent loses no request to the services of its ho
   await traffic.reached(traffic.done + 200)
   await traffic.end()
   t.same(traffic.failures.slice(0, 5), [])
+
+  // The disk of an agent is behind after a crash, or while it is full.
+  const [kept, former] = [join(callee.directory, 'data', 'client', 'snapshots'), join(callee.directory, 'former')]
+  await until('the snapshot is kept', async () => existsSync(kept) && readdirSync(kept).some(name => name.endsWith('.snapshot')))
+  cpSync(kept, former, { recursive: true, filter: path => path === kept || path.endsWith('.snapshot') })
+  await server.api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Action: 'deny' }] })
+  await until('it is denied', async () => (await call(port, '/')).status === 403)
+  await Promise.all([server.killAgent(), callee.killAgent()])
+  cpSync(former, kept, { recursive: true })
+  const sidecar = callee.proxies.get('api')!
+  const logged = sidecar.log().length
+  const restarted = callee.restartAgent()
+  await until('the sidecar has heard its agent', async () => /older rules|following the agent again/.test(sidecar.log().slice(logged)))
+  t.equal((await call(port, '/')).status, 403, 'an older snapshot of the agent undoes no deny')
+  await Promise.all([server.restartAgent(), restarted])
+  await server.api('DELETE', '/v1/config/service-intentions/api')
+  await until('the sidecar follows again', async () => (await call(port, '/')).status === 200, 60_000)
 })

@@ -39,6 +39,8 @@ export class KeptSnapshots {
   readonly #limits: typeof keptLimits
   readonly #recent: LRUCache<string, SnapshotText>
   readonly #locks = new KeyedMutex()
+  /** Paths whose last write failed. */
+  readonly #unwritten = new Set<string>()
   #isFailing = false
 
   constructor(options: KeptSnapshotsOptions) {
@@ -57,7 +59,7 @@ export class KeptSnapshots {
     this.#recent.set(this.#nameOf(owner), snapshot)
   }
 
-  /** Replaces the file as a whole, once the new one is on disk. Never fails: the snapshot stays in memory. */
+  /** Replaces the file as a whole, once the new one is on disk. Never fails: the snapshot stays in memory, and the outdated file is removed. */
   async write(owner: SnapshotOwner, snapshot: SnapshotText): Promise<void> {
     this.remember(owner, snapshot)
     const { directory } = this.#options
@@ -69,7 +71,12 @@ export class KeptSnapshots {
       await replaceSecretFile(
         path,
         `${[...snapshot.resources.values()].map(({ text }) => text).join('\n')}\n${syncText(snapshot.revision)}\n`,
-      )
+      ).catch(async (error: unknown) => {
+        this.#unwritten.add(path)
+        await rm(path, { force: true })
+        throw error
+      })
+      this.#unwritten.delete(path)
       await setTime(path, snapshot.confirmedAtMs)
       if (isNew) await this.#prune(directory)
     })
@@ -81,7 +88,7 @@ export class KeptSnapshots {
     const { directory } = this.#options
     if (directory !== undefined) {
       const path = this.#pathOf(this.#nameOf(owner))
-      await this.#attempt(path, () => setTime(path, snapshot.confirmedAtMs))
+      await (this.#unwritten.has(path) ? this.write(owner, snapshot) : this.#attempt(path, () => setTime(path, snapshot.confirmedAtMs)))
     }
   }
 
@@ -90,6 +97,7 @@ export class KeptSnapshots {
     const name = this.#nameOf(owner)
     this.#recent.delete(name)
     const path = this.#pathOf(name)
+    this.#unwritten.delete(path)
     if (this.#options.directory !== undefined) await this.#attempt(path, () => rm(path, { force: true }))
   }
 

@@ -18,6 +18,7 @@ import { OwnCache } from './own-cache.ts'
 import { Leaf } from './leaf.ts'
 import { warnOfMissingRules } from './missing-rules.ts'
 import type { ProxyMetrics } from '../metrics.ts'
+import { hasOlderRules } from './older-rules.ts'
 import { SnapshotClient, type Failure } from './snapshot-client.ts'
 import { TrafficReporter } from './traffic-reporter.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
@@ -85,7 +86,11 @@ export class Control {
       proxyId,
       logger,
       onSnapshot,
-      refuses: resources => this.#otherCluster(resources),
+      refuses: (resources, sync) =>
+        this.#otherCluster(resources) ??
+        (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
+          ? 'the agent reaches no server, and has older rules than this proxy'
+          : undefined),
       onSync: asks => {
         this.#leaf.checkExpiry()
         options.onAsks?.(asks)

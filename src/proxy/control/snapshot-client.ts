@@ -50,7 +50,7 @@ export interface SnapshotClientOptions {
   /** Called with a complete snapshot: for the first sync of each connection, and for each later one that changed something. */
   onSnapshot: (resources: ReadonlyMap<string, Resource>, revision: number) => void
   /** Called with the first snapshot of each connection. If it returns a problem, the snapshot is not used and the connection is retried. */
-  refuses?: ((resources: ReadonlyMap<string, Resource>) => string | undefined) | undefined
+  refuses?: ((resources: ReadonlyMap<string, Resource>, sync: SyncMarker) => string | undefined) | undefined
   /** Called for every sync, also without changes. */
   onSync?: ((asks: Asks | undefined) => void) | undefined
   /** Called when the agent of this host, which is not a server, reaches one again. */
@@ -213,7 +213,7 @@ export class SnapshotClient {
     }
     const first = !this.connected
     const changed = set.complete()
-    const refused = first ? this.#options.refuses?.(set.resources) : undefined
+    const refused = first ? this.#options.refuses?.(set.resources, line) : undefined
     if (refused !== undefined) return refused
     this.connected = true
     this.confirmedMs = performance.now() - (line.ageMs ?? 0)

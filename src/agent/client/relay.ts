@@ -112,7 +112,7 @@ export class Relay {
       if (response.headersSent || response.destroyed) return void response.destroy()
       // The server has ended, or is about to. Another one answers.
       if (wasSent && isRead && attempt < maxReads) return void clock.after(againMs, () => this.#whenUp(request, response, attempt + 1))
-      const text = `${noServer}: ${messageOf(error)}`
+      const text = `${noServer}: ${messageOf(error)}${wasSent && !isRead ? '; the request was sent, and may still take effect' : ''}`
       response.writeHead(500, plainText(text))
       endAnswer(request, response, text)
     }

@@ -88,7 +88,7 @@ export function planRestore(request: RestoreRequest): RestorePlan {
     const why = lostTokens.length > 0 ? `their cluster key ${closed.get(lostTokens[0]!)} is not here` : onlyWithKey
     notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
   }
-  if (!keepsAcl) notes.push(...tokenNotes(request))
+  if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
   const waiting = saved.filter(({ key }) => key.startsWith(keys.peering(''))).map(({ value }) => parse(value) as StoredPeering)
@@ -124,7 +124,7 @@ function servicesOfOtherServers({ saved, present }: RestoreRequest): string[] {
 }
 
 /** Callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup count again. */
-function tokenNotes({ saved, closed, present }: RestoreRequest): string[] {
+function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boolean): string[] {
   const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
   const own = [...present.values()].filter(({ key }) => isToken(key))
   const deleted = own.filter(({ key }) => !restored.has(key) && !closed.has(key))
@@ -134,11 +134,16 @@ function tokenNotes({ saved, closed, present }: RestoreRequest): string[] {
   if (deleted.length > 0) {
     notes.push(
       `ACL tokens and policies were replaced by those of the archive: ${count(deleted, 'this cluster')} deleted, ${count(added, 'the archive')} added. Use a token of the archive, or the initial management token of the configuration.`,
+    )
+  }
+  // Another cluster, such as a new one, does not know which tokens were made or revoked after the backup.
+  if (!sameCluster) return notes
+  if (deleted.length > 0) {
+    notes.push(
       `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them keeps the intentions and exports from before the restore until its token file has a valid one; "isthmus top" names these proxies.`,
     )
   }
-  // In a new cluster, every token of the archive is an added one.
-  if (added.length > 0 && added.length < restored.size)
+  if (added.length > 0)
     notes.push(`Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. Delete those that were revoked once more.`)
   return notes
 }

@@ -70,6 +70,8 @@ export const ProxyCondition = z.object({
   isRefused: z.boolean().default(false),
   /** The agent of its node does not answer. The proxy may still serve, with the rules that it got last. */
   isAgentLost: z.boolean().default(false),
+  /** A check of the app behind a sidecar is critical, so it gets no calls. Not in maintenance. */
+  isAppDown: z.boolean().default(false),
   /** Processes that report. 0 also for a proxy, or an agent, of a release without reports. */
   workers: z.number(),
   certificateSeconds: z.number().nullable(),
@@ -99,6 +101,7 @@ export const problemKinds = [
   'peer-silent',
   'agent-lost',
   'proxy-down',
+  'app-down',
   'upstream-closed',
   'intention-missing',
   'app-slow',

@@ -35,7 +35,11 @@ const causes = new Map<string, Explained>([
   ['client-abort', { cause: 'the caller gives up before the response' }],
 ])
 
-export function explainFailures({ reason, detail }: Failures): Explained {
+/** `peer` has the called service; empty for this cluster. */
+export function explainFailures({ reason, detail }: Failures, peer = ''): Explained {
+  // The gateway of a peer answers alike if it has no instance for a request.
+  if (reason === 'app-unreachable' && peer !== '')
+    return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
   const { cause = 'the proxy fails them', ...rest } = causes.get(reason) ?? {}
   return { ...rest, cause: `${cause} (${detail === '' ? reason : `${reason}, ${detail}`})` }
 }

@@ -116,6 +116,16 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
       advice: 'Start it there, or deregister it.',
     }
   }
+  const failing = proxies.filter(({ state, isAppDown }) => state !== 'down' && isAppDown)
+  if (failing.length > 0) {
+    const healthy = proxiesUp - failing.length
+    yield {
+      kind: 'app-down',
+      severity: healthy === 0 ? 'critical' : 'warning',
+      text: `A check of ${service} is critical on ${nodesOf(failing)}, so it gets no calls there; ${healthy} of ${proxies.length} healthy.`,
+      advice: 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
+    }
+  }
   const advice = 'Read its log; check its agent, its token and the clock of its host.'
   const expiring = proxies.filter(expiresSoon).sort((a, b) => a.certificateSeconds! - b.certificateSeconds!)
   for (const isExpired of [true, false]) {
@@ -176,7 +186,7 @@ function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures 
     const share = failedShare(each, known, connections + known.rate)
     if (share > problemLimits.errorShare) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
-      yield { ...calls, kind: 'upstream-failing', severity: severityOf(share), ...withCause(text, each, known) }
+      yield { ...calls, kind: 'upstream-failing', severity: severityOf(share), ...withCause(text, each, known, peer) }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
     // A service of this cluster reports these itself.
@@ -197,9 +207,9 @@ function failedShare({ errors, requests }: Rates, { rate }: Failures, connection
 }
 
 /** Ends the sentence. The proxies know no cause if most errors are responses of the app. */
-function withCause(text: string, { errors }: Rates, failures: Failures): { text: string; advice?: string } {
+function withCause(text: string, { errors }: Rates, failures: Failures, peer = ''): { text: string; advice?: string } {
   if (failures.rate === 0 || failures.rate * 2 < errors) return { text: `${text}.` }
-  const { cause, ...advice } = explainFailures(failures)
+  const { cause, ...advice } = explainFailures(failures, peer)
   return { text: `${text}: ${cause}.`, ...advice }
 }
 

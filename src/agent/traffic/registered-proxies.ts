@@ -26,6 +26,11 @@ export function isProxyDown({ checks }: CheckServiceNode): boolean {
   return aggregateStatus(checks.filter(({ type }) => type !== 'alias')) === 'critical'
 }
 
+export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): boolean {
+  const id = service.proxy.destinationServiceId
+  return Boolean(id) && aggregateStatus(tables.checksOfInstance(node.node, id!)) === 'critical'
+}
+
 export interface GatewayCount {
   gateways: number
   gatewaysUp: number

@@ -15,7 +15,7 @@ import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
-import { gatewaysOf, isProxyDown, proxyNames, registeredProxies } from './registered-proxies.ts'
+import { gatewaysOf, isAppDown, isProxyDown, proxyNames, registeredProxies } from './registered-proxies.ts'
 
 export interface TrafficScene {
   tables: Tables
@@ -102,7 +102,7 @@ function proxyRow(
   names: RefusedProxy,
   instance: CheckServiceNode | undefined,
   known: Known | undefined,
-  { heard, silentServers, nowMs }: TrafficScene,
+  { tables, heard, silentServers, nowMs }: TrafficScene,
 ): ProxyCondition {
   const reports = [...(known?.reports.values() ?? [])]
   // Anyone can send a wrong token in the name of a proxy: that means nothing while the proxy has its stream.
@@ -119,6 +119,7 @@ function proxyRow(
     state,
     isRefused,
     isAgentLost: !follows && (instance?.checks.some(check => isOfLostAgent(check, false)) ?? false),
+    isAppDown: instance !== undefined && isAppDown(instance, tables),
     workers: reports.length,
     certificateSeconds: leftMs === null ? null : Math.floor(leftMs / 1000),
   }

@@ -163,6 +163,25 @@ t.test('a sidecar whose agent does not answer is not called down: it may still s
   t.notMatch(await cluster.shows([/^agent-lost: The agent on n1 does not answer\. If the sidecar of api still runs/m]), /proxy-down/)
 })
 
+t.test('an app whose check is critical is a problem without any call, unless it is in maintenance', async t => {
+  const cluster = await startCluster(keeper(t), {})
+  const register = (ID: string, Status: string) => {
+    const SidecarService = { Checks: [{ Name: 'up', TTL: '1h', Status: 'passing' }] }
+    return cluster.api('PUT', '/v1/agent/service/register', {
+      Name: 'api',
+      ID,
+      Port: 9,
+      Check: { TTL: '1h', Status },
+      Connect: { SidecarService },
+    })
+  }
+  await register('old', 'passing')
+  await register('new', 'critical')
+  await cluster.shows([/^app-down: A check of api is critical on .*; 1 of 2 healthy/m])
+  await cluster.api('PUT', '/v1/agent/service/maintenance/new?enable=true')
+  t.ok(await cluster.shows([/^(?![^]*app-down)/]).then(() => true))
+})
+
 t.test('a refusal ends with the retries of the proxy, and none begins for an unknown proxy', async t => {
   const clock = new FakeClock()
   const refusals = new RefusedProxies(clock)

@@ -180,6 +180,7 @@ function registerReaders(intention: Command, context: CliContext): void {
     await noteMissingPeerings(call, found[name] ?? [])
     if (!call.flags.source) await warnOfExposedPaths(call, name)
     await warnOfDetached(call, [name])
+    printNotes(context, await new KnownNames(call.client).serviceNotes([name], { onlyTypos: true }))
     await printDefaultPolicy(call, { found: found[name] ?? [], [call.flags.source ? 'source' : 'destination']: name })
   })
     .arguments('[name]')

@@ -14,6 +14,8 @@ import {
 } from '../../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
+import { beginsChain } from '../../catalog/chains.ts'
+import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeConfigEntry } from './config-entry-json.ts'
 import { badRequest } from '../errors.ts'
@@ -39,7 +41,14 @@ async function write(call: Call): Promise<Reply> {
     throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
   call.caller.demandAll(writePermissions(decoded.value))
   const notes = [...entryNotes(decoded.value), ...peerHashNotes(decoded.value, () => call.agent.tables.configEntries().value)]
-  return json(await call.agent.configEntries.write(decoded.value, cas), noteHeader(notes))
+  const isWritten = await call.agent.configEntries.write(decoded.value, cas)
+  return json(isWritten, noteHeader([...notes, ...(isWritten ? subsetNotes(decoded.value, call) : [])]))
+}
+
+function subsetNotes(entry: ConfigEntry, { agent, unfiltered }: Call): string[] {
+  if (!beginsChain(entry.kind) || !('name' in entry)) return []
+  const request = { service: entry.name, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
+  return emptySubsetNotes(request, unfiltered, agent.tables)
 }
 
 async function read(call: Call): Promise<Reply> {

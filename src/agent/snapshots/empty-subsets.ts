@@ -1,0 +1,35 @@
+/** Tells the writer of a router, a splitter or a resolver that it sends calls to a subset without an instance. */
+import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
+import { readChain, type ChainTables } from '../catalog/chains.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { subsetEndpoints } from './endpoints.ts'
+
+const maxNotes = 5
+
+/** Says nothing of a service without any instance: its entries may be written before it is deployed. */
+export function emptySubsetNotes(
+  request: { service: string; datacenter: string; trustDomain: string },
+  entries: ChainTables,
+  instances: Pick<Tables, 'connectInstances'>,
+): string[] {
+  const compiled = readChain(entries, request).value
+  if (!compiled.ok) return []
+  const { nodes, targets } = compiled.chain
+  const unused = new Set(
+    Object.values(nodes).flatMap(({ splits = [] }) => splits.filter(({ weight }) => weight === 0).map(({ nextNode }) => nextNode)),
+  )
+  const called = Object.entries(nodes).flatMap(([name, { resolver }]) =>
+    resolver && !resolver.failover && !unused.has(name) ? (targets[resolver.target] ?? []) : [],
+  )
+  const isEmpty = ({ service, peer, subset }: ChainTarget) => {
+    const all = peer === undefined && subset.filter ? instances.connectInstances(service).value : []
+    return all.length > 0 && subsetEndpoints(all, subset).endpoints.length === 0
+  }
+  return called
+    .filter(isEmpty)
+    .slice(0, maxNotes)
+    .map(
+      ({ service, serviceSubset }) =>
+        `calls to the subset ${serviceSubset} of ${service} fail: no sidecar of ${service} matches its Filter`,
+    )
+}

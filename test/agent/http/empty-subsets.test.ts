@@ -1,0 +1,26 @@
+// Writing a route to a subset without an instance is allowed, and says so.
+import t from 'tap'
+import { agentWithHttp } from '../../support/agent-parts.ts'
+import { call } from '../../support/processes.ts'
+
+t.test('a note names each subset that gets calls and has no instance', async t => {
+  const agent = await agentWithHttp({})
+  t.teardown(() => agent.close())
+  const put = (path: string, body: object) => call(agent.server.port, path, { method: 'PUT', body })
+  const noteOf = async (entry: object) => (await put('/v1/config', { Name: 'api', ...entry })).headers['x-isthmus-note']
+  const Subsets = { v1: { Filter: 'Service.Meta.version == v1' }, v2: { Filter: 'Service.Meta.version == v2' } }
+  const resolver = (DefaultSubset: string) => noteOf({ Kind: 'service-resolver', Subsets, DefaultSubset })
+  const splitter = (share: number) =>
+    noteOf({
+      Kind: 'service-splitter',
+      Splits: [
+        { Weight: 100 - share, ServiceSubset: 'v1' },
+        { Weight: share, ServiceSubset: 'v2' },
+      ],
+    })
+  await noteOf({ Kind: 'service-defaults', Protocol: 'http' })
+  t.equal(await resolver('v2'), undefined, 'before the first instance')
+  await put('/v1/agent/service/register', { Name: 'api', Port: 9, Meta: { version: 'v1' }, Connect: { SidecarService: {} } })
+  const note = 'calls to the subset v2 of api fail: no sidecar of api matches its Filter'
+  t.same([await resolver('v2'), await resolver('v1'), await splitter(0), await splitter(10)], [note, undefined, undefined, note])
+})

@@ -46,8 +46,11 @@ export const Self = z.object({
   reportsDefaultCalls: z.boolean().optional(),
   /** Peers whose identities may connect: those to which this service is exported. */
   inboundPeers: z.array(z.string()).default([]),
-  /** Calls of peers are routed at the gateway. When this begins, peers that passed through it are asked to connect again. */
-  isRoutedAtGateway: z.boolean().optional(),
+  /**
+   * Stands for where the gateway leads the exported names that concern this service; absent if it passes them all on to any instance. When it changes, peers
+   * are asked to connect again.
+   */
+  peerRoutes: z.string().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
   draining: z.boolean().default(false),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */

@@ -1,9 +1,9 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
-import { consumersIn, leadsTo, neverExported } from '../../mesh/routing/exported.ts'
+import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
 import { isSameName } from '../../mesh/service-name.ts'
-import { chainNames, namesLeadingTo, readChain } from '../catalog/chains.ts'
+import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
-import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
@@ -40,6 +40,20 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
     for (const peer of consumers) peers.add(peer)
   }
   return [...peers].sort()
+}
+
+/** See `Self.peerRoutes`. A digest, because it is made of the names of other services. */
+export function peerRoutesOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
+  const { tables, datacenter, ca } = context
+  const routes = [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].sort().flatMap(name => {
+    if (consumersOf(name, builder, context).length === 0) return []
+    const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
+    if (!compiled.ok) return []
+    if (readsRequests(compiled.chain)) return [[name]]
+    const { service: target = '', subset: { filter = '', onlyPassing = false } = {} } = passedThrough(compiled.chain) ?? {}
+    return isSameName(name, target) && filter === '' && !onlyPassing ? [] : [[name, target, filter, onlyPassing]]
+  })
+  return routes.length === 0 ? undefined : versionOf(routes)
 }
 
 /** False for peerings that are being deleted or that the peer has terminated. */

@@ -7,14 +7,12 @@ import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { compileSources, providersAsked } from '../../mesh/intention-sources.ts'
 import { providerResource } from '../../mesh/config/jwt-provider.ts'
 import { numberOf, type ExposePath } from '../../mesh/proxy-settings.ts'
-import { readsRequests } from '../../mesh/routing/exported.ts'
 import { listenAddress, type CheckServiceNode, type NodeService } from '../../mesh/service.ts'
 import type { Intentions, Self } from '../../mesh/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
-import { readChain } from '../catalog/chains.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { isDown, servingStatus } from './endpoints.ts'
-import { callersOf } from './exports.ts'
+import { callersOf, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
@@ -51,6 +49,7 @@ function sidecarSelf(
   const timeout = (name: string, central?: number) =>
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
   const metrics = metricsSettings(proxy.config, global?.config)
+  const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   return {
     proxyId: instance.service.id,
@@ -69,7 +68,7 @@ function sidecarSelf(
     defaultAction: typeof defaultAction === 'function' ? builder.read(defaultAction()) : defaultAction,
     ...(context.reportsDefaultCalls && builder.read(context.reportsDefaultCalls()) && { reportsDefaultCalls: true }),
     inboundPeers,
-    ...(inboundPeers.length > 0 && isRoutedAtGateway(service, builder, context) && { isRoutedAtGateway: true }),
+    ...(peerRoutes !== undefined && { peerRoutes }),
     draining: isDraining(instance, service, builder, tables),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,
     localConnectTimeoutMs: setting('local_connect_timeout_ms', defaults?.localConnectTimeoutMs) ?? 5000,
@@ -79,11 +78,6 @@ function sidecarSelf(
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
   }
-}
-
-function isRoutedAtGateway(service: string, builder: SnapshotBuilder, { tables, datacenter, ca }: SnapshotContext): boolean {
-  const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain: ca.trustDomain }))
-  return compiled.ok && readsRequests(compiled.chain)
 }
 
 export function appOf({ proxy }: NodeService): NonNullable<Self['app']> {

@@ -312,8 +312,7 @@ export class Inbound {
       else caller.served.reauthorize()
       if (draining) caller.served.drain()
     }
-    if (before && !before.plan.self.isRoutedAtGateway && binding.plan.self.isRoutedAtGateway)
-      this.#drainPeers(binding.plan.self.trustDomain)
+    if (before && before.plan.self.peerRoutes !== binding.plan.self.peerRoutes) this.#drainPeers(binding.plan.self.trustDomain)
   }
 
   /** Their connections pass through the gateway unread, so only this end can tell them to connect again. */

@@ -13,7 +13,7 @@ t.test('a snapshot that cannot be replaced is removed, and written once that wor
   const kept = new KeptSnapshots(options)
   await kept.write(owner, snapshot(1))
   t.equal(await afterRestart(), 1)
-  const obstacle = join(options.directory, `${readdirSync(options.directory)[0]!}.${process.pid}.new`)
+  const obstacle = join(options.directory, `${readdirSync(options.directory)[0]!}.new`)
   mkdirSync(obstacle)
   await kept.write(owner, snapshot(2))
   t.equal(await afterRestart(), undefined)

@@ -284,6 +284,7 @@ export const cases: AclCase[] = [
   { path: '/v1/internal/ui/services', small: service('web', 'read'), right: webAndNodes },
   { path: '/v1/internal/ui/nodes', small: node('n1', 'read'), right: webAndNodes },
   { path: '/v1/internal/ui/node/n1', small: service('web', 'read'), right: webAndNodes },
+  { path: '/v1/internal/ui/node/n2', small: node('n1', 'read'), right: `${node('n2', 'read')}\nservice_prefix "" { policy = "read" }` },
   {
     path: '/v1/internal/ui/catalog-overview',
     small: all('service', 'read'),

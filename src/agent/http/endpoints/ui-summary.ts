@@ -146,8 +146,9 @@ export function encodeNodeView({ node, services, checks }: NodeView): unknown {
 }
 
 /** The nodes of this cluster with their services and checks, sorted by name. */
-export function ownNodes(tables: ReadTables, reads: ReadSet): NodeView[] {
-  return reads.read(tables.nodes()).map(node => ({
+export function ownNodes(tables: ReadTables, reads: ReadSet, name?: string): NodeView[] {
+  const nodes = name === undefined ? reads.read(tables.nodes()) : [reads.read(tables.node(name)) ?? []].flat()
+  return nodes.map(node => ({
     node,
     services: reads.read(tables.nodeServices(node.node))?.services ?? [],
     checks: reads.read(tables.checksOfNode(node.node)),

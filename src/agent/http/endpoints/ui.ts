@@ -54,7 +54,7 @@ async function node(call: Call): Promise<Reply> {
   const name = call.rest.toLowerCase()
   const reading = await blockingRead(call, () =>
     readTogether(reads => {
-      const views = peer === '' ? ownNodes(tables, reads) : importedNodes(tables, peer, reads)
+      const views = peer === '' ? ownNodes(tables, reads, name) : importedNodes(tables, peer, reads)
       return views.find(each => each.node.node.toLowerCase() === name)
     }),
   )

@@ -71,7 +71,14 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
   const serverNodes = servers.isAlone ? undefined : closing.keep(new ServerNodes({ ...options, records }), each => each.close())
   const names = closing.keep(new NameService({ ...options, resolver, datacenter: config.datacenter }), each => each.close())
   const calls: Record<string, NodeCall> = {
-    [nodeApi.records]: async (body, from) => asJson(await records.apply(parsed(NodeSet, body), from)),
+    [nodeApi.records]: async (body, from) => {
+      const set = parsed(NodeSet, body)
+      const reply = await records.apply(set, from)
+      for (const { service } of set.services)
+        if (/Permission denied|ACL not found/.test(reply.refused[service.id] ?? ''))
+          options.traffic.refusals.noteRegistration(set.node.node, service)
+      return asJson(reply)
+    },
     [nodeApi.leave]: async (body, from) => {
       if (parsed(LeaveRequest, body).mayReturn) {
         liveness.stopped(from)

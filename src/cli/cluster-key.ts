@@ -27,7 +27,10 @@ export async function keysOfAgent(client: AgentClient): Promise<FoundKeys | unde
   try {
     const keys = readKeyFile(at.File)
     if (keys?.some(({ id }) => id === at.ID)) return { ...found, keys, problem: '' }
-    return { ...found, problem: `${at.File} is not the agent's on this host` }
+    return {
+      ...found,
+      problem: `${at.File} is not the agent's on this host, or the agent could not store its newest key there, as on a full disk`,
+    }
   } catch (error) {
     return { ...found, problem: messageOf(error) }
   }

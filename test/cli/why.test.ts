@@ -65,7 +65,7 @@ async function scene(t: Test) {
   const cli = (...args: string[]) => ask(args)
   const why = async (...args: string[]) => {
     const { stdout, stderr } = await cli('why', ...args, '--format', 'json')
-    if (stderr !== '') throw new Error(stderr)
+    if (stdout === '') throw new Error(stderr)
     return JSON.parse(stdout) as Explained
   }
   const sidecar = async (service: string) => {

@@ -83,6 +83,15 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   await until('the service is back', async () => ((await send(http, '/v1/catalog/service/pay', root)).json as unknown[]).length === 1)
   await stream.body!.cancel()
 
+  // As after a restore: the catalog lacks a gateway that runs, and its policy no longer allows it.
+  const ofGate = await create('service "gate" { policy = "write" }')
+  await send(http2, '/v1/agent/service/register', ofGate.SecretID, 'PUT', { Name: 'gate', Kind: 'mesh-gateway', Port: 9 })
+  await send(http, `/v1/acl/token/${ofGate.AccessorID}`, root, 'PUT', { Policies: [] })
+  await send(http, '/v1/catalog/deregister', root, 'PUT', { Node: 'web-1', ServiceID: 'gate' })
+  await send(http2, '/v1/agent/service/register', root, 'PUT', { Name: 'causes-a-report' })
+  const refusal = 'The gateway gate on web-1 runs, but its token is refused'
+  await until('top names it', async () => (await send(http, '/v1/isthmus/traffic', root)).text.includes(refusal))
+
   await server.stop('SIGKILL')
   const read = async (secret: string) => (await send(http2, '/v1/agent/metrics', secret)).status
   await until('the host knows that its server is gone', async () => (await read('guess')) === 503)

@@ -68,7 +68,7 @@ function* ofCluster({ rootSeconds, lacksGateway }: ClusterFacts): Generator<Foun
     yield expiry('The root certificate of the CA', rootSeconds, 'Give the CA a new root: isthmus connect ca set-config')
   if (lacksGateway) {
     const text = 'No mesh gateway is registered, so peers cannot call the exported services.'
-    yield { kind: 'gateway-down', severity: 'critical', text, advice: 'Start one: isthmus gateway' }
+    yield { kind: 'gateway-down', severity: 'critical', text, advice: 'Start one: isthmus gateway. If one runs, see isthmus acl report.' }
   }
 }
 

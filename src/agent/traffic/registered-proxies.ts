@@ -13,7 +13,7 @@ export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>
   )
 }
 
-function isProxy(kind: string | undefined): boolean {
+export function isProxy(kind: string | undefined): boolean {
   return kind === 'connect-proxy' || kind === 'mesh-gateway'
 }
 

@@ -44,7 +44,7 @@ export async function benchPath(wish: Wish): Promise<Report> {
       report.absent.push({ name, reason })
       wish.missing({ name, reason })
     }
-    for (const hop of ['http', 'grpc', 'gateway', 'nat', 'app'] as const) {
+    for (const hop of ['http', 'grpc', 'gateway', 'edge', 'nat', 'app'] as const) {
       const mine = wish.scenarios.filter(each => each.hop === hop)
       if (mine.length === 0) continue
       const ground: Ground = { directory, certificates, backend, protocol: hop === 'grpc' ? 'grpc' : 'http' }

@@ -3,6 +3,7 @@ import { basename, dirname, resolve } from 'node:path'
 import { consulBin } from '../../test/interop/consul-process.ts'
 import { findEnvoy, versionOf, which } from '../machine/programs.ts'
 import { startAppsWithMesh, startAppsWithProxies, startPlainApps } from './pairs/apps.ts'
+import { startHaproxyEdge, startIsthmusEdge, startNginxEdge } from './pairs/edge.ts'
 import { startEnvoyPair } from './pairs/envoy.ts'
 import { startHaproxyPair } from './pairs/haproxy.ts'
 import { startIsthmusPair, thisBuild, type Build } from './pairs/isthmus.ts'
@@ -58,6 +59,7 @@ function builds(wish: Wish): { name: string; version: string; build: Build }[] {
 export function fieldOf(hop: Hop, wish: Wish): Field {
   const field = new FieldOf(wish)
   if (hop === 'gateway') gateways(field, wish)
+  else if (hop === 'edge') edges(field, wish)
   else if (hop === 'nat') twoGateways(field, wish)
   else if (hop === 'app') apps(field, wish)
   else pairs(field, wish, hop)
@@ -158,6 +160,17 @@ function twoGateways(field: FieldOf, wish: Wish): void {
     })
   const { version, build } = all[0]!
   field.contenders.push({ name: 'dialled', version, ours: false, start: ground => startTwoGateways(build, ground, 'direct') })
+}
+
+/** Behind the gateways of nginx and HAProxy, nginx is the app's proxy. */
+function edges(field: FieldOf, wish: Wish): void {
+  const nginx = which('nginx')
+  for (const { name, version, build } of builds(wish))
+    field.contenders.push({ name, version, ours: true, start: ground => startIsthmusEdge(build, ground) })
+  field.other('nginx', nginx, 'install nginx', startNginxEdge)
+  field.other('haproxy', nginx && which('haproxy'), 'install haproxy and nginx', (haproxy, ground) =>
+    startHaproxyEdge(haproxy, nginx!, ground),
+  )
 }
 
 /** nginx sends and receives the traffic, HAProxy is the gateway to compare with. */

@@ -99,13 +99,23 @@ export async function loadGrpc(
   wish: { port: number; seconds: number; connections: number; streams: number },
   directory: string,
 ): Promise<Loaded> {
-  const h2load = which('h2load')
-  if (h2load === undefined) throw new Error('h2load is missing: install nghttp2-client')
   const message = join(directory, 'message')
   writeFileSync(message, Buffer.concat([Buffer.from([0, 0, 0, 0, 64]), Buffer.alloc(64, 'f')]))
   const args = ['-t', '1', '-c', String(wish.connections), '-m', String(wish.streams), '-D', String(wish.seconds), '-d', message]
   const fields = ['-H', 'content-type: application/grpc', '-H', 'te: trailers']
-  const { stdout, stderr } = await runOn('load', h2load, [...args, ...fields, `http://127.0.0.1:${wish.port}/bench.Bench/Unary`])
+  return runH2load([...args, ...fields, `http://127.0.0.1:${wish.port}/bench.Bench/Unary`])
+}
+
+/** Small requests over TLS, one at a time on each connection. The handshakes count, too. */
+export function loadHttps(wish: { port: number; seconds: number; connections: number; isHttp2: boolean }): Promise<Loaded> {
+  const args = ['-t', '1', '-c', String(wish.connections), '-m', '1', '-D', String(wish.seconds), ...(wish.isHttp2 ? [] : ['--h1'])]
+  return runH2load([...args, `https://127.0.0.1:${wish.port}/small`])
+}
+
+async function runH2load(args: string[]): Promise<Loaded> {
+  const h2load = which('h2load')
+  if (h2load === undefined) throw new Error('h2load is missing: install nghttp2-client')
+  const { stdout, stderr } = await runOn('load', h2load, args)
   const counts = /requests: \d+ total, \d+ started, (\d+) done, (\d+) succeeded, (\d+) failed, (\d+) errored/.exec(stdout)
   const seconds = /finished in ([\d.]+)(ms|s)/.exec(stdout)
   const mean = /time for request:\s+\S+\s+\S+\s+([\d.]+)(us|ms|s)/.exec(stdout)

@@ -1,9 +1,9 @@
 /** The scenarios. `hop` says between which processes a scenario runs, and thus which contenders take part. */
 import { mebibyte } from './backend.ts'
-import { loadGrpc, loadHttp, type Loaded } from './load.ts'
+import { loadGrpc, loadHttp, loadHttps, type Loaded } from './load.ts'
 import { loadFromApp } from './pairs/apps.ts'
 
-export type Hop = 'http' | 'grpc' | 'gateway' | 'nat' | 'app'
+export type Hop = 'http' | 'grpc' | 'gateway' | 'edge' | 'nat' | 'app'
 
 export interface Scenario {
   name: string
@@ -40,6 +40,14 @@ const open = (rate: number): Scenario => ({
   run: (port, seconds, directory) => loadHttp({ port, path: '/small', seconds, connections: 16, rate }, directory),
 })
 
+const edge = (version: 'HTTP/1.1' | 'HTTP/2'): Scenario => ({
+  name: `gateway-in${version === 'HTTP/2' ? '-h2' : ''}-64`,
+  what: `GET of 64 bytes into the mesh, 64 connections of ${version} over TLS`,
+  hop: 'edge',
+  connections: 64,
+  run: (port, seconds) => loadHttps({ port, seconds, connections: 64, isHttp2: version === 'HTTP/2' }),
+})
+
 /** A Node app calls another one. `rate`: 0 for a closed loop. */
 const app = (connections: number, rate = 0): Scenario => ({
   name: rate === 0 ? `app-${connections}` : `app-open-${rate}`,
@@ -72,6 +80,8 @@ export const scenarios: readonly Scenario[] = [
   },
   get(64, 'gateway'),
   body('gateway-download', 'GET of 1 MiB through a gateway', '/large', 16, undefined, 'gateway'),
+  edge('HTTP/1.1'),
+  edge('HTTP/2'),
   get(64, 'nat'),
   body('nat-download', 'GET of 1 MiB through two gateways', '/large', 16, undefined, 'nat'),
   ...[1, 8, 64].map(connections => app(connections)),

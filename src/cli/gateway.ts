@@ -1,8 +1,9 @@
-/** `isthmus gateway`: registers a mesh gateway, runs it, and deregisters it on a normal exit. */
-import type { Command } from 'commander'
+/** `isthmus gateway`: registers a gateway of any kind, runs it, and deregisters it on a normal exit. */
+import { Option, type Command } from 'commander'
 import { hostPort } from '../lib/address.ts'
 import { encode } from '../lib/shape.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
+import { isEdgeKind } from '../mesh/edge/listener.ts'
 import { ServiceDefinition } from '../mesh/service.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import { checkListenable, parseHostPort, type HostPort } from './address.ts'
@@ -15,10 +16,14 @@ import { chooseRegistration, isElsewhere } from './registration/choose.ts'
 import { NodeRegistration } from './registration/node-registration.ts'
 import type { Registration } from './registration/registration.ts'
 
+const kinds = ['mesh', 'ingress', 'api', 'terminating'] as const
+const checkNames = { mesh: 'Mesh', ingress: 'Ingress', api: 'API', terminating: 'Terminating' } as const
+
 interface GatewayFlags extends ProxyFlags {
   address?: HostPort
   wanAddress?: HostPort
-  name: string
+  kind: (typeof kinds)[number]
+  name?: string
   lanOnWan?: boolean
   service?: string
   node?: string
@@ -26,18 +31,16 @@ interface GatewayFlags extends ProxyFlags {
 }
 
 export function registerGateway(program: Command, context: CliContext): void {
-  const command = agentCommand<GatewayFlags>(program, 'gateway', 'Register and run a mesh gateway', context, async ({ client, flags }) => {
+  const command = agentCommand<GatewayFlags>(program, 'gateway', 'Register and run a gateway', context, async ({ client, flags }) => {
     const { address, service, lanOnWan = false } = flags
+    const kind = `${flags.kind}-gateway` as const
+    if (kind !== 'mesh-gateway' && (flags.wanAddress !== undefined || lanOnWan))
+      throw new CliError('--wan-address and --lan-on-wan are for --kind mesh')
     if ((address === undefined) === (service === undefined)) throw new CliError('give either --address HOST:PORT or --service FILE')
     const registration =
       service === undefined
         ? fromFlags(flags, client)
-        : await chooseRegistration(
-            { file: service, kind: 'gateway', inherits: inheritsSockets() },
-            { ...flags, address: undefined },
-            client,
-            context,
-          )
+        : await chooseRegistration({ file: service, kind, inherits: inheritsSockets() }, { ...flags, address: undefined }, client, context)
     await runProxy(flags, {
       name: `gateway ${registration.proxyId}${address ? ` on ${hostPort(address.host, address.port)}` : ''}`,
       registration,
@@ -47,37 +50,52 @@ export function registerGateway(program: Command, context: CliContext): void {
       },
       async start(sockets, admin, logger) {
         // Loaded only here, so that other commands start faster.
-        const { startGateway } = await import('../proxy/mesh-gateway.ts')
         const { proxyId, agent, report } = registration
-        const { cacheDir } = flags
-        return startGateway({ proxyId, agent, admin, cacheDir, sockets, logger, lanOnWan, report, onUnknown: () => registration.again() })
+        const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
+        if (isEdgeKind(kind)) return (await import('../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind })
+        if (kind === 'terminating-gateway') throw new CliError('this version has no terminating gateway')
+        return (await import('../proxy/mesh-gateway.ts')).startGateway({ ...options, lanOnWan })
       },
     })
   })
   withProxyFlags(
     command
-      .option('--address <host:port>', 'address on which it listens for this cluster', parseHostPort)
+      .addOption(new Option('--kind <kind>', 'between clusters, into the mesh, or out of it').choices(kinds).default('mesh'))
+      .option(
+        '--address <host:port>',
+        'address on which it listens for this cluster; for ingress and api, the port is that of its health check',
+        parseHostPort,
+      )
       .option('--wan-address <host:port>', 'address for peers; default: --address', parseHostPort)
-      .option('--name <name>', 'name and id of the service', 'mesh-gateway')
+      .option('--name <name>', 'name and id of the service; default: KIND-gateway')
       .option('--service <file>', 'file that defines the gateway as a service, instead of --address')
       .option('--node <name>', 'register it on a node of its own, with this name; a gateway whose agent is on another host always has one')
       .option('--lan-on-wan', 'serve internal and imported names on the WAN address too'),
   )
 }
 
-function fromFlags({ name, address, wanAddress, cacheDir, node }: GatewayFlags, client: AgentClient): Registration {
+function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
+  const kind = `${flags.kind}-gateway` as const
+  const { name = kind, address, wanAddress, cacheDir, node } = flags
   const { host, port } = address!
   const lan = { address: host, port }
   // Reports the gateway's health to others. A gateway that disappeared without deregistering is removed after 6 hours.
   const check: CheckDefinition = {
-    name: 'Mesh Gateway Listening',
+    name: `${checkNames[flags.kind]} Gateway Listening`,
     tcp: hostPort(host, port),
     intervalMs: 2000,
     timeoutMs: 1000,
     deregisterCriticalServiceAfterMs: 6 * 3_600_000,
   }
   const wan = wanAddress ? { address: wanAddress.host, port: wanAddress.port } : lan
-  const definition: ServiceDefinition = { kind: 'mesh-gateway', id: name, name, ...lan, taggedAddresses: { lan, wan }, check }
+  const definition: ServiceDefinition = {
+    kind,
+    id: name,
+    name,
+    ...lan,
+    ...(kind === 'mesh-gateway' && { taggedAddresses: { lan, wan } }),
+    check,
+  }
   if (node !== undefined || isElsewhere(client))
     return new NodeRegistration({
       definition,

@@ -18,6 +18,7 @@ import type { Picker } from './balance/picker.ts'
 import { isHashing, pickerOf } from './balance/policy.ts'
 import { RequestHash } from './balance/request-hash.ts'
 import { RoundRobin } from './balance/round-robin.ts'
+import type { EdgeListener } from './edge/listener.ts'
 import { isHttpLike } from './protocol.ts'
 import { compileRoutes } from './gateway-routes.ts'
 import { Memo } from './memo.ts'
@@ -111,6 +112,8 @@ export interface SidecarPlan {
   chains: ReadonlyMap<string, ChainPlan>
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
+  /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
+  listeners: readonly EdgeListener[]
   problems: readonly string[]
   /** Used by the next compilation. */
   memo: Memo
@@ -217,6 +220,7 @@ class Compiler {
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
+      listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
       problems: this.#problems,
       memo: this.#memo,
     }
@@ -302,7 +306,8 @@ class Compiler {
     const self = this.#self
     const intentions = valueOf(this.#resources, 'intentions', self.service)
     // A missing list is not an empty one: without it, all callers are denied.
-    if (intentions === undefined) this.#problems.push(`intentions ${self.service}: missing; every caller is denied`)
+    if (intentions === undefined && self.kind === 'sidecar')
+      this.#problems.push(`intentions ${self.service}: missing; every caller is denied`)
     const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
     const httpLike = isHttpLike(self.protocol)
     const peers = inbound.map(({ peer, trustDomain, exportedPartition }) => [peer, { trustDomain, exportedPartition }] as const)

@@ -4,7 +4,8 @@
  */
 import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from './balance/config.ts'
-import { tokenLocation } from './config/jwt-provider.ts'
+import { JwtProviderResource } from './config/jwt-provider.ts'
+import { EdgeListener } from './edge/listener.ts'
 import { MetricsSettings } from './config/metrics-settings.ts'
 import { AccessLogs, ExposePath } from './proxy-settings.ts'
 import { IntentionSource, JwtRequirement } from './config/intention-entry.ts'
@@ -13,12 +14,14 @@ import { peerWays } from './peer-way.ts'
 import { Locality } from './node.ts'
 import { Tracing } from './records/tracing-settings.ts'
 
+export { JwtProviderResource }
+
 const address = z.object({ address: z.string(), port: z.number().int() })
 
 /** The proxy's identity and how it serves its app. Gateways have no app and no intentions. */
 export const Self = z.object({
   proxyId: z.string(),
-  kind: z.enum(['sidecar', 'mesh-gateway']),
+  kind: z.enum(['sidecar', 'mesh-gateway', 'ingress-gateway', 'api-gateway', 'terminating-gateway']),
   /** The service behind the proxy (`web`), or the gateway's own service name. */
   service: z.string(),
   serviceId: z.string(),
@@ -28,6 +31,8 @@ export const Self = z.object({
   isTemporary: z.boolean().optional(),
   /** The URI that its certificate must contain. */
   spiffeId: z.string(),
+  /** Ingress gateways that show their certificate to clients: the host names that it must contain, too. */
+  dnsNames: z.array(z.string()).optional(),
   protocol: z.string(),
   /** Where it listens: the sidecar's public port, or the gateway's LAN address. */
   listen: address,
@@ -140,19 +145,6 @@ export const ChainResource = z.object({
 })
 export type ChainResource = z.infer<typeof ChainResource>
 
-/** A provider of tokens that intentions refer to. Resource name: the provider's. */
-export const JwtProviderResource = z.object({
-  issuer: z.string(),
-  audiences: z.array(z.string()),
-  locations: z.array(tokenLocation),
-  clockSkewSeconds: z.number(),
-  /** The header in which the app receives the claims of a valid token, in base64url. Values sent by callers are removed. */
-  forwarding: z.object({ header: z.string(), pad: z.boolean() }).optional(),
-  /** A JSON web key set in base64; empty if the keys are elsewhere. */
-  jwks: z.string(),
-})
-export type JwtProviderResource = z.infer<typeof JwtProviderResource>
-
 export const Endpoint = z.object({
   id: z.string(),
   address: z.string(),
@@ -227,6 +219,7 @@ const kinds = {
   imported: SniRoute,
   'peer-server': SniRoute,
   reverse: Reverse,
+  listener: EdgeListener,
 } as const
 export const resourceKinds = kinds
 export type ResourceKind = keyof typeof kinds

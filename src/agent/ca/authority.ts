@@ -192,7 +192,7 @@ export class CertificateAuthority {
   }
 
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
-  async signCsr(csrPem: string, expectUri: string): Promise<SignedLeaf> {
+  async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = []): Promise<SignedLeaf> {
     this.#limiter.take()
     const { uri, publicKey } = readSigningRequest(csrPem)
     const lower = uri.replace(/^spiffe:\/\/[^/]*/i, host => host.toLowerCase())
@@ -206,7 +206,7 @@ export class CertificateAuthority {
       throw new MeshError('bad-request', `SPIFFE ID in CSR from a different datacenter: ${identity.datacenter}, we are ${this.#datacenter}`)
     }
     if (lower !== expectUri) throw new MeshError('bad-request', `SPIFFE ID in CSR is not the requester's own: ${uri}`)
-    return this.#sign({ spiffeId: expectUri, publicKey })
+    return this.#sign({ spiffeId: expectUri, publicKey, dnsNames })
   }
 
   /**

@@ -128,6 +128,7 @@ const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly str
   ['acl/token/', 'all'],
   ['acl/auth-method/', ['config']],
   ['query/', ['token']],
+  ['config/inline-certificate/', ['privateKey']],
   ['check/', ['definition.header', 'definition.body']],
   ['local-token/', 'all'],
   ['local/', ['definition.header', 'definition.body', 'definition.token']],

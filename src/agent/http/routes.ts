@@ -11,6 +11,7 @@ import { configRoutes } from './endpoints/config-entries.ts'
 import { connectRoutes } from './endpoints/connect.ts'
 import { coordinateRoutes } from './endpoints/coordinate.ts'
 import { discoveryChainRoutes } from './endpoints/discovery-chain.ts'
+import { edgeKeyRoutes } from './endpoints/edge-keys.ts'
 import { eventRoutes } from './endpoints/event.ts'
 import { federationRoutes } from './endpoints/federation.ts'
 import { healthRoutes } from './endpoints/health.ts'
@@ -59,6 +60,7 @@ export const routes: readonly Route[] = [
   ...uiRoutes,
   ...federationRoutes,
   ...internalRoutes,
+  ...edgeKeyRoutes,
   ...aclRoutes,
   openApiRoute(() => routes),
   ...whyRoutes,

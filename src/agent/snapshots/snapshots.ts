@@ -5,6 +5,7 @@
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { Resource, Self, SnapshotLine } from '../../mesh/snapshot.ts'
@@ -13,6 +14,7 @@ import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { snapshotDigest } from '../../wire/snapshot-digest.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Changed, Reading, Subscription } from '../catalog/topics.ts'
+import { addEdgeGateway } from './edge-gateway.ts'
 import { addGateway } from './gateway.ts'
 import { MissingRules } from './missing-rules.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
@@ -31,6 +33,7 @@ export function resourcesFor(
 ): { found: boolean; reading: Reading<Resource[]> } {
   const instance = builder.part(part => proxyInstance(proxyId, part, context))
   if (instance?.service.kind === 'mesh-gateway') addGateway(instance, builder, context)
+  else if (instance !== undefined && isEdgeKind(instance.service.kind)) addEdgeGateway(instance, builder, context)
   else if (instance !== undefined) addSidecar(instance, builder, context)
   return { found: instance !== undefined, reading: builder.finish() }
 }
@@ -42,6 +45,7 @@ function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: Snaps
   if (service === undefined) return undefined
   const isHere = (each: CheckServiceNode) => each.service.id === proxyId && each.node.node.toLowerCase() === node.toLowerCase()
   if (service.kind === 'mesh-gateway') return builder.read(tables.gateways()).find(isHere)
+  if (isEdgeKind(service.kind)) return builder.read(tables.instances(service.service)).find(isHere)
   if (service.kind !== 'connect-proxy' || !service.proxy.destinationServiceName) return undefined
   return builder.read(tables.connectInstances(service.proxy.destinationServiceName)).find(isHere)
 }

@@ -1,5 +1,6 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
 import { aggregateStatus } from '../../mesh/check.ts'
+import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import { sidecarSuffix } from '../../wire/peer-stream.ts'
@@ -14,7 +15,7 @@ export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>
 }
 
 export function isProxy(kind: string | undefined): boolean {
-  return kind === 'connect-proxy' || kind === 'mesh-gateway'
+  return kind === 'connect-proxy' || kind === 'mesh-gateway' || isEdgeKind(kind)
 }
 
 export function proxyNames(node: string, { id, kind, service, proxy }: NodeService): RefusedProxy {

@@ -5,6 +5,7 @@ import type { AgentClient } from '../client.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
 import { definedChecks } from '../../mesh/registration.ts'
 import { isTypical, type ServiceDefinition } from '../../mesh/service.ts'
+import type { Self } from '../../mesh/snapshot.ts'
 import { CliError, type CliContext } from '../context.ts'
 import { refuseRunning, registrationOf } from './agent-registration.ts'
 import { NodeRegistration } from './node-registration.ts'
@@ -12,7 +13,7 @@ import type { PlaceFlags } from './place-flags.ts'
 import type { Registration } from './registration.ts'
 import { proxyIdOf, readService } from './service-file.ts'
 
-export type ProxyKind = 'sidecar' | 'gateway'
+export type ProxyKind = Self['kind']
 
 /** True if the service gets a node of its own. `--http-addr` names a server; without it, the agent of this host is asked, wherever that listens. */
 export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: AgentClient): boolean {
@@ -25,12 +26,13 @@ async function addressOf(client: AgentClient): Promise<string | undefined> {
   return self?.Member?.Addr || undefined
 }
 
-function problemOf({ name, kind }: ServiceDefinition, wanted: ProxyKind): string | undefined {
+function problemOf({ name, kind = '' }: ServiceDefinition, wanted: ProxyKind): string | undefined {
   if (isTypical(kind))
-    return wanted === 'sidecar' ? undefined : `${name} is no mesh gateway; run its sidecar: isthmus sidecar --service FILE`
-  if (kind === 'mesh-gateway')
-    return wanted === 'gateway' ? undefined : `${name} is a mesh gateway; run it with isthmus gateway --service FILE`
-  return `${name} is a ${kind}, and only services and mesh gateways can be run`
+    return wanted === 'sidecar' ? undefined : `${name} is no ${wanted.replace('-', ' ')}; run its sidecar: isthmus sidecar --service FILE`
+  const short = /^(mesh|ingress|api|terminating)-gateway$/.exec(kind)?.[1]
+  if (short === undefined) return `${name} is a ${kind}, and only services and gateways can be run`
+  const command = `isthmus gateway ${short === 'mesh' ? '' : `--kind ${short} `}--service FILE`
+  return wanted === kind ? undefined : `${name} is ${/^[ai]/.test(short) ? 'an' : 'a'} ${short} gateway; run it with ${command}`
 }
 
 /** What an agent would do for its checks. */

@@ -28,6 +28,7 @@ export function readPermissions(kind: ConfigEntryKind, name: string): Permission
     case 'http-route':
     case 'tcp-route':
     case 'inline-certificate':
+    case 'file-system-certificate':
       return [{ resource: 'mesh', access: 'read' }]
   }
 }

@@ -6,10 +6,11 @@ import * as z from 'zod'
 import { multiError, type ErrorCode } from '../../lib/errors.ts'
 import { decode, duration, type DecodeIssue } from '../../lib/shape.ts'
 import { indexes, opaque } from './entry-members.ts'
-import { ApiGateway, HttpRoute, IngressGateway, InlineCertificate, TcpRoute, TerminatingGateway } from './gateway-entry.ts'
+import { ApiGateway, FileSystemCertificate, HttpRoute, IngressGateway, InlineCertificate, TcpRoute } from './gateway-entry.ts'
 import { ServiceIntentions } from './intention-entry.ts'
 import { JwtProvider } from './jwt-provider.ts'
 import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry.ts'
+import { TerminatingGateway } from './terminating-entry.ts'
 import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
 
 export const UpstreamLimits = z.object({
@@ -145,6 +146,7 @@ export const configEntryKinds = {
   'http-route': HttpRoute,
   'tcp-route': TcpRoute,
   'inline-certificate': InlineCertificate,
+  'file-system-certificate': FileSystemCertificate,
 } as const
 export type ConfigEntryKind = keyof typeof configEntryKinds
 export type EntryOf<K extends ConfigEntryKind> = z.infer<(typeof configEntryKinds)[K]>

@@ -2,9 +2,10 @@
 import { auditMeta, auditNote } from '../intention-sources.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import { notServedYet } from './gateway-entry.ts'
-import type { JwtProvider } from './jwt-provider.ts'
+import { providerNotes } from './jwt-provider.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import type { ServiceRouter } from './routing-entry.ts'
+import { terminatingNotes } from './terminating-entry.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
 
@@ -14,6 +15,7 @@ const maxNameNotes = 5
 export function entryNotes(entry: ConfigEntry): string[] {
   const kind = notServedYet(entry.kind)
   if (kind !== undefined) return [kind]
+  if (entry.kind === 'terminating-gateway') return terminatingNotes(entry)
   if (entry.kind === 'service-intentions')
     return [...(entry.meta?.[auditMeta] === 'true' ? [auditNote(entry.name)] : []), ...intentionNameNotes(entry)]
   const notes =
@@ -85,15 +87,6 @@ function meshNotes({ tls, http, transparentProxy }: Mesh): Row[] {
     ]),
     ['HTTP.SanitizeXForwardedClientCert', http?.sanitizeXForwardedClientCert, 'apps always get the header'],
     ['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent],
-  ]
-}
-
-function providerNotes({ jsonWebKeySet, cacheConfig }: JwtProvider): Row[] {
-  const keys = 'keys are not fetched, and no token of this provider is valid; put them into JSONWebKeySet.Local.JWKS'
-  return [
-    ['JSONWebKeySet.Remote', jsonWebKeySet?.remote, keys],
-    ['JSONWebKeySet.Local.Filename', jsonWebKeySet?.local?.filename, keys],
-    ['CacheConfig', cacheConfig?.size, 'the size of the cache is fixed'],
   ]
 }
 

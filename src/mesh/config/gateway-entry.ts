@@ -1,7 +1,4 @@
-/**
- * Config entries of gateways and routes that are stored but not served yet. They are checked with Consul's texts and can be read back, so
- * that tools that write them keep working; `notServedYet` is the warning that writing one returns.
- */
+/** The config entries of ingress and API gateways, their routes and their certificates. mesh/edge makes listeners of them. */
 import * as z from 'zod'
 import { HeaderModifiers, indexes, opaque, opaqueWithDurations, struct } from './entry-members.ts'
 
@@ -52,25 +49,6 @@ export const IngressGateway = z.object({
   ...indexes,
 })
 export type IngressGateway = z.infer<typeof IngressGateway>
-
-export const TerminatingGateway = z.object({
-  kind: z.literal('terminating-gateway'),
-  name: z.string().default(''),
-  services: z
-    .array(
-      z.object({
-        name: z.string().default(''),
-        caFile: z.string().optional(),
-        certFile: z.string().optional(),
-        keyFile: z.string().optional(),
-        sni: z.string().optional(),
-      }),
-    )
-    .nullable()
-    .default(null),
-  ...indexes,
-})
-export type TerminatingGateway = z.infer<typeof TerminatingGateway>
 
 const reference = z.object({ kind: z.string().default(''), name: z.string().default(''), sectionName: z.string().default('') })
 const status = z.object({ conditions: z.array(opaque).nullable().default(null) })
@@ -156,7 +134,7 @@ export const TcpRoute = z.object({
 })
 export type TcpRoute = z.infer<typeof TcpRoute>
 
-/** Never stored: nothing serves it, and its private key should not be kept without need. */
+/** Its private key is stored sealed, and no read returns it. */
 export const InlineCertificate = z.object({
   kind: z.literal('inline-certificate'),
   name: z.string().default(''),
@@ -166,95 +144,13 @@ export const InlineCertificate = z.object({
 })
 export type InlineCertificate = z.infer<typeof InlineCertificate>
 
-const unserved: ReadonlySet<string> = new Set(['ingress-gateway', 'terminating-gateway', 'api-gateway', 'http-route', 'tcp-route'])
+/** `certificate` and `privateKey` are paths on the host of the gateway. */
+export const FileSystemCertificate = InlineCertificate.extend({ kind: z.literal('file-system-certificate') })
+export type FileSystemCertificate = z.infer<typeof FileSystemCertificate>
 
-/** The warning for an entry of this kind; undefined if the kind is served. */
-export function notServedYet(kind: string): string | undefined {
-  return unserved.has(kind) ? `entries of kind ${JSON.stringify(kind)} are stored, but this version serves nothing by them` : undefined
-}
+/** In the Meta of an api-gateway: its HTTP listeners without TLS redirect every request to HTTPS on this port. */
+export const redirectMeta = 'isthmus_redirect_to_https'
 
-type Checked = IngressGateway | TerminatingGateway | ApiGateway | HttpRoute | TcpRoute | InlineCertificate
-
-export function checkGatewayEntry(entry: Checked): string | undefined {
-  if (entry.name === '') return 'Name is required'
-  switch (entry.kind) {
-    case 'ingress-gateway':
-      return first(ingressProblems(entry))
-    case 'terminating-gateway':
-      return first(terminatingProblems(entry))
-    case 'api-gateway':
-      return first(apiGatewayProblems(entry))
-    case 'inline-certificate':
-      return certificateProblem(entry)
-    case 'http-route':
-    case 'tcp-route':
-      return undefined
-  }
-}
-
-function first(problems: Iterable<string>): string | undefined {
-  for (const problem of problems) return problem
+export function notServedYet(_kind: string): string | undefined {
   return undefined
-}
-
-const ingressProtocols = new Set(['tcp', 'http', 'http2', 'grpc'])
-
-function* ingressProblems({ listeners }: IngressGateway): Iterable<string> {
-  const ports = new Set<number>()
-  for (const { port, protocol, services } of listeners ?? []) {
-    const at = `(listener on port ${port})`
-    if (ports.has(port)) yield `port ${port} declared on two listeners`
-    ports.add(port)
-    if (!ingressProtocols.has(protocol)) {
-      yield `protocol must be 'tcp', 'http', 'http2', or 'grpc'. '${protocol}' is an unsupported protocol`
-    }
-    if (services.length === 0) yield `No service declared for listener with port ${port}`
-    if (protocol === 'tcp' && services.length > 1) {
-      yield `Multiple services per listener are only supported for L7 protocols, 'http', 'grpc' and 'http2' ${at}`
-    }
-    const names = new Set<string>()
-    const declared = new Set<string>()
-    for (const { name, hosts } of services) {
-      if (protocol === 'tcp' && name === '*') yield `Wildcard service name is only valid for protocol = 'http' ${at}`
-      if (protocol === 'tcp' && hosts?.length) yield `Associating hosts to a service is not supported for the tcp protocol ${at}`
-      if (name === '') yield `Service name cannot be blank ${at}`
-      if (name === '*' && hosts?.length) yield `Associating hosts to a wildcard service is not supported ${at}`
-      if (names.has(name)) yield `Service ${name} cannot be added multiple times ${at}`
-      names.add(name)
-      for (const host of hosts ?? []) {
-        if (declared.has(host)) yield `Hosts must be unique within a specific listener ${at}`
-        declared.add(host)
-      }
-    }
-  }
-}
-
-function* terminatingProblems({ services }: TerminatingGateway): Iterable<string> {
-  const names = new Set<string>()
-  for (const { name, certFile = '', keyFile = '' } of services ?? []) {
-    if (name === '') yield 'Service name cannot be blank.'
-    if (names.has(name)) yield `Service ${JSON.stringify(name)} was specified more than once within a namespace`
-    names.add(name)
-    if ((certFile === '') !== (keyFile === '')) {
-      yield `Service ${JSON.stringify(name)} must have a CertFile, CAFile, and KeyFile specified for TLS origination`
-    }
-  }
-}
-
-function* apiGatewayProblems({ listeners }: ApiGateway): Iterable<string> {
-  if (listeners.length === 0) yield 'api gateway must have at least one listener'
-  const names = new Set<string>()
-  for (const { name, port, protocol } of listeners) {
-    if (names.has(name)) yield `found multiple listeners with the name ${JSON.stringify(name)}`
-    names.add(name)
-    if (protocol !== '' && protocol !== 'http' && protocol !== 'tcp') yield `unsupported listener protocol: ${JSON.stringify(protocol)}`
-    if (port < 1 || port > 65535) yield `listener port ${port} not in the range 1-65535`
-  }
-}
-
-function certificateProblem({ certificate, privateKey }: InlineCertificate): string {
-  if (!/-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\S]+-----END [A-Z ]*PRIVATE KEY-----/.test(privateKey))
-    return 'failed to parse private key PEM'
-  if (!/-----BEGIN CERTIFICATE-----[\s\S]+-----END CERTIFICATE-----/.test(certificate)) return 'failed to parse certificate PEM'
-  return 'inline-certificate is not supported by this version, so its private key is not stored; keep it where it is used'
 }

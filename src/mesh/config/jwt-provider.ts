@@ -6,7 +6,6 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { indexes, opaqueWithDurations } from './entry-members.ts'
 import { isEditable } from '../match/header-edit.ts'
-import type { JwtProviderResource } from '../snapshot.ts'
 
 /** Where a request carries the token. */
 export const tokenLocation = z.object({
@@ -42,6 +41,19 @@ export const JwtProvider = z.object({
   ...indexes,
 })
 export type JwtProvider = z.infer<typeof JwtProvider>
+
+/** A provider of tokens that intentions refer to. Resource name: the provider's. */
+export const JwtProviderResource = z.object({
+  issuer: z.string(),
+  audiences: z.array(z.string()),
+  locations: z.array(tokenLocation),
+  clockSkewSeconds: z.number(),
+  /** The header in which the app receives the claims of a valid token, in base64url. Values sent by callers are removed. */
+  forwarding: z.object({ header: z.string(), pad: z.boolean() }).optional(),
+  /** A JSON web key set in base64; empty if the keys are elsewhere. */
+  jwks: z.string(),
+})
+export type JwtProviderResource = z.infer<typeof JwtProviderResource>
 
 /** Consul's default. */
 export const defaultClockSkewSeconds = 30
@@ -91,4 +103,14 @@ function checkRemote(uri: string): string | undefined {
   // As Go's url.ParseRequestURI: an absolute URI, or a path from the root.
   if (/^[A-Za-z][A-Za-z0-9+.-]*:\S*$/.test(uri) || /^\/\S*$/.test(uri)) return undefined
   return `Remote JWKS URI is invalid: parse ${JSON.stringify(uri)}: invalid URI for request, uri: ${uri}`
+}
+
+/** Settings without effect: the name, its value, and what happens instead. */
+export function providerNotes({ jsonWebKeySet, cacheConfig }: JwtProvider): [string, unknown, string][] {
+  const keys = 'keys are not fetched, and no token of this provider is valid; put them into JSONWebKeySet.Local.JWKS'
+  return [
+    ['JSONWebKeySet.Remote', jsonWebKeySet?.remote, keys],
+    ['JSONWebKeySet.Local.Filename', jsonWebKeySet?.local?.filename, keys],
+    ['CacheConfig', cacheConfig?.size, 'the size of the cache is fixed'],
+  ]
 }

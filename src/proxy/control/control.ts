@@ -251,7 +251,7 @@ export class Control {
       this.#rejectSnapshot('internal', `the agent's snapshot cannot be compiled: ${messageOf(error)}`)
       return
     }
-    if (!plan || (plan.kind === 'sidecar') !== (kind === 'sidecar')) {
+    if (!plan || plan.self.kind !== kind) {
       const problem = 'the agent has this proxy registered as another kind; register it as the kind that was started'
       logger.error({ revision, wanted: kind }, problem)
       this.#rejectSnapshot('invalid', `${this.#options.proxyId} is no ${kind}: ${problem}`)
@@ -282,7 +282,7 @@ export class Control {
     const local = resources.get(resourceKey({ kind: 'roots', name: names.localRoots }))?.value as Roots | undefined
     // A gateway that only forwards TLS needs no certificate.
     if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0)
-      this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [])
+      this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames)
     onChange(plan, this.#usableIdentity(plan))
   }
 

@@ -39,6 +39,7 @@ export class Leaf {
   #identity: ProxyIdentity | undefined
   #uri = ''
   #roots: readonly string[] = []
+  #dnsNames: readonly string[] = []
   /** The next scheduled request, and when it is due (monotonic). */
   #timer: Timer | undefined
   #dueMs = Infinity
@@ -66,11 +67,12 @@ export class Leaf {
     return this.#identity && outOfDate(this.#identity, this.#clock.nowMs())
   }
 
-  /** Sets the SPIFFE id of this proxy and the roots of its cluster. Called with every plan. */
-  setIdentity(uri: string, rootPems: readonly string[]): void {
+  /** Sets the SPIFFE id of this proxy, the roots of its cluster, and the host names that its certificate needs. Called with every plan. */
+  setIdentity(uri: string, rootPems: readonly string[], dnsNames: readonly string[] = []): void {
     const rootsChanged = this.#roots.join() !== rootPems.join()
     this.#uri = uri
     this.#roots = rootPems
+    this.#dnsNames = dnsNames
     if (!this.#isUsable()) this.#renewIn(0)
     else if (rootsChanged) {
       this.#renewalWanted = true
@@ -117,7 +119,10 @@ export class Leaf {
   #isUsable(): boolean {
     const identity = this.#identity
     if (identity === undefined || identity.uri !== this.#uri) return false
-    return isTrustedChain(readBundle([identity.certPem]), readBundle(this.#roots), this.#clock.nowMs())
+    const chain = readBundle([identity.certPem])
+    const named = chain[0]?.subjectAltName?.split(', ') ?? []
+    if (this.#dnsNames.some(name => !named.includes(`DNS:${name}`))) return false
+    return isTrustedChain(chain, readBundle(this.#roots), this.#clock.nowMs())
   }
 
   #renewIn(ms: number): void {

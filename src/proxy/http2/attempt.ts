@@ -1,8 +1,8 @@
 /** One attempt to send a request to an upstream. The stream reserved on the connection is released exactly once. */
-import type { Channel } from './channel.ts'
+import type { Carrier, CarrierStream } from './carrier.ts'
 import type { RequestFields } from './fields.ts'
 import type { Head } from './wire/session.ts'
-import type { EndedBy, Http2Stream, StreamOwner } from './wire/stream.ts'
+import type { EndedBy, StreamOwner } from './wire/stream.ts'
 
 export interface AttemptOwner {
   /** Called for each header list: interim responses, the final one, and trailers. */
@@ -15,21 +15,21 @@ export interface AttemptOwner {
 }
 
 export class Attempt implements StreamOwner {
-  readonly channel: Channel
+  readonly channel: Carrier
   /** All connections had recently reported an unreachable app. */
   readonly isLastResort: boolean
   /** Undefined if the connection accepts no more streams. Nothing was sent then. */
-  readonly stream: Http2Stream | undefined
+  readonly stream: CarrierStream | undefined
   /** Body bytes sent so far. */
   sentBytes = 0
   private readonly owner: AttemptOwner
 
   /** `end`: the request has no body. */
-  constructor(owner: AttemptOwner, channel: Channel, fields: RequestFields, end: boolean) {
+  constructor(owner: AttemptOwner, channel: Carrier, fields: RequestFields, end: boolean) {
     this.owner = owner
     this.channel = channel
     this.isLastResort = channel.isAvoided
-    this.stream = channel.session.request(fields.outgoing(), fields.sensitive, end, this)
+    this.stream = channel.request(fields, end, this)
     if (this.stream === undefined) channel.release()
   }
 

@@ -4,15 +4,18 @@
  */
 import type { Duplex } from 'node:stream'
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
+import type { Carrier, CarrierStream } from './carrier.ts'
+import type { RequestFields } from './fields.ts'
 import type { ChannelLimits, Http2Limits } from './limits.ts'
 import { isthmusHttp2 } from './alpn.ts'
 import { errorCode } from './wire/frames.ts'
 import { Http2Session } from './wire/session.ts'
+import type { StreamOwner } from './wire/stream.ts'
 
 /** Longer gaps between two checks are pauses of this process, in which it read nothing either. */
 const longestGapMs = 1000
 
-export class Channel extends PooledConnection<Channel> {
+export class Channel extends PooledConnection<Channel> implements Carrier {
   readonly isMultiplexed = true
   readonly stream: Duplex
   readonly session: Http2Session
@@ -62,6 +65,14 @@ export class Channel extends PooledConnection<Channel> {
   open(): Channel {
     this.begin()
     return this
+  }
+
+  get isClosing(): boolean {
+    return this.session.closing
+  }
+
+  request(fields: RequestFields, end: boolean, owner: StreamOwner): CarrierStream | undefined {
+    return this.session.request(fields.outgoing(), fields.sensitive, end, owner)
   }
 
   /** Gives a reserved stream back. */

@@ -10,7 +10,7 @@ import { isAppUnreached, unreachedFields } from '../http1/app-unreached.ts'
 import { InterimRate } from '../http1/interim-rate.ts'
 import { resetText } from '../http1/writer.ts'
 import { Attempt, type AttemptOwner } from './attempt.ts'
-import { Channel } from './channel.ts'
+import type { Carrier } from './carrier.ts'
 import type { HandledRequest, Http2RequestHandler } from './request-handler.ts'
 import { outgoingResponse, readResponse, trailersOf, type RequestFields, type ResponseHead } from './fields.ts'
 import type { Http2Limits } from './limits.ts'
@@ -255,7 +255,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.isFinished) return
     if (this.responseEnded && code === errorCode.noError) this.endResponse()
     else if (!this.answered)
-      this.attemptLost(code !== errorCode.refusedStream ? 'broken' : attempt.channel.session.closing ? 'draining' : 'refused')
+      this.attemptLost(code !== errorCode.refusedStream ? 'broken' : attempt.channel.isClosing ? 'draining' : 'refused')
     else if (connectionLost && this.fields.grpc) this.endGrpc('upstream-reset', 'the connection to the server ended')
     else
       this.fail(
@@ -287,13 +287,13 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.connectingAt = this.owner.nowMs()
     void got.then(made => {
       if (!this.isFinished && this.generation === generation) this.sendRequest(made)
-      else if (made instanceof Channel) made.release()
+      else if ('stream' in made) made.release()
     })
   }
 
   /** Sends the request on a reserved stream. */
-  private sendRequest(got: Channel | ConnectFailure): void {
-    if (!(got instanceof Channel)) {
+  private sendRequest(got: Carrier | ConnectFailure): void {
+    if (!('stream' in got)) {
       this.connectFailed(got)
       return
     }

@@ -7,7 +7,7 @@ import type { Socket } from 'node:net'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
-import type { Channel } from './channel.ts'
+import type { Carrier } from './carrier.ts'
 import type { EditableResponse, RequestFields } from './fields.ts'
 
 export interface Http2RequestHandler {
@@ -37,7 +37,7 @@ export interface HandledRequest {
    * Returns a connection with a reserved stream for the next attempt. `fresh`: the previous attempt broke, or got a response that is
    * retried.
    */
-  connect(fresh: boolean): Channel | ConnectFailure | Promise<Channel | ConnectFailure>
+  connect(fresh: boolean): Carrier | ConnectFailure | Promise<Carrier | ConnectFailure>
   /** Called before the final response head is forwarded. May edit it. */
   editResponse?(head: EditableResponse): void
   /** Returns whether the request is still allowed. Called when the plan has changed. */

@@ -9,6 +9,7 @@ import { serveHttp1, type ConnectFailure, type HttpConnection, type UpstreamStre
 import type { RequestHead } from '../http1/head.ts'
 import { noWebSockets, type Opened, type Refused } from '../http1/request-handler.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
+import type { Carrier } from '../http2/carrier.ts'
 import { Channel } from '../http2/channel.ts'
 import { serveHttp2 } from '../http2/connection.ts'
 import type { HandledRequest, Http2RequestHandler } from '../http2/request-handler.ts'
@@ -25,6 +26,12 @@ export interface OutboundHttp2Options extends OutboundOptions {
 }
 
 const connect: Acquire<Channel> = (upstream, attempts, fresh) => upstream.connectHttp2(fresh, attempts)
+
+/** For a request of HTTP/1.1. */
+export const connectTranslated: Acquire<UpstreamStream> = (upstream, attempts, fresh) => {
+  const got = connect(upstream, attempts, fresh)
+  return got instanceof Promise ? got.then(translated) : translated(got)
+}
 
 export class OutboundHttp2 {
   readonly #options: OutboundHttp2Options
@@ -56,11 +63,7 @@ export class OutboundHttp2 {
 
   /** Handles a client that speaks HTTP/1.1. Its requests are translated to HTTP/2. */
   #http1(client: Client): OutboundHttp1 {
-    const acquire: Acquire<UpstreamStream> = (upstream, attempts, fresh) => {
-      const got = connect(upstream, attempts, fresh)
-      return got instanceof Promise ? got.then(translated) : translated(got)
-    }
-    return new TranslatedHttp1(this.#options, client, acquire)
+    return new TranslatedHttp1(this.#options, client, connectTranslated)
   }
 }
 
@@ -76,11 +79,11 @@ function translated(got: Channel | ConnectFailure): UpstreamStream | ConnectFail
   return got instanceof Channel ? asHttp1(got) : got
 }
 
-class RoutedRequest extends OutboundRequest<Channel> implements HandledRequest {
+export class RoutedRequest extends OutboundRequest<Carrier> implements HandledRequest {
   readonly refused: HandledRequest['refused']
 
-  constructor(fields: RequestFields, startedMs: number, options: OutboundHttp2Options, client: Client) {
-    super(options, connect, client)
+  constructor(fields: RequestFields, startedMs: number, options: OutboundOptions, client: Client, acquire: Acquire<Carrier> = connect) {
+    super(options, acquire, client)
     this.refused = this.open(fields, startedMs)
   }
 

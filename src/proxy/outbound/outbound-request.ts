@@ -39,6 +39,22 @@ export interface OutboundHead extends RouteFacts, Hashable, EditableHead {
   retarget(target: string): void
 }
 
+/** With the members in which the two versions differ. */
+export interface AdmittedHead extends OutboundHead {
+  /** HTTP/1.1 only. */
+  readonly host?: string
+  readonly upgrade?: string
+}
+
+/** At an edge gateway: decides for each request what the other options are. */
+export interface Admission {
+  /** Where the rule of the request is written. */
+  readonly entry: string
+  /** Called before the request is routed. May edit it. */
+  admit(head: AdmittedHead): Refused | undefined
+  editResponse(head: EditableHead): void
+}
+
 export interface OutboundOptions {
   name: string
   /** Returns the router of the current plan. */
@@ -46,6 +62,7 @@ export interface OutboundOptions {
   requests: RequestTallies
   failures: FailureLog
   logger: Logger
+  admission?: Admission | undefined
 }
 
 /** Who sends the requests of a connection. */
@@ -101,10 +118,12 @@ export class OutboundRequest<S extends { stream: unknown }> {
     head.remove(xfccHeader)
     const { xfcc } = this.client
     if (xfcc !== undefined) head.append(xfccHeader, xfcc)
+    this.routed = this.upstream = undefined
+    const refused = this.options.admission?.admit(head)
+    if (refused !== undefined) return refused
     const router = this.options.router()
     const routed = router.route(head)
     this.routed = routed
-    this.upstream = undefined
     if (routed === undefined) return unrouted
     const { route, split } = routed
     this.router = router
@@ -137,19 +156,21 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const { route, split } = this.routed!
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head)
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head)
+    this.options.admission?.editResponse(head)
     if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
   }
 
   finished(outcome: Outcome): void {
     const { record, upstream } = this
-    record.route = this.routed?.route.entry ?? ''
+    record.route = this.options.admission?.entry ?? this.routed?.route.entry ?? ''
     record.upstream = upstream?.plan
     record.endpoint = this.attempts.endpoint
     if (outcome.source === 'upstream' && isUnreached(outcome.reason))
       record.cause = this.wasAppUnreached ? appUnreachable : upstream?.unreachedCause
     record.end(outcome)
-    if (outcome.source === 'upstream' || outcome.source === 'internal') {
-      const { name, failures } = this.options
+    const { name, failures } = this.options
+    // A request that an edge gateway has no rule for is no failure of the mesh.
+    if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, settings), record)
     }
     this.stream = this.tried = this.routed = this.head = undefined

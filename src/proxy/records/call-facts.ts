@@ -97,7 +97,7 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
     door,
     service,
     caller: door === 'outbound' ? service : callerName(record, plan),
-    destination: isInbound ? service : connection.upstream.replace('?peer=', '@'),
+    destination: isInbound ? service : connection.upstream.replace('?peer=', '@') || (upstream ? shown(upstream.resource) : ''),
     target: upstream ? targetName(upstream) : '',
     route: record.route,
     cluster: isInbound ? 'local_app' : (upstream?.resource.sni ?? ''),
@@ -134,6 +134,7 @@ function targetName({ resource }: UpstreamPlan): string {
 /** By the reason of an outcome. */
 const reasons: Readonly<Record<string, Reason>> = {
   denied: 'denied',
+  'malformed-request': 'malformed-request',
   'no-route': 'no-route',
   timeout: 'timeout',
   'request-timeout': 'timeout',

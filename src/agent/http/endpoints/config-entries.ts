@@ -1,9 +1,10 @@
 /** /v1/config: reads, writes and deletes config entries, with compare-and-set. */
+import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { mayReadEntry, readPermissions, writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import type { Caller } from '../caller.ts'
 import * as z from 'zod'
-import { MeshError } from '../../../lib/errors.ts'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
 import {
   absentKinds,
   type ConfigEntry,
@@ -12,10 +13,14 @@ import {
   isConfigEntryKind,
   parseConfigEntry,
 } from '../../../mesh/config/config-entry.ts'
+import { checkConfigEntry } from '../../../mesh/config/config-entry-check.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
+import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
 import { beginsChain } from '../../catalog/chains.ts'
 import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
+import { edgeNotes, shownEntry } from '../../catalog/edge-sources.ts'
+import { readTogether } from '../../catalog/read-set.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeConfigEntry } from './config-entry-json.ts'
 import { badRequest } from '../errors.ts'
@@ -40,15 +45,34 @@ async function write(call: Call): Promise<Reply> {
   if (!decoded.ok)
     throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
   call.caller.demandAll(writePermissions(decoded.value))
-  const notes = [...entryNotes(decoded.value), ...peerHashNotes(decoded.value, () => call.agent.tables.configEntries().value)]
-  const isWritten = await call.agent.configEntries.write(decoded.value, cas)
-  return json(isWritten, noteHeader([...notes, ...(isWritten ? subsetNotes(decoded.value, call) : [])]))
+  const entry = decoded.value
+  if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
+  const notes = [
+    ...entryNotes(entry),
+    ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
+    ...edgeNotes(entry, call.unfiltered),
+  ]
+  const isWritten = await call.agent.configEntries.write(entry, cas)
+  return json(isWritten, noteHeader([...notes, ...(isWritten ? subsetNotes(entry, call) : [])]))
 }
 
 function subsetNotes(entry: ConfigEntry, { agent, unfiltered }: Call): string[] {
   if (!beginsChain(entry.kind) || !('name' in entry)) return []
   const request = { service: entry.name, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
   return emptySubsetNotes(request, unfiltered, agent.tables)
+}
+
+function checkKeyPair({ certificate, privateKey }: InlineCertificate): void {
+  let fits: boolean
+  try {
+    fits = new X509Certificate(certificate).checkPrivateKey(createPrivateKey(privateKey))
+  } catch (error) {
+    throw new MeshError(
+      'invalid',
+      `failed to parse certificate or private key: ${messageOf(error)}; give both as PEM, the key without a password`,
+    )
+  }
+  if (!fits) throw new MeshError('invalid', 'tls: private key does not match public key')
 }
 
 async function read(call: Call): Promise<Reply> {
@@ -62,7 +86,11 @@ async function read(call: Call): Promise<Reply> {
   if (name === '') return list(call, known)
   const reading = await blockingRead(
     call,
-    () => (known === 'empty' ? { value: undefined, index: 1, topics: [] } : tables.configEntry(known.kind, name)),
+    () =>
+      readTogether(reads => {
+        const entry = known === 'empty' ? undefined : reads.read(tables.configEntry(known.kind, name))
+        return entry && shownEntry(entry, call.unfiltered, reads)
+      }),
     { kind: 'config' },
   )
   if (reading.value) return json(encodeConfigEntry(reading.value), metaHeaders(reading))
@@ -74,7 +102,10 @@ async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | und
   const { tables } = call.agent
   const reading = await blockingRead<ConfigEntry[]>(
     call,
-    () => (known === 'empty' ? { value: [], index: 1, topics: [] } : tables.configEntries(known?.kind)),
+    () =>
+      readTogether(reads =>
+        known === 'empty' ? [] : reads.read(tables.configEntries(known?.kind)).map(entry => shownEntry(entry, call.unfiltered, reads)),
+      ),
     { kind: 'config' },
   )
   const schema = known === undefined || known === 'empty' ? undefined : configEntryKinds[known.kind]

@@ -33,7 +33,7 @@ import { proxyNodeRoutes } from './proxy-nodes.ts'
 import { TapReport, type TapLine } from '../../../mesh/records/tap.ts'
 import { askedNode } from '../asked-agent.ts'
 
-const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
+export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
 
 /** The proxy that a request is about. */
 interface AskedProxy {
@@ -43,7 +43,7 @@ interface AskedProxy {
   isOwn: boolean
 }
 
-function proxyOf(asked: Asked): AskedProxy {
+export function proxyOf(asked: Asked): AskedProxy {
   const { agent, params, query } = asked
   const own = agent.config.nodeName
   const given = query.get(proxyNode) || askedNode(asked)
@@ -61,7 +61,7 @@ function unknownProxy(call: Call): MeshError {
 }
 
 /** The service whose permissions a proxy needs: the one that a sidecar belongs to; a gateway's own. */
-function serviceOfProxy(asked: Asked): string | undefined {
+export function serviceOfProxy(asked: Asked): string | undefined {
   const { proxyId, node } = proxyOf(asked)
   const proxy = asked.unfiltered.serviceOf(node, proxyId)
   return proxy && (proxy.proxy.destinationServiceName || proxy.service)
@@ -158,7 +158,7 @@ async function sign(call: Call): Promise<Reply> {
   const { proxyId, node } = proxyOf(call)
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
-  const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId)
+  const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames)
   call.agent.acl.denials.noteCertificate(self.value.proxyId, leaf.validBeforeMs)
   call.agent.traffic.reports.noteCertificate(proxyKey(node, proxyId), leaf.validBeforeMs)
   return json(

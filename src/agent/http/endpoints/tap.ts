@@ -47,7 +47,7 @@ function tap(call: Call): Reply {
     throw badRequest(`The path is not valid: write up to ${tapLimits.textLength} characters that begin with a slash, without a query`)
   const proxies = [...unfiltered.connectInstances(service).value, ...unfiltered.gateways().value].filter(
     ({ service: { kind, proxy, service: name } }) =>
-      (kind === 'connect-proxy' || kind === 'mesh-gateway') && isSameName(proxy.destinationServiceName || name, service),
+      (kind === 'connect-proxy' || kind?.endsWith('-gateway')) && isSameName(proxy.destinationServiceName || name, service),
   )
   if (proxies.length === 0)
     throw new MeshError(

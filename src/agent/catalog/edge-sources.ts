@@ -1,0 +1,59 @@
+/** Reads what the entries of ingress and API gateways refer to, and tells their state: as conditions to readers, and as notes to writers. */
+import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import type { Route } from '../../mesh/edge/binding.ts'
+import { gatewayConditions, isFault, routeConditions, type Condition } from '../../mesh/edge/conditions.ts'
+import { protocolProblem } from '../../mesh/edge/ingress.ts'
+import type { EdgeSources } from '../../mesh/edge/sources.ts'
+import { ReadSet } from './read-set.ts'
+import type { Tables } from './tables.ts'
+
+type EntryTables = Pick<Tables, 'configEntry' | 'configEntries' | 'protocol'>
+
+export function edgeSources(tables: EntryTables, reads: ReadSet): EdgeSources {
+  return {
+    protocolOf: service => reads.read(tables.protocol(service)),
+    certificate(kind, name) {
+      const inline = kind === 'file-system-certificate' ? undefined : reads.read(tables.configEntry('inline-certificate', name))
+      if (inline) return { source: 'inline', name: inline.name, certPem: inline.certificate }
+      const files = kind === 'inline-certificate' ? undefined : reads.read(tables.configEntry('file-system-certificate', name))
+      return files && { source: 'files', name: files.name, certFile: files.certificate, keyFile: files.privateKey }
+    },
+  }
+}
+
+export function allRoutes(tables: EntryTables, reads: ReadSet): Route[] {
+  return [...reads.read(tables.configEntries('http-route')), ...reads.read(tables.configEntries('tcp-route'))]
+}
+
+function conditionsOf(entry: ConfigEntry, tables: EntryTables, reads: ReadSet): Condition[] | undefined {
+  if (entry.kind === 'api-gateway') return gatewayConditions(entry, allRoutes(tables, reads), edgeSources(tables, reads))
+  if (entry.kind !== 'http-route' && entry.kind !== 'tcp-route') return undefined
+  return routeConditions(entry, name => reads.read(tables.configEntry('api-gateway', name)), edgeSources(tables, reads))
+}
+
+/** An entry as readers get it: with its present conditions, and without a private key. */
+export function shownEntry(entry: ConfigEntry, tables: EntryTables, reads: ReadSet): ConfigEntry {
+  if (entry.kind === 'inline-certificate') return { ...entry, privateKey: '' }
+  const conditions = conditionsOf(entry, tables, reads)
+  return conditions ? ({ ...entry, status: { conditions } } as ConfigEntry) : entry
+}
+
+/** What an entry that is being written does not serve yet, and why. */
+export function edgeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
+  const reads = new ReadSet()
+  if (entry.kind !== 'ingress-gateway') {
+    const faults = (conditionsOf(entry, tables, reads) ?? []).filter(isFault).slice(0, 1)
+    return faults.map(({ Message, Resource }) => `not served yet${Resource.Name ? ` at ${Resource.Name}` : ''}: ${Message}`)
+  }
+  const sources = edgeSources(tables, reads)
+  const listeners = entry.listeners ?? []
+  const protocols = listeners.flatMap(listener => listener.services.flatMap(({ name }) => protocolProblem(name, listener, sources) ?? []))
+  const named = [entry, ...listeners, ...listeners.flatMap(({ services }) => services)].flatMap(({ tls }) => tls?.sds?.certResource || [])
+  const missing = named.filter(name => sources.certificate('', name) === undefined)
+  return [
+    ...protocols.map(each => `not served yet: ${each}; set Protocol in its service-defaults`),
+    ...missing.map(
+      name => `no SDS server is asked: write an inline-certificate or a file-system-certificate with the name ${JSON.stringify(name)}`,
+    ),
+  ].slice(0, 5)
+}

@@ -1,0 +1,97 @@
+/** The resources of an ingress or API gateway: its listeners, and the services behind them, which it calls like a sidecar under its own name. */
+import { aggregateStatus } from '../../mesh/check.ts'
+import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
+import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
+import { apiListeners } from '../../mesh/edge/api-gateway.ts'
+import { ingressListeners, ingressNames } from '../../mesh/edge/ingress.ts'
+import type { EdgeListener } from '../../mesh/edge/listener.ts'
+import { numberOf } from '../../mesh/proxy-settings.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import { listenAddress, type CheckServiceNode } from '../../mesh/service.ts'
+import type { Self } from '../../mesh/snapshot.ts'
+import { serviceId } from '../../mesh/spiffe.ts'
+import { readChain } from '../catalog/chains.ts'
+import { allRoutes, edgeSources } from '../catalog/edge-sources.ts'
+import { addChain } from './chains.ts'
+import { localityOf } from './endpoints.ts'
+import { recordingOf } from './recording.ts'
+import { localRoots } from './roots.ts'
+import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+
+export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const { tables, datacenter, ca } = context
+  const { service: proxy } = instance
+  const ingress = proxy.kind === 'ingress-gateway' ? builder.read(tables.configEntry('ingress-gateway', proxy.service)) : undefined
+  const listeners = ingress ? listenersOfIngress(ingress, builder, context) : listenersOfApi(instance, builder, context)
+  localRoots(builder, context)
+  builder.add('self', proxy.id, selfOf(instance, listeners, builder, context))
+  for (const listener of listeners) builder.add('listener', String(listener.port), listener)
+  const client = builder.read(tables.configEntry('service-defaults', proxy.service))
+  const targets = listeners.flatMap(({ hosts }) => hosts.flatMap(({ rules }) => rules.flatMap(rule => rule.targets)))
+  for (const service of [...new Set(targets.map(each => each.service))].slice(0, snapshotLimits.maxUpstreams)) {
+    const upstream = {
+      destinationType: 'service',
+      destinationName: service,
+      meshGateway: {},
+      config: ingress && limitsOf(service, ingress),
+    }
+    builder.part(part => {
+      const compiled = part.read(readChain(tables, { service, datacenter, trustDomain: ca.trustDomain }))
+      if (compiled.ok) addChain(compiled.chain, undefined, { upstream, proxy, client, locality: localityOf(instance) }, part, context)
+    })
+  }
+}
+
+function listenersOfIngress(entry: IngressGateway, builder: SnapshotBuilder, { tables }: SnapshotContext): EdgeListener[] {
+  // A part, because every new instance touches the list of services, and few change its names.
+  const services = () =>
+    builder.part(part => [...part.read(tables.services()).keys()].filter(name => part.read(tables.connectInstances(name)).length > 0))
+  return ingressListeners(entry, { ...edgeSources(tables, builder), services })
+}
+
+function listenersOfApi({ service }: CheckServiceNode, builder: SnapshotBuilder, { tables }: SnapshotContext): EdgeListener[] {
+  const entry = service.kind === 'api-gateway' ? builder.read(tables.configEntry('api-gateway', service.service)) : undefined
+  return entry ? apiListeners(entry, allRoutes(tables, builder), edgeSources(tables, builder)) : []
+}
+
+/** As the Config of an upstream. A service on several listeners has one pool, with the limits of the first. */
+function limitsOf(service: string, { listeners, defaults }: IngressGateway): Record<string, unknown> {
+  const all = (listeners ?? []).flatMap(({ services }) => services)
+  const own = all.find(({ name }) => isSameName(name, service)) ?? all.find(({ name }) => name === '*')
+  const names = ['maxConnections', 'maxPendingRequests', 'maxConcurrentRequests'] as const
+  const limits = names.map(name => [name, own?.[name] || defaults?.[name]] as const).filter(([, value]) => value)
+  const check = own?.passiveHealthCheck ?? defaults?.passiveHealthCheck
+  return { ...(limits.length > 0 && { limits: Object.fromEntries(limits) }), ...(check && { passive_health_check: check }) }
+}
+
+function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], builder: SnapshotBuilder, context: SnapshotContext): Self {
+  const { tables, datacenter, ca } = context
+  const { service } = instance
+  const { config } = service.proxy
+  const metrics = metricsSettings(config, builder.read(tables.configEntry('proxy-defaults', 'global'))?.config)
+  const defaults = builder.read(tables.configEntry('service-defaults', service.service))
+  const dnsNames = ingressNames(listeners, datacenter)
+  return {
+    proxyId: service.id,
+    kind: service.kind as Self['kind'],
+    service: service.service,
+    serviceId: '',
+    datacenter,
+    trustDomain: ca.trustDomain,
+    ...(context.isTemporary && { isTemporary: true }),
+    spiffeId: serviceId(ca.trustDomain, datacenter, service.service),
+    ...(dnsNames.length > 0 && { dnsNames }),
+    protocol: 'tcp',
+    listen: listenAddress(instance),
+    lanNamesOnWan: false,
+    expose: [],
+    defaultAction: 'deny',
+    inboundPeers: [],
+    draining: aggregateStatus(instance.checks) === 'maintenance',
+    maxInboundConnections: numberOf(config?.['max_inbound_connections']) || defaults?.maxInboundConnections || 0,
+    localConnectTimeoutMs: 5000,
+    localRequestTimeoutMs: 15_000,
+    ...(metrics && { metrics }),
+    ...recordingOf(service, builder, context),
+  }
+}

@@ -1,0 +1,38 @@
+/** terminating-gateway entries: the services outside the mesh that a gateway calls for those in it. They are checked with Consul's texts. */
+import * as z from 'zod'
+import { indexes } from './entry-members.ts'
+
+export const TerminatingGateway = z.object({
+  kind: z.literal('terminating-gateway'),
+  name: z.string().default(''),
+  services: z
+    .array(
+      z.object({
+        name: z.string().default(''),
+        caFile: z.string().optional(),
+        certFile: z.string().optional(),
+        keyFile: z.string().optional(),
+        sni: z.string().optional(),
+      }),
+    )
+    .nullable()
+    .default(null),
+  ...indexes,
+})
+export type TerminatingGateway = z.infer<typeof TerminatingGateway>
+
+export function* terminatingProblems({ services }: TerminatingGateway): Iterable<string> {
+  const names = new Set<string>()
+  for (const { name, certFile = '', keyFile = '' } of services ?? []) {
+    if (name === '') yield 'Service name cannot be blank.'
+    if (names.has(name)) yield `Service ${JSON.stringify(name)} was specified more than once within a namespace`
+    names.add(name)
+    if ((certFile === '') !== (keyFile === '')) {
+      yield `Service ${JSON.stringify(name)} must have a CertFile, CAFile, and KeyFile specified for TLS origination`
+    }
+  }
+}
+
+export function terminatingNotes(_entry: TerminatingGateway): string[] {
+  return ['entries of kind "terminating-gateway" are stored, but this version serves nothing by them']
+}

@@ -1,0 +1,120 @@
+/** Finds the rule and the target of a request at a listener of an edge gateway: first the host, then the first rule of that host that matches. */
+import { compileHeaderEdit, type HeaderEdit } from '../match/header-edit.ts'
+import { byteString, judgePath } from '../match/path.ts'
+import { pathText } from '../match/text.ts'
+import type { RouteMatch } from '../config/routing-entry.ts'
+import { noRoute, RouteTable, type RouteFacts } from '../routing/route-table.ts'
+import type { Rewrite } from '../routing/routing.ts'
+import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule } from './listener.ts'
+
+export interface TargetPlan {
+  entry: string
+  service: string
+  weight: number
+  requestHeaders: readonly HeaderEdit[]
+  responseHeaders: readonly HeaderEdit[]
+  rewrite: Rewrite | undefined
+}
+
+export interface RulePlan {
+  targets: readonly TargetPlan[]
+  weight: number
+}
+
+interface HostPlan {
+  table: RouteTable
+  rules: readonly RulePlan[]
+}
+
+export class EdgeRoutes {
+  readonly #exact = new Map<string, HostPlan>()
+  /** Those that begin with `*`, then those that end with it; the longest first. */
+  readonly #wildcards: { text: string; isSuffix: boolean; host: HostPlan }[] = []
+
+  /** `problems` receives what cannot be compiled. */
+  constructor({ hosts }: Pick<EdgeListener, 'hosts'>, problems: string[]) {
+    let any: HostPlan | undefined
+    for (const each of hosts) {
+      const { name } = each
+      const host = compileHost(each, problems)
+      if (name === '*') any ??= host
+      else if (name.startsWith('*')) this.#wildcards.push({ text: name.slice(1), isSuffix: true, host })
+      else if (name.endsWith('*')) this.#wildcards.push({ text: name.slice(0, -1), isSuffix: false, host })
+      else if (!this.#exact.has(name)) this.#exact.set(name, host)
+    }
+    this.#wildcards.sort((a, b) => Number(b.isSuffix) - Number(a.isSuffix) || b.text.length - a.text.length)
+    if (any) this.#wildcards.push({ text: '', isSuffix: true, host: any })
+  }
+
+  rule(authority: string, facts: RouteFacts): RulePlan | undefined {
+    const host = this.#host(authority.toLowerCase())
+    const at = host ? host.table.match(facts) : noRoute
+    return at === noRoute ? undefined : host!.rules[at]
+  }
+
+  #host(authority: string): HostPlan | undefined {
+    const name = withoutPort(authority)
+    const exact = this.#exact.get(authority) ?? this.#exact.get(name)
+    if (exact) return exact
+    for (const { text, isSuffix, host } of this.#wildcards)
+      if (isSuffix ? name.endsWith(text) || authority.endsWith(text) : name.startsWith(text)) return host
+    return undefined
+  }
+}
+
+/** `random` is in [0, 1). Undefined for a rule without services. */
+export function chooseTarget({ targets, weight }: RulePlan, random: number): TargetPlan | undefined {
+  let left = random * weight
+  for (const target of targets) if ((left -= target.weight) < 0) return target
+  return undefined
+}
+
+/** Also without a final dot. */
+export function withoutPort(authority: string): string {
+  return authority.replace(/\.?(?::\d+)?$/, '')
+}
+
+const dotSegment = /(?:[/\\]|%2f|%5c)(?:\.|%2e){1,2}(?:[/\\;?]|%2f|%5c|$)/i
+
+export function hasDotSegment(path: string): boolean {
+  return dotSegment.test(path)
+}
+
+/** `/public/../admin` must not pass as a path under `/public`. Undefined for a path whose dot segments apps resolve in different ways. */
+export function withoutDotSegments(path: string): string | undefined {
+  return judgePath(path)?.normalised
+}
+
+function compileHost({ name, rules }: EdgeHost, problems: string[]): HostPlan {
+  const found: string[] = []
+  const matches = rules.map(({ match }) => routeMatchOf(match))
+  const host = { table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, found)) }
+  for (const problem of found) problems.push(`host ${name}: ${problem}`)
+  return host
+}
+
+export function routeMatchOf({ path, method, headers, query }: EdgeMatch): RouteMatch {
+  const condition = ({ name, match, value }: EdgeMatch['headers'][number]) => ({ name, [match]: match === 'present' ? true : value })
+  const key = { exact: 'pathExact', prefix: 'pathPrefix', regex: 'pathRegex' }[path.match]
+  return { [key]: path.value, methods: method === '' ? [] : [method], header: headers.map(condition), queryParam: query.map(condition) }
+}
+
+function compileRule({ entry, match: { path }, targets }: EdgeRule, problems: string[]): RulePlan {
+  const length = path.match === 'prefix' ? pathText(byteString(path.value)).length : Infinity
+  return {
+    weight: targets.reduce((sum, { weight }) => sum + weight, 0),
+    targets: targets.map(({ service, weight, requestHeaders, responseHeaders, rewrite }) => ({
+      entry,
+      service,
+      weight,
+      requestHeaders: requestHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
+      responseHeaders: responseHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
+      // Whatever is no part of a path would change the request line.
+      rewrite: rewrite === undefined ? undefined : { length, to: rewrite.replace(/[^!"$->@-~]+/gu, text => escaped(text)) },
+    })),
+  }
+}
+
+function escaped(text: string): string {
+  return [...new TextEncoder().encode(text)].map(byte => `%${byte.toString(16).toUpperCase().padStart(2, '0')}`).join('')
+}

@@ -1,0 +1,85 @@
+/** Turns an ingress-gateway entry into the listeners of its proxies. */
+import type { IngressGateway } from '../config/gateway-entry.ts'
+import { isHttpLike } from '../protocol.ts'
+import { isSameName } from '../service-name.ts'
+import type { EdgeCertificate, EdgeHost, EdgeListener, EdgeTls } from './listener.ts'
+import { anyRequest, type EdgeSources } from './sources.ts'
+
+type Listener = NonNullable<IngressGateway['listeners']>[number]
+export type IngressService = Listener['services'][number]
+
+export interface IngressSources extends EdgeSources {
+  /** The services in the mesh, for `*`. */
+  services(): readonly string[]
+}
+
+export function ingressListeners(entry: IngressGateway, sources: IngressSources): EdgeListener[] {
+  return (entry.listeners ?? []).map(listener => {
+    const tls = tlsOf(entry, listener, sources)
+    const hosts = servicesOf(listener, sources).flatMap(service => hostsOf(service, listener, entry))
+    return { port: listener.port, protocol: listener.protocol === 'tcp' ? 'tcp' : 'http', ...(tls && { tls }), hosts }
+  })
+}
+
+/** Why a listener does not serve a service that it names; undefined if it does. */
+export function protocolProblem(service: string, { protocol }: Listener, sources: EdgeSources): string | undefined {
+  const own = sources.protocolOf(service)
+  if (service === '*' || isHttpLike(own) === isHttpLike(protocol)) return undefined
+  return `service ${JSON.stringify(service)} has protocol ${JSON.stringify(own)}, which does not match defined listener protocol ${JSON.stringify(protocol)}`
+}
+
+function servicesOf(listener: Listener, sources: IngressSources): IngressService[] {
+  const named = listener.services.filter(({ name }) => name !== '*')
+  const wildcard = listener.services.find(({ name }) => name === '*')
+  const isOther = (name: string) => sources.protocolOf(name) === listener.protocol && !named.some(each => isSameName(each.name, name))
+  const others = wildcard
+    ? sources
+        .services()
+        .filter(isOther)
+        .map(name => ({ ...wildcard, name }))
+    : []
+  return [...named.filter(({ name }) => protocolProblem(name, listener, sources) === undefined), ...others]
+}
+
+function hostsOf({ name, hosts, requestHeaders, responseHeaders }: IngressService, listener: Listener, entry: IngressGateway): EdgeHost[] {
+  const target = {
+    service: name,
+    weight: 1,
+    requestHeaders: requestHeaders ? [requestHeaders] : [],
+    responseHeaders: responseHeaders ? [responseHeaders] : [],
+  }
+  const rules = [{ entry: `ingress-gateway/${entry.name}`, match: anyRequest, targets: [target] }]
+  const names = listener.protocol === 'tcp' ? ['*'] : hosts?.length ? hosts : [`${name}.ingress.*`]
+  return names.map(each => ({ name: each.toLowerCase(), rules }))
+}
+
+/** There is no server of secrets: `CertResource` names a certificate entry. */
+function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSources): EdgeTls | undefined {
+  const own = listener.tls
+  const resource = own?.sds?.certResource || entry.tls.sds?.certResource
+  const names = [resource, ...listener.services.map(({ tls }) => tls?.sds?.certResource)].filter(name => name !== undefined && name !== '')
+  // As in Consul, a listener cannot turn off what the gateway has turned on.
+  const isEnabled = entry.tls.enabled || own?.enabled === true
+  if (!isEnabled && names.length === 0) return undefined
+  const named = [...new Set(names as string[])].flatMap(name => sources.certificate('', name) ?? [])
+  const mesh: EdgeCertificate[] = isEnabled && !resource ? [{ source: 'mesh' }] : []
+  return {
+    certificates: [...mesh, ...named],
+    minVersion: own?.tlsMinVersion || entry.tls.tlsMinVersion || '',
+    maxVersion: own?.tlsMaxVersion || entry.tls.tlsMaxVersion || '',
+    cipherSuites: own?.cipherSuites ?? entry.tls.cipherSuites ?? [],
+  }
+}
+
+/**
+ * The names in the certificate that the cluster's CA signs for these listeners. Clients know agents and servers by certificates of the same CA, so
+ * their names are left out: addresses, `localhost`, and all under `consul` but for those of ingress.
+ */
+export function ingressNames(listeners: readonly EdgeListener[], datacenter: string): string[] {
+  const own = listeners.filter(({ tls }) => tls?.certificates.some(({ source }) => source === 'mesh'))
+  if (own.length === 0) return []
+  const hosts = own.flatMap(({ hosts }) => hosts.map(({ name }) => name.replace(/:\d+$/, '')))
+  const isPublic = (name: string) =>
+    /^(?:\*\.)?(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*$/.test(name) && !/\.consul$|^(?:server|\*)\.[^.]+\.consul\b/.test(name)
+  return [...new Set(['*.ingress.consul', `*.ingress.${datacenter.toLowerCase()}.consul`, ...hosts.filter(isPublic)])]
+}

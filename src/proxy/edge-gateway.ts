@@ -1,0 +1,179 @@
+/**
+ * An ingress or API gateway: takes clients from outside the mesh at the ports of its listeners, and calls services like a sidecar, under its own name.
+ * The port of its registration only answers health checks, unless a listener has it.
+ */
+import type { Socket } from 'node:net'
+import type { edgeKinds, EdgeListener } from '../mesh/edge/listener.ts'
+import type { SidecarPlan } from '../mesh/plan.ts'
+import { isHttp2 } from '../mesh/protocol.ts'
+import { sidecarView } from './admin-views.ts'
+import { AgentClient } from './control/agent-client.ts'
+import { Certificates } from './edge/certificates.ts'
+import type { EdgeService } from './edge/edge-call.ts'
+import { OpenPort, type PortOwner } from './edge/open-port.ts'
+import { FailureLog } from './failure-log.ts'
+import { serveHttp1 } from './http1/connection.ts'
+import { defaultHttp1Limits, type Http1Limits } from './http1/limits.ts'
+import type { Refused } from './http1/request-handler.ts'
+import { defaultHttp2Limits, type Http2Limits } from './http2/limits.ts'
+import type { ProxyIdentity } from './identity/tls.ts'
+import { noRouter } from './outbound/router.ts'
+import { Upstreams } from './outbound/upstreams.ts'
+import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
+import { Listener } from './sockets/listener.ts'
+
+export const edgeLimits = {
+  /** Unless MaxInboundConnections says otherwise. */
+  connections: 32_768,
+  handshakeMs: 10_000,
+  /** Strangers get less time than apps for the head of a request. */
+  headTimeoutMs: 10_000,
+} as const
+
+export interface EdgeGatewayOptions extends ProxyOptions {
+  kind: (typeof edgeKinds)[number]
+  limits?: Partial<Http1Limits & Http2Limits & { handshakeMs: number }>
+}
+
+export async function startEdgeGateway(options: EdgeGatewayOptions): Promise<RunningProxy> {
+  const gateway = new EdgeGateway(options)
+  await gateway.start()
+  return gateway
+}
+
+class EdgeGateway extends ProxyBase {
+  readonly #owner: PortOwner
+  readonly #upstreams: Upstreams
+  readonly #ports = new Map<number, OpenPort>()
+  readonly #services = new Map<string, EdgeService>()
+  readonly #clients = new Set<Socket>()
+  #health: { listener: Listener; address: string } | undefined
+  #plan: SidecarPlan | undefined
+  /** The first attempt to bind each port and to load each certificate of the first plan is over. */
+  #applied = false
+  #isEnding = false
+
+  constructor(options: EdgeGatewayOptions) {
+    super('gateway', options)
+    const { metrics, recorder, logger, sockets } = this
+    const http1 = { ...defaultHttp1Limits, headTimeoutMs: edgeLimits.headTimeoutMs, ...options.limits }
+    const http2 = { ...defaultHttp2Limits, ...options.limits }
+    const onChange = () => this.#ports.forEach(port => port.updateCertificates())
+    const accepted = metrics.connections('outbound')
+    this.#upstreams = new Upstreams(metrics, http2, logger)
+    this.#owner = {
+      metrics,
+      recorder,
+      logger,
+      sockets,
+      failures: new FailureLog(logger),
+      certificates: new Certificates({ agent: new AgentClient(options.agent), proxyId: options.proxyId, logger, onChange }),
+      limits: { http1, http2, handshakeMs: options.limits?.handshakeMs ?? edgeLimits.handshakeMs },
+      service: name => this.#services.get(name) ?? this.#addService(name),
+      isDraining: () => this.#isDraining,
+      admit: socket => {
+        accepted.count += 1
+        if (this.#clients.size >= (this.#plan!.self.maxInboundConnections || edgeLimits.connections)) return false
+        this.#clients.add(socket.once('close', () => this.#clients.delete(socket)))
+        return true
+      },
+    }
+    metrics.gauges.open.set('outbound', () => this.#clients.size)
+  }
+
+  protected view(): unknown {
+    const listeners = this.#plan?.listeners.map(each => ({ ...each, bound: this.#ports.get(each.port)?.listener.listening === true }))
+    return { ...sidecarView(this.control, []), listeners }
+  }
+
+  protected missing(): string[] {
+    if (!this.#plan) return ['no leaf certificate from the agent yet']
+    return this.#applied ? [] : ['binding the ports of its listeners']
+  }
+
+  protected startDrain(): void {
+    this.#isEnding = true
+    for (const port of this.#ports.values()) port.drain()
+  }
+
+  protected closeServers(): void {
+    this.#health?.listener.close()
+    for (const port of this.#ports.values()) port.listener.close()
+    for (const socket of this.#clients) socket.destroy()
+    this.#owner.certificates.close()
+    this.#upstreams.close()
+  }
+
+  protected async apply(plan: SidecarPlan, identity: ProxyIdentity | undefined): Promise<void> {
+    if (!identity) return
+    if (plan.listeners.length === 0 && this.#plan?.listeners.length !== 0) {
+      const { kind, service } = plan.self
+      this.logger.warn(`this gateway has no listener yet; write a config entry of the kind ${kind} with the name ${service}`)
+    }
+    this.#plan = plan
+    const releaseOld = this.#upstreams.update(plan, identity)
+    this.#services.clear()
+    const loaded = this.#owner.certificates.update(
+      plan.listeners.flatMap(({ tls }) => tls?.certificates ?? []),
+      identity,
+    )
+    // A successor must not take connections from its predecessor before it has the keys.
+    if (!this.#applied) await loaded
+    if (!this.closed) await this.#listen(this.#plan).finally(releaseOld)
+    this.#applied = true
+  }
+
+  get #isDraining(): boolean {
+    return this.#isEnding || this.#plan!.self.draining
+  }
+
+  #addService(name: string): EdgeService {
+    const { upstreams, chains } = this.#plan!
+    const protocol = (chains.get(name) ?? upstreams.get(name))?.resource.protocol ?? ''
+    const service = {
+      router: this.#upstreams.router(name) ?? noRouter,
+      isHttp2: isHttp2(protocol),
+      requests: this.metrics.requests('outbound', name),
+    }
+    this.#services.set(name, service)
+    return service
+  }
+
+  async #listen({ listeners, self }: SidecarPlan): Promise<void> {
+    const { address, port } = self.listen
+    const planned = new Map<number, EdgeListener>(listeners.map(each => [each.port, each]))
+    for (const [number, open] of this.#ports) {
+      if (planned.has(number) && open.address === address) continue
+      this.#ports.delete(number)
+      open.close()
+    }
+    this.#listenForChecks(port === 0 || planned.has(port) ? undefined : self.listen)
+    for (const listener of listeners) {
+      const open = this.#ports.get(listener.port)
+      if (open) open.update(listener)
+      else this.#ports.set(listener.port, new OpenPort(address, listener, this.#owner))
+      if (self.draining) open?.drain()
+    }
+    await Promise.all([this.#health, ...this.#ports.values()].map(each => each?.listener.firstAttempt()))
+  }
+
+  #listenForChecks(at: { address: string; port: number } | undefined): void {
+    const address = JSON.stringify(at)
+    if (address === this.#health?.address) return
+    this.#health?.listener.close()
+    const open = (): Refused => ({
+      ok: false,
+      reason: 'ok',
+      ...(this.#isDraining ? { status: 503, body: 'draining\n' } : { status: 200, body: 'ready\n' }),
+    })
+    const onConnection = (socket: Socket) => {
+      socket.on('error', () => {})
+      socket.setTimeout(edgeLimits.headTimeoutMs, () => socket.destroy()).unref()
+      serveHttp1(socket, { open, finished: () => {} }, this.#owner.limits.http1)
+    }
+    this.#health = at && {
+      address,
+      listener: new Listener({ at, purpose: 'health', logger: this.logger, sockets: this.sockets, onConnection }),
+    }
+  }
+}

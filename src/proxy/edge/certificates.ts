@@ -1,0 +1,128 @@
+/**
+ * The certificates that an edge gateway shows to clients, with their keys: its own leaf, those of inline-certificate entries, whose keys it asks its agent
+ * for, and files, which it reads again every few seconds. A pair that cannot be had, or does not fit together, leaves the former one in use.
+ */
+import { createPrivateKey, X509Certificate } from 'node:crypto'
+import { readFile, stat } from 'node:fs/promises'
+import { createSecureContext } from 'node:tls'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { decode, encode } from '../../lib/shape.ts'
+import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
+import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/edge-keys.ts'
+import type { AgentClient } from '../control/agent-client.ts'
+
+export const certificateLimits = { checkEveryMs: 2000, fileBytes: 1024 * 1024 } as const
+
+export interface KeyPair {
+  certPem: string
+  keyPem: string
+}
+
+export interface CertificatesOptions {
+  agent: Pick<AgentClient, 'put'>
+  proxyId: string
+  logger: Logger
+  onChange: () => void
+}
+
+type Named = Exclude<EdgeCertificate, { source: 'mesh' }>
+
+interface Held {
+  wanted: Named
+  pair: KeyPair | undefined
+  /** The last one that was logged. */
+  problem: string
+  loading: Promise<void> | undefined
+}
+
+const keyOf = ({ source, name }: Named) => `${source} ${name}`
+
+export class Certificates {
+  readonly #options: CertificatesOptions
+  readonly #held = new Map<string, Held>()
+  readonly #abort = new AbortController()
+  readonly #timer = setInterval(() => void this.#loadAll(), certificateLimits.checkEveryMs).unref()
+  #own: KeyPair | undefined
+
+  constructor(options: CertificatesOptions) {
+    this.#options = options
+  }
+
+  /** Resolves after the first attempt to get each. */
+  update(certificates: readonly EdgeCertificate[], own: KeyPair): Promise<void> {
+    this.#own = own
+    const wanted = new Map(certificates.flatMap(each => (each.source === 'mesh' ? [] : [[keyOf(each), each] as const])))
+    for (const key of this.#held.keys()) if (!wanted.has(key)) this.#held.delete(key)
+    for (const [key, each] of wanted) {
+      const held = this.#held.get(key)
+      if (held) held.wanted = each
+      else this.#held.set(key, { wanted: each, pair: undefined, problem: '', loading: undefined })
+    }
+    return this.#loadAll()
+  }
+
+  /** The same object until the pair changes. */
+  pair(certificate: EdgeCertificate): KeyPair | undefined {
+    return certificate.source === 'mesh' ? this.#own : this.#held.get(keyOf(certificate))?.pair
+  }
+
+  close(): void {
+    clearInterval(this.#timer)
+    this.#abort.abort()
+  }
+
+  async #loadAll(): Promise<void> {
+    await Promise.all([...this.#held.values()].map(held => (held.loading ??= this.#load(held).finally(() => (held.loading = undefined)))))
+  }
+
+  async #load(held: Held): Promise<void> {
+    const { logger, onChange } = this.#options
+    const { wanted, pair: before } = held
+    if (wanted.source === 'inline' && wanted.certPem === before?.certPem) return
+    try {
+      const pair = wanted.source === 'inline' ? await this.#ask(wanted.name) : await readPair(wanted)
+      const isSame = pair.certPem === before?.certPem && pair.keyPem === before.keyPem
+      const leaf = isSame ? undefined : checked(pair)
+      held.problem = ''
+      if (leaf === undefined) return
+      held.pair = pair
+      const isExpired = Date.parse(leaf.validTo) < Date.now()
+      const text = isExpired ? 'loaded a certificate that has expired; clients will refuse it' : 'loaded a certificate'
+      logger[isExpired ? 'warn' : 'info']({ certificate: wanted.name, until: new Date(leaf.validTo).toISOString() }, text)
+      onChange()
+    } catch (error) {
+      this.#report(held, messageOf(error))
+    }
+  }
+
+  #report(held: Held, problem: string): void {
+    if (this.#abort.signal.aborted || held.problem === problem) return
+    held.problem = problem
+    const next = held.pair ? 'the former one stays in use' : 'clients cannot connect with it'
+    this.#options.logger.warn({ certificate: held.wanted.name, problem }, `cannot load a certificate; ${next}; retrying`)
+  }
+
+  async #ask(name: string): Promise<KeyPair> {
+    const { agent, proxyId } = this.#options
+    const answer = decode(KeyResponse, await agent.put(edgeKeyPath(proxyId), encode(KeyRequest, { name }), this.#abort.signal))
+    if (!answer.ok) throw new Error("the agent's answer is no key")
+    return answer.value
+  }
+}
+
+async function readPair({ certFile, keyFile }: { certFile: string; keyFile: string }): Promise<KeyPair> {
+  const read = async (file: string) => {
+    const facts = await stat(file)
+    if (!facts.isFile() || facts.size > certificateLimits.fileBytes) throw new Error(`${file} is no file of at most 1 MiB`)
+    return readFile(file, 'utf8')
+  }
+  return { certPem: await read(certFile), keyPem: await read(keyFile) }
+}
+
+function checked({ certPem, keyPem }: KeyPair): X509Certificate {
+  const leaf = new X509Certificate(certPem)
+  if (!leaf.checkPrivateKey(createPrivateKey(keyPem))) throw new Error('the private key is not that of the first certificate')
+  createSecureContext({ cert: certPem, key: keyPem })
+  return leaf
+}

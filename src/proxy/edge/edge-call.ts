@@ -1,0 +1,129 @@
+/**
+ * Admits a request from outside the mesh: finds its rule and target, edits it, and says where it came from. From there on it is a request of an app to its
+ * sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection has one object for all its requests, and HTTP/2 one for each.
+ */
+import type { Logger } from '../../lib/log.ts'
+import {
+  chooseTarget,
+  hasDotSegment,
+  withoutDotSegments,
+  withoutPort,
+  type EdgeRoutes,
+  type TargetPlan,
+} from '../../mesh/edge/edge-routes.ts'
+import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
+import { rewritten } from '../../mesh/routing/routing.ts'
+import type { FailureLog } from '../failure-log.ts'
+import { noWebSockets, type Refused } from '../http1/request-handler.ts'
+import { fitsHttp1 } from '../http2/http1-carrier.ts'
+import type { RequestTallies } from '../metrics.ts'
+import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
+import { noRouter, type Router } from '../outbound/router.ts'
+
+/** A service that listeners lead to. */
+export interface EdgeService {
+  router: Router
+  isHttp2: boolean
+  requests: RequestTallies
+}
+
+/** One port, in the present plan. */
+export interface EdgePort {
+  readonly routes: EdgeRoutes
+  readonly redirectPort: number | undefined
+  /** Counts the requests that no rule matches. */
+  readonly unrouted: RequestTallies
+  readonly failures: FailureLog
+  readonly logger: Logger
+  service(name: string): EdgeService
+}
+
+/** The other end of a connection. */
+export interface EdgeClient {
+  address: string
+  scheme: 'http' | 'https'
+}
+
+const badPath: Refused = { ok: false, status: 400, body: 'the path has an ambiguous dot segment', reason: 'malformed-request' }
+const badField: Refused = { ok: false, status: 400, body: 'the name of a header is no token', reason: 'malformed-request' }
+
+export class EdgeCall implements OutboundOptions, Admission {
+  name = ''
+  entry = ''
+  requests: RequestTallies
+  readonly admission = this
+  readonly failures: FailureLog
+  readonly logger: Logger
+  readonly #port: EdgePort
+  readonly #client: EdgeClient
+  #target: TargetPlan | undefined
+  #router = noRouter
+
+  constructor(port: EdgePort, client: EdgeClient) {
+    this.#port = port
+    this.#client = client
+    this.requests = port.unrouted
+    this.failures = port.failures
+    this.logger = port.logger
+  }
+
+  router(): Router {
+    return this.#router
+  }
+
+  admit(head: AdmittedHead): Refused | undefined {
+    const port = this.#port
+    const authority = head.host ?? head.authority ?? ''
+    this.name = this.entry = ''
+    this.requests = port.unrouted
+    if (port.redirectPort !== undefined) return redirect(authority, port.redirectPort, head.target)
+    if (head.host === undefined && !fitsHttp1(head.headers)) return badField
+    if (hasDotSegment(head.path)) {
+      const path = withoutDotSegments(head.path)
+      if (path === undefined) return badPath
+      head.retarget(path + head.target.slice(head.path.length))
+    }
+    this.#nameClient(head)
+    const rule = port.routes.rule(authority, head)
+    const target = (this.#target = rule && chooseTarget(rule, Math.random()))
+    if (target === undefined) return unrouted
+    const service = port.service(target.service)
+    this.name = target.service
+    this.entry = target.entry
+    this.requests = service.requests
+    this.#router = service.router
+    if (service.isHttp2 && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
+    if (target.rewrite !== undefined) {
+      head.retarget(rewritten(target.rewrite, head.target, head.path))
+      // The prefix `/api` leaves `../x` of `/api../x`.
+      if (hasDotSegment(head.path)) return badPath
+    }
+    for (const edit of target.requestHeaders) applyHeaderEdit(edit, head)
+    return undefined
+  }
+
+  editResponse(head: EditableHead): void {
+    for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head)
+  }
+
+  /** The last address in X-Forwarded-For is the one that this gateway saw; those before it are the client's word. */
+  #nameClient(head: AdmittedHead): void {
+    const { address, scheme } = this.#client
+    let before = ''
+    if (head.get('x-forwarded-for') !== undefined) {
+      const { headers } = head
+      for (let i = 0; i < headers.length; i += 2)
+        if (headers[i] === 'x-forwarded-for' && headers[i + 1] !== '') before += `${headers[i + 1]!}, `
+    }
+    head.remove('x-forwarded-for')
+    head.remove('x-forwarded-proto')
+    head.append('x-forwarded-for', before + address)
+    head.append('x-forwarded-proto', scheme)
+  }
+}
+
+/** 308, because a 301 would turn a POST into a GET. */
+function redirect(authority: string, port: number, target: string): Refused {
+  const location = `https://${withoutPort(authority)}${port === 443 ? '' : `:${port}`}${target.startsWith('/') ? target : '/'}`
+  return { ok: false, status: 308, body: '', reason: 'ok', headers: ['location', location] }
+}

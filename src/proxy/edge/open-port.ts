@@ -1,0 +1,176 @@
+/**
+ * One open port of an edge gateway and its connections. New routes apply to the next request. When its protocol changes or it gains or loses TLS, the
+ * port stays open and the connections of the former kind are drained.
+ */
+import type { Socket } from 'node:net'
+import type { Logger } from '../../lib/log.ts'
+import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
+import type { EdgeListener } from '../../mesh/edge/listener.ts'
+import type { FailureLog } from '../failure-log.ts'
+import { keepAlive } from '../io/keep-alive.ts'
+import type { ServedConnection } from '../io/served-connection.ts'
+import { resetSocket } from '../io/socket-reset.ts'
+import type { ProxyMetrics, RefusalReason, RequestTallies } from '../metrics.ts'
+import { serveOutboundTcp } from '../outbound/outbound-tcp.ts'
+import { drainMs } from '../outbound/upstreams.ts'
+import type { Recorder } from '../records/recorder.ts'
+import { Listener } from '../sockets/listener.ts'
+import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+import { useSharedBuffer } from '../sockets/socket-reads.ts'
+import type { Certificates } from './certificates.ts'
+import type { EdgeClient, EdgePort, EdgeService } from './edge-call.ts'
+import { serveEdgeHttp, type EdgeLimits } from './edge-http.ts'
+import { EdgeTlsServer } from './edge-tls.ts'
+
+/** What all ports of a gateway share. */
+export interface PortOwner {
+  metrics: ProxyMetrics
+  recorder: Recorder
+  logger: Logger
+  failures: FailureLog
+  sockets: ListeningSockets
+  certificates: Certificates
+  limits: EdgeLimits & { handshakeMs: number }
+  service(name: string): EdgeService
+  /** Counts a connection until it closes. False if there are too many. */
+  admit(socket: Socket): boolean
+  isDraining(): boolean
+}
+
+export class OpenPort implements EdgePort {
+  readonly listener: Listener
+  readonly address: string
+  readonly unrouted: RequestTallies
+  readonly failures: FailureLog
+  readonly logger: Logger
+  routes!: EdgeRoutes
+  redirectPort: number | undefined
+  readonly #owner: PortOwner
+  /** Undefined during the handshake. */
+  readonly #connections = new Map<Socket, ServedConnection | undefined>()
+  #plan: EdgeListener | undefined
+  #tls: EdgeTlsServer | undefined
+
+  constructor(address: string, plan: EdgeListener, owner: PortOwner) {
+    const { logger, sockets } = owner
+    this.address = address
+    this.#owner = owner
+    this.unrouted = owner.metrics.requests('outbound', '')
+    this.failures = owner.failures
+    this.logger = logger
+    this.update(plan)
+    const onConnection = (socket: Socket) => this.#accept(socket)
+    this.listener = new Listener({ at: { address, port: plan.port }, purpose: `listener ${plan.port}`, logger, sockets, onConnection })
+  }
+
+  service(name: string): EdgeService {
+    return this.#owner.service(name)
+  }
+
+  update(plan: EdgeListener): void {
+    const before = this.#plan
+    this.#plan = plan
+    if (plan !== before) {
+      const problems: string[] = []
+      this.routes = new EdgeRoutes(plan, problems)
+      this.redirectPort = plan.redirectPort
+      if (problems.length > 0) this.logger.warn({ port: plan.port, problems }, 'ignored invalid parts of a listener')
+    }
+    this.updateCertificates(JSON.stringify(plan.tls) !== JSON.stringify(before?.tls) || plan.protocol !== before?.protocol)
+    if (before && kindOf(before) !== kindOf(plan)) this.#end()
+    for (const served of this.#connections.values()) served?.reauthorize()
+  }
+
+  /** Keeps the contexts while nothing differs, because clients can resume sessions with them. */
+  updateCertificates(hasOtherSettings = false): void {
+    const { tls, protocol } = this.#plan!
+    const pairs = tls?.certificates.flatMap(each => this.#owner.certificates.pair(each) ?? []) ?? []
+    const isSame = pairs.length === this.#tls?.pairs.length && pairs.every((pair, i) => pair === this.#tls!.pairs[i])
+    if (!isSame || hasOtherSettings) this.#tls = tls && new EdgeTlsServer(tls, pairs, protocol === 'http')
+  }
+
+  drain(): void {
+    for (const served of this.#connections.values()) served?.drain()
+  }
+
+  /** Closes the port. Requests under way may end. */
+  close(): void {
+    this.listener.close()
+    this.routes = new EdgeRoutes({ hosts: [] }, [])
+    this.#end()
+  }
+
+  #end(): void {
+    const sockets = [...this.#connections.keys()]
+    this.drain()
+    setTimeout(() => sockets.forEach(socket => socket.destroy()), drainMs).unref()
+  }
+
+  #accept(raw: Socket): void {
+    const plan = this.#plan!
+    raw.on('error', () => {})
+    if (!this.#owner.admit(raw)) return this.#refuse(raw, 'limit')
+    keepAlive(raw)
+    const address = (raw.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
+    if (plan.tls === undefined) return this.#serve(this.#track(raw), plan, { address, scheme: 'http' })
+    // A client that half-closes during the handshake is gone.
+    raw.allowHalfOpen = false
+    const socket = this.#tls!.accept(raw)
+    if (socket === undefined) return this.#refuse(raw, 'not-ready')
+    const timer = setTimeout(() => socket.destroy(), this.#owner.limits.handshakeMs).unref()
+    this.#track(socket).once('close', () => clearTimeout(timer))
+    socket.on('error', () => {
+      if (this.#connections.get(socket) !== undefined) return
+      this.#owner.metrics.refused('outbound', 'tls').count += 1
+      socket.destroy()
+    })
+    socket.once('secure', () => {
+      clearTimeout(timer)
+      socket.allowHalfOpen = true
+      this.#serve(socket, plan, { address, scheme: 'https' })
+    })
+  }
+
+  #track(socket: Socket): Socket {
+    this.#connections.set(socket, undefined)
+    return socket.once('close', () => this.#connections.delete(socket))
+  }
+
+  #serve(socket: Socket, plan: EdgeListener, client: EdgeClient): void {
+    if (socket.destroyed) return
+    const { recorder, limits } = this.#owner
+    useSharedBuffer(socket)
+    const facts = { serverName: (socket as Socket & { servername?: string }).servername }
+    const served =
+      plan.protocol === 'tcp'
+        ? this.#serveTcp(socket)
+        : serveEdgeHttp(socket, this, client, recorder.connection('outbound', '', socket, facts), limits)
+    this.#connections.set(socket, served)
+    if (this.#owner.isDraining()) served?.drain()
+  }
+
+  #serveTcp(socket: Socket): ServedConnection | undefined {
+    const { recorder, metrics } = this.#owner
+    const name = tcpServiceOf(this.#plan!)
+    if (name === undefined) return void this.#refuse(socket, 'no-endpoint')
+    const record = recorder.connection('outbound', name, socket).recordAtClose()
+    const unreachable = () => this.failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
+    const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, metrics.unanswered(name))
+    return { drain: () => {}, reauthorize: () => (tcpServiceOf(this.#plan!) === name ? served.reauthorize() : void socket.destroy()) }
+  }
+
+  #refuse(socket: Socket, reason: RefusalReason): void {
+    const { metrics, recorder } = this.#owner
+    metrics.refused('outbound', reason).count += 1
+    recorder.connection('outbound', '', socket).refused('connection-refused', reason)
+    resetSocket(socket)
+  }
+}
+
+function kindOf({ protocol, tls }: EdgeListener): string {
+  return `${protocol} ${tls !== undefined}`
+}
+
+function tcpServiceOf({ protocol, hosts }: EdgeListener): string | undefined {
+  return protocol === 'tcp' ? hosts[0]?.rules[0]?.targets[0]?.service : undefined
+}

@@ -1,6 +1,7 @@
 /** `isthmus gateway`: registers a gateway of any kind, runs it, and deregisters it on a normal exit. */
-import { Option, type Command } from 'commander'
-import { hostPort } from '../lib/address.ts'
+import { isIP } from 'node:net'
+import { InvalidArgumentError, Option, type Command } from 'commander'
+import { hostPort, splitHostPort } from '../lib/address.ts'
 import { encode } from '../lib/shape.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { isEdgeKind } from '../mesh/edge/listener.ts'
@@ -27,6 +28,7 @@ interface GatewayFlags extends ProxyFlags {
   lanOnWan?: boolean
   service?: string
   node?: string
+  dnsServer?: string[]
   httpAddr?: string
 }
 
@@ -36,6 +38,7 @@ export function registerGateway(program: Command, context: CliContext): void {
     const kind = `${flags.kind}-gateway` as const
     if (kind !== 'mesh-gateway' && (flags.wanAddress !== undefined || lanOnWan))
       throw new CliError('--wan-address and --lan-on-wan are for --kind mesh')
+    if (kind !== 'terminating-gateway' && flags.dnsServer !== undefined) throw new CliError('--dns-server is for --kind terminating')
     if ((address === undefined) === (service === undefined)) throw new CliError('give either --address HOST:PORT or --service FILE')
     const registration =
       service === undefined
@@ -53,7 +56,8 @@ export function registerGateway(program: Command, context: CliContext): void {
         const { proxyId, agent, report } = registration
         const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
         if (isEdgeKind(kind)) return (await import('../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind })
-        if (kind === 'terminating-gateway') throw new CliError('this version has no terminating gateway')
+        if (kind === 'terminating-gateway')
+          return (await import('../proxy/terminating-gateway.ts')).startTerminatingGateway({ ...options, dnsServers: flags.dnsServer })
         return (await import('../proxy/mesh-gateway.ts')).startGateway({ ...options, lanOnWan })
       },
     })
@@ -70,8 +74,20 @@ export function registerGateway(program: Command, context: CliContext): void {
       .option('--name <name>', 'name and id of the service; default: KIND-gateway')
       .option('--service <file>', 'file that defines the gateway as a service, instead of --address')
       .option('--node <name>', 'register it on a node of its own, with this name; a gateway whose agent is on another host always has one')
+      .option(
+        '--dns-server <ip[:port]>',
+        'terminating: look up the names of services only here; repeatable; default: as the system does',
+        addDnsServer,
+      )
       .option('--lan-on-wan', 'serve internal and imported names on the WAN address too'),
   )
+}
+
+function addDnsServer(text: string, before: string[] = []): string[] {
+  const at = isIP(text) === 0 ? splitHostPort(text) : { host: text, port: 53 }
+  if (at === undefined || isIP(at.host) === 0 || at.host.includes('%') || at.port < 1 || at.port > 65_535)
+    throw new InvalidArgumentError('Write an IP address, with a port if that is not 53: 10.0.0.2, 10.0.0.2:5353 or [fd00::2]:5353.')
+  return [...before, hostPort(at.host, at.port)]
 }
 
 function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {

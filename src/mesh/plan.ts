@@ -30,6 +30,7 @@ import {
   type ChainResource,
   type Endpoint,
   type JwtProviderResource,
+  type LinkedService,
   type Resource,
   type ResourceKind,
   type ResourceValue,
@@ -95,6 +96,12 @@ export interface ChainPlan {
   routing: RoutingPlan
 }
 
+export interface LinkedPlan {
+  resource: LinkedService
+  /** Decides about the callers of the service. The upstreams are in the plan of the gateway. */
+  plan: SidecarPlan
+}
+
 export interface SidecarPlan {
   kind: 'sidecar'
   revision: number
@@ -114,6 +121,8 @@ export interface SidecarPlan {
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
   listeners: readonly EdgeListener[]
+  /** Only a terminating gateway has any. By service. */
+  linked: ReadonlyMap<string, LinkedPlan>
   problems: readonly string[]
   /** Used by the next compilation. */
   memo: Memo
@@ -221,6 +230,7 @@ class Compiler {
       chains: this.#chains(),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
       listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
+      linked: this.#linked(),
       problems: this.#problems,
       memo: this.#memo,
     }
@@ -267,6 +277,24 @@ class Compiler {
       problems: this.#problems,
       memo: this.#memo,
     }
+  }
+
+  /** Each service is compiled from its own resources alone, so that no rule or token provider of another one applies to it. */
+  #linked(): Map<string, LinkedPlan> {
+    const linked = new Map<string, LinkedPlan>()
+    const roots = allOf(this.#resources, 'roots').map(({ name }) => `roots/${name}`)
+    const { draining } = this.#self
+    for (const { name, version, value } of allOf(this.#resources, 'linked')) {
+      const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
+      const own = keys.flatMap(key => this.#resources.get(key) ?? [])
+      const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
+        const self: Resource = { kind: 'self', name, version, value: { ...value.self, draining } }
+        const resources = new Map([self, ...own].map(each => [resourceKey(each), each]))
+        return { resource: value, plan: compile(resources, before?.plan) as SidecarPlan }
+      })
+      linked.set(name, part)
+    }
+    return linked
   }
 
   #version(kind: ResourceKind, name: string): string {

@@ -187,6 +187,21 @@ export const SniRoute = z.object({
 })
 export type SniRoute = z.infer<typeof SniRoute>
 
+/** A service outside the mesh that a terminating gateway serves. Resource name: the service, as for its `intentions`. */
+export const LinkedService = z.object({
+  /** That of a sidecar of the service, without an app. */
+  self: Self,
+  /** Names of the `jwt-provider` resources that its intentions refer to. */
+  jwtProviders: z.array(z.string()),
+  /** Server names in lower case, each with the `upstream` resource that has the instances of its subset. */
+  serverNames: z.array(z.object({ name: z.string(), upstream: z.string() })),
+  /** Files on the host of the gateway. Absent if the service is dialled without TLS. */
+  tls: z
+    .object({ caFile: z.string(), certFile: z.string().optional(), keyFile: z.string().optional(), sni: z.string().optional() })
+    .optional(),
+})
+export type LinkedService = z.infer<typeof LinkedService>
+
 /** Reverse sessions of a gateway with one peer. Resource name: the peer's. */
 export const Reverse = z.object({
   /** `answer`: sessions are forbidden, and the gateway only answers the peer's probes. */
@@ -220,6 +235,7 @@ const kinds = {
   'peer-server': SniRoute,
   reverse: Reverse,
   listener: EdgeListener,
+  linked: LinkedService,
 } as const
 export const resourceKinds = kinds
 export type ResourceKind = keyof typeof kinds

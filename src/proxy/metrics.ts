@@ -195,10 +195,10 @@ export class ProxyMetrics {
     return this.#tally('isthmus_proxy_decisions_total', { decision })
   }
 
-  denials({ service: caller, peer }: ServiceName, reason: WhyCode): Tally {
+  denials({ service: caller, peer }: ServiceName, reason: WhyCode, service = this.service): Tally {
     const name = 'isthmus_proxy_denials_total'
     const { tallies } = this.#families.get(name)!
-    const labels = { service: this.service, caller, peer, reason }
+    const labels = { service, caller, peer, reason }
     const fits = tallies.size < maxDenialSeries || tallies.has(Object.values(labels).join('\0'))
     return this.#tally(name, fits ? labels : { ...labels, caller: '*' })
   }

@@ -41,11 +41,19 @@ export function ownNodePrefix(service: string): string {
 export const snapshotHeartbeatMs = 2000
 
 /** The caller's SPIFFE id. */
-export const DefaultCall = z.object({ caller: z.string().max(2048) })
+export const DefaultCall = z.object({
+  caller: z.string().max(2048),
+  /** From a terminating gateway: the linked service that was called. */
+  service: z.string().max(1024).optional(),
+})
 
 export const FoundWay = z.object({ peer: z.string().max(64), way: z.enum(peerWays) })
 
-export const SignRequest = z.object({ csr: z.string().max(16_384).meta({ wire: 'CSR' }) })
+export const SignRequest = z.object({
+  csr: z.string().max(16_384).meta({ wire: 'CSR' }),
+  /** From a terminating gateway: the linked service whose identity it asks for. Its token must be allowed to write that, too. */
+  service: z.string().max(1024).optional(),
+})
 export const SignResponse = z.object({
   /** Leaf, then intermediates, in PEM. */
   certPem: z.string().meta({ wire: 'CertPEM' }),

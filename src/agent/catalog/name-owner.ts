@@ -25,8 +25,17 @@ export function nameOwner(instances: readonly CheckServiceNode[]): NameOwner {
   return owner
 }
 
-function spellingOf({ service }: CheckServiceNode): string {
-  return meshTarget(service) ?? service.service
+const linked = new WeakMap<CheckServiceNode, string>()
+
+/** An instance of a terminating gateway as a mesh endpoint of the service with this spelling. */
+export function linkedAs(spelling: string, gateway: CheckServiceNode): CheckServiceNode {
+  const instance = { ...gateway }
+  linked.set(instance, spelling)
+  return instance
+}
+
+function spellingOf(instance: CheckServiceNode): string {
+  return linked.get(instance) ?? meshTarget(instance.service) ?? instance.service.service
 }
 
 function findOwner(instances: readonly CheckServiceNode[]): NameOwner {

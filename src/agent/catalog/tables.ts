@@ -15,6 +15,7 @@ import { ImportedTable } from './imported-table.ts'
 import { InstancesTable } from './instances-table.ts'
 import { keys } from './keys.ts'
 import { KvTable } from './kv-table.ts'
+import { withGateways } from './linked-services.ts'
 import { lockDelays } from './lock-delays.ts'
 import { RecordTable } from './record-table.ts'
 import type { CaRoot, Change, ImportedService, KvRecord } from './records.ts'
@@ -172,9 +173,11 @@ export class Tables {
     return peer === '' ? this.#catalog.instances(service) : this.#imported.instances(service, peer)
   }
 
-  /** Mesh endpoints of a service: sidecars and native instances; for a peer, its virtual proxies. */
+  /** Mesh endpoints of a service: sidecars, native instances and terminating gateways that link it; for a peer, its virtual proxies. */
   connectInstances(service: string, peer = ''): Reading<CheckServiceNode[]> {
-    return peer === '' ? this.#catalog.connectInstances(service) : this.#imported.connectInstances(service, peer)
+    return peer === ''
+      ? withGateways(this.#catalog.connectInstances(service), service, this)
+      : this.#imported.connectInstances(service, peer)
   }
 
   gateways(): Reading<CheckServiceNode[]> {

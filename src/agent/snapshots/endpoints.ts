@@ -8,6 +8,7 @@ import type { Locality } from '../../mesh/node.ts'
 import type { ResolverSubset } from '../../mesh/config/routing-entry.ts'
 import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/service.ts'
 import type { Endpoint, Endpoints } from '../../mesh/snapshot.ts'
+import { isTerminating } from '../catalog/linked-services.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import { snapshotLimits } from './snapshot-builder.ts'
 
@@ -51,7 +52,7 @@ export function allDown({ endpoints }: Endpoints): Endpoints {
 
 const subsets = new WeakMap<readonly CheckServiceNode[], Map<string, Endpoints>>()
 
-/** The endpoints of a resolver's subset, with LAN addresses: the instances that its filter matches. */
+/** The endpoints of a resolver's subset, with LAN addresses: the instances that its filter matches, and terminating gateways, which apply it themselves. */
 export function subsetEndpoints(instances: readonly CheckServiceNode[], { filter = '', onlyPassing = false }: ResolverSubset): Endpoints {
   if (filter === '' && !onlyPassing) return lanEndpoints(instances)
   const key = `${onlyPassing}/${filter}`
@@ -60,7 +61,8 @@ export function subsetEndpoints(instances: readonly CheckServiceNode[], { filter
   let value = known.get(key)
   if (value === undefined) {
     const compiled = filter === '' ? undefined : compileFilter(filter, CheckServiceNode)
-    const selected = compiled === undefined ? instances : compiled.ok ? instances.filter(compiled.test) : []
+    const selected =
+      compiled === undefined ? instances : compiled.ok ? instances.filter(each => isTerminating(each) || compiled.test(each)) : []
     value = { endpoints: endpointsAt(selected, lanAddress, onlyPassing) }
     known.set(key, value)
   }

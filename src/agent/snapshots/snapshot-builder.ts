@@ -40,6 +40,10 @@ export interface SnapshotContext {
   defaultAction: 'allow' | 'deny' | (() => Reading<'allow' | 'deny'>)
   /** Whether sidecars tell of calls that only the default allows. */
   reportsDefaultCalls?: () => Reading<boolean>
+  /** Set if `tables` show only what a token may read: all of them, for decisions that reveal nothing. */
+  unfiltered?: SnapshotTables
+  /** Whether the token of the proxy may act for a service. Absent if it may for all. */
+  mayWrite?: (service: string) => Reading<boolean>
   /** The cluster stores nothing. */
   isTemporary?: boolean
 }

@@ -19,6 +19,7 @@ import { addGateway } from './gateway.ts'
 import { MissingRules } from './missing-rules.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addSidecar } from './sidecar.ts'
+import { addTerminatingGateway, linkedBy } from './terminating-gateway.ts'
 import { tokenTables, type TokenView } from './token-tables.ts'
 import { asRegistered, whyScene, type PeeringFacts } from './why.ts'
 
@@ -34,6 +35,7 @@ export function resourcesFor(
   const instance = builder.part(part => proxyInstance(proxyId, part, context))
   if (instance?.service.kind === 'mesh-gateway') addGateway(instance, builder, context)
   else if (instance !== undefined && isEdgeKind(instance.service.kind)) addEdgeGateway(instance, builder, context)
+  else if (instance?.service.kind === 'terminating-gateway') addTerminatingGateway(instance, builder, context)
   else if (instance !== undefined) addSidecar(instance, builder, context)
   return { found: instance !== undefined, reading: builder.finish() }
 }
@@ -45,7 +47,8 @@ function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: Snaps
   if (service === undefined) return undefined
   const isHere = (each: CheckServiceNode) => each.service.id === proxyId && each.node.node.toLowerCase() === node.toLowerCase()
   if (service.kind === 'mesh-gateway') return builder.read(tables.gateways()).find(isHere)
-  if (isEdgeKind(service.kind)) return builder.read(tables.instances(service.service)).find(isHere)
+  if (isEdgeKind(service.kind) || service.kind === 'terminating-gateway')
+    return builder.read(tables.instances(service.service)).find(isHere)
   if (service.kind !== 'connect-proxy' || !service.proxy.destinationServiceName) return undefined
   return builder.read(tables.connectInstances(service.proxy.destinationServiceName)).find(isHere)
 }
@@ -73,6 +76,13 @@ export class Snapshots {
   snapshot(proxyId: string, node = this.#context.node): Reading<Resource[]> | undefined {
     const { found, reading } = resourcesFor(proxyId, { ...this.#context, node })
     return found ? reading : undefined
+  }
+
+  /** The spelling of a service that this proxy serves as a terminating gateway; undefined if it does not. */
+  linkedService(proxyId: string, node: string, name: string): string | undefined {
+    const [builder, context] = [new SnapshotBuilder(), { ...this.#context, node }]
+    const instance = proxyInstance(proxyId, builder, context)
+    return instance?.service.kind === 'terminating-gateway' ? linkedBy(instance, name, builder, context)?.service : undefined
   }
 
   /** The question of `why`, with names in their registered spelling. */
@@ -135,7 +145,13 @@ function seenBy(view: TokenView, missing: MissingRules, proxyId: string, context
       if (!view.overlooks) missing.add(permissions)
       view.onHidden!(permissions)
     })
-  return { ...context, tables: tokenTables(tables, { ...view, onHidden }, proxy?.proxy.destinationServiceName || (proxy?.service ?? '')) }
+  const mayWrite = (name: string) => {
+    const isAllowed = view.authorizer.allows('service', 'write', name)
+    if (!isAllowed) onHidden?.([{ resource: 'service', access: 'write', name }])
+    return { value: isAllowed || view.overlooks === true, index: tables.indexOf(view.topics), topics: view.topics }
+  }
+  const own = proxy?.proxy.destinationServiceName || (proxy?.service ?? '')
+  return { ...context, tables: tokenTables(tables, { ...view, onHidden }, own), unfiltered: tables, mayWrite }
 }
 
 interface StreamParts {

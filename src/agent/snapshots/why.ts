@@ -15,17 +15,20 @@ import { isSameName } from '../../mesh/service-name.ts'
 import { type CheckServiceNode, leadsToService, type Upstream } from '../../mesh/service.ts'
 import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot.ts'
 import type { CalledSidecar } from '../../mesh/explain/why-intentions.ts'
+import type { LinkFacts } from '../../mesh/explain/why-linked.ts'
 import type { ServiceName, WhyCertificate } from '../../mesh/explain/why-report.ts'
 import type { ImportedFacts } from '../../mesh/explain/why-target.ts'
 import type { CallerFacts, PeerFacts, Question, WhyScene } from '../../mesh/explain/why.ts'
 import { Tokens } from '../../wire/tokens.ts'
 import { readChain } from '../catalog/chains.ts'
+import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addSidecar } from './sidecar.ts'
+import { addTerminatingGateway } from './terminating-gateway.ts'
 
 /** Data that only the peerings have. */
 export interface PeeringFacts {
@@ -52,6 +55,7 @@ export function whyScene({ source, destination }: Question, context: SnapshotCon
         peer => tables.peering(peer).value === undefined,
       ),
     calledSidecar: service => judgeOf(service, context),
+    links: service => linksOf(service, context),
     gateways: () => gatewaysOf(context),
     health: (service, peer, endpoint) => healthOf(service, peer, endpoint, context),
     certificates: pems => certificatesOf(pems),
@@ -144,12 +148,29 @@ function withUpstream(instance: CheckServiceNode, { service, peer }: Question['d
 }
 
 function judgeOf(service: string, context: SnapshotContext): CalledSidecar | undefined {
-  const [proxy] = sidecarsOf(service, context)
+  const proxy = sidecarsOf(service, context)[0] ?? context.tables.connectInstances(service).value.find(isTerminating)
   if (proxy === undefined) return undefined
-  const { plan, resources } = compiled(proxy, addSidecar, context)
+  const { plan: whole, resources } = compiled(proxy, isTerminating(proxy) ? withLinked(service) : addSidecar, context)
+  const [linked] = (whole as SidecarPlan).linked.values()
+  const plan = linked?.plan ?? whole
   const intentions = resources.find(({ kind }) => kind === 'intentions')!.value as Intentions
   const tokens = new Tokens((plan as SidecarPlan).jwtProviders)
   return { plan: plan as SidecarPlan, intentions, tokens: request => tokens.explain(request) }
+}
+
+function withLinked(service: string): typeof addSidecar {
+  return (gateway, builder, context) => addTerminatingGateway(gateway, builder, context, service)
+}
+
+function linksOf(service: string, context: SnapshotContext): LinkFacts[] {
+  const { tables } = context
+  const entries = tables
+    .configEntries('terminating-gateway')
+    .value.filter(entry => linkOf(entry, service, () => tables.instances(service).value))
+  return entries.map(({ name, modifyIndex = 0 }) => {
+    const instance = tables.instances(name).value.find(isTerminating)
+    return { gateway: name, index: modifyIndex, plan: instance && (compiled(instance, withLinked(service), context).plan as SidecarPlan) }
+  })
 }
 
 function gatewaysOf(context: SnapshotContext): { proxyId: string; plan: GatewayPlan }[] {
@@ -183,7 +204,7 @@ function importedFacts(service: string, peer: string, { tables }: SnapshotContex
 
 /** The checks that determine an endpoint's health. */
 function healthOf(service: string, peer: string, endpoint: Endpoint, { tables }: SnapshotContext): string {
-  const known = [...tables.connectInstances(service, peer).value, ...tables.gateways().value]
+  const known = [...tables.connectInstances(service, peer).value, ...tables.gateways().value, ...tables.instances(service, peer).value]
   const instance = known.find(each => endpoint.id.startsWith(`${each.node.node}/${each.service.id}@`))
   if (instance === undefined) return ''
   const bad = instance.checks.filter(({ status }) => status !== 'passing')

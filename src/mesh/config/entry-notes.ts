@@ -115,7 +115,7 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
   return [
     ...shared,
     ['BalanceInboundConnections', balanceInboundConnections, 'workers share connections evenly'],
-    ['Destination', destination, 'there is no terminating gateway yet'],
+    ['Destination', destination, 'it needs a transparent proxy; register the address as a service and link that to a terminating gateway'],
     ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, envoyOnly],
     [
       'UpstreamConfig.BalanceOutboundConnections',

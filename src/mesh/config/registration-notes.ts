@@ -54,7 +54,7 @@ const proxySettings: Readonly<Record<string, Judge>> = {
   ...metricsKeys,
 }
 
-const unservedGateways: ReadonlySet<string> = new Set(['ingress-gateway', 'terminating-gateway', 'api-gateway'])
+const unservedGateways: ReadonlySet<string> = new Set(['ingress-gateway', 'api-gateway'])
 
 /** `datacenter`: that of the cluster. Without it, upstreams in other datacenters are not noted. */
 export function registrationNotes(definition: ServiceDefinition, datacenter?: string): string[] {

@@ -20,19 +20,31 @@ export const TerminatingGateway = z.object({
   ...indexes,
 })
 export type TerminatingGateway = z.infer<typeof TerminatingGateway>
+export type TerminatingLink = NonNullable<TerminatingGateway['services']>[number]
 
 export function* terminatingProblems({ services }: TerminatingGateway): Iterable<string> {
   const names = new Set<string>()
-  for (const { name, certFile = '', keyFile = '' } of services ?? []) {
+  for (const { name, caFile, certFile, keyFile } of services ?? []) {
     if (name === '') yield 'Service name cannot be blank.'
     if (names.has(name)) yield `Service ${JSON.stringify(name)} was specified more than once within a namespace`
     names.add(name)
-    if ((certFile === '') !== (keyFile === '')) {
+    if ((certFile || keyFile) && !(caFile && certFile && keyFile)) {
       yield `Service ${JSON.stringify(name)} must have a CertFile, CAFile, and KeyFile specified for TLS origination`
     }
   }
 }
 
-export function terminatingNotes(_entry: TerminatingGateway): string[] {
-  return ['entries of kind "terminating-gateway" are stored, but this version serves nothing by them']
+/** The notes of an entry are sent in one header. */
+const maxNotes = 5
+
+export function terminatingNotes({ services }: TerminatingGateway): string[] {
+  const notes = (services ?? []).flatMap(({ name, caFile, sni }) => {
+    const link = `Services[${JSON.stringify(name)}]`
+    if (caFile)
+      return sni
+        ? []
+        : [`${link} has no SNI, so any certificate that CAFile has signed is accepted: set SNI to the name in the certificate`]
+    return sni ? [`${link}.SNI changes nothing without CAFile: the gateway connects without TLS; set CAFile`] : []
+  })
+  return notes.slice(0, maxNotes)
 }

@@ -16,6 +16,7 @@ import { names, type Endpoint } from '../snapshot.ts'
 import { serviceId } from '../spiffe.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
+import { explainLink, type LinkFacts } from './why-linked.ts'
 import {
   settle,
   type Provenance,
@@ -89,7 +90,9 @@ export interface WhyScene {
   consumers(service: string): readonly string[]
   /** Peers that the exports name for a service, but with which there is no peering. */
   unknownConsumers(service: string): readonly string[]
+  /** Without a sidecar: a terminating gateway, as far as it serves the service. */
   calledSidecar(service: string): CalledSidecar | undefined
+  links(service: string): readonly LinkFacts[]
   gateways(): readonly { proxyId: string; plan: GatewayPlan }[]
   health(service: string, peer: string, endpoint: Endpoint): string
   certificates(pems: readonly string[]): WhyCertificate[]
@@ -354,6 +357,9 @@ class Explanation {
   #target({ name, plan, request }: ReachedTarget, target: string | undefined, uri: string): void {
     const { service, peer } = plan?.resource ?? { service: name.split(' ')[0]!, peer: '' }
     const called = peer === '' ? this.#scene.calledSidecar(service) : undefined
+    const links = peer === '' ? this.#linkSteps(service, plan, called, target) : []
+    const isMissing = ({ code }: WhyStep) => code === 'no-gateway'
+    this.steps.push(...links.filter(isMissing))
     if (plan !== undefined) {
       const { nowMs } = this.#scene
       const imported = peer === '' ? undefined : this.#scene.imported(service, peer)
@@ -361,8 +367,22 @@ class Explanation {
       const health = (each: Endpoint) => this.#scene.health(service, peer, each)
       this.steps.push(...explainTarget(plan, { target, health, imported, served: called?.plan.self.protocol, certificates, nowMs }))
     } else if (this.#question.source.peer === '') return
+    this.steps.push(...links.filter(each => !isMissing(each)))
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!)
     if (step !== undefined) this.#add(target === undefined ? step : { ...step, target })
+  }
+
+  /** Without `plan`, a mesh gateway has passed the call of a peer through. */
+  #linkSteps(service: string, plan: UpstreamPlan | undefined, called: CalledSidecar | undefined, target: string | undefined): WhyStep[] {
+    const { source, destination } = this.#question
+    if (plan === undefined && source.peer === '') return []
+    const links = this.#scene.links(service)
+    const serverName = plan?.resource.sni ?? externalSni(destination.service, source.peer, this.#scene.trustDomain)
+    const health = (each: Endpoint) => this.#scene.health(service, '', each)
+    const hasSidecar = called?.plan.self.kind === 'sidecar'
+    const works = links.some(link => explainLink(link, { service, serverName, health, hasOthers: false }).state === 'ok')
+    const call = { service, serverName, health, hasOthers: hasSidecar || works }
+    return links.map(link => ({ ...explainLink(link, call), ...(target !== undefined && { target }) }))
   }
 
   #intentionsStep(called: CalledSidecar | undefined, uri: string, request: RouteFacts): WhyStep | undefined {

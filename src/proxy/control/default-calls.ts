@@ -14,6 +14,8 @@ const limits = { callers: 1000, timeoutMs: 3000, repeatMs: 30_000 } as const
 interface DefaultCallsOptions {
   agent: Pick<AgentClient, 'put'>
   proxyId: string
+  /** At a terminating gateway: the linked service. */
+  service?: string
   logger: Logger
   signal: AbortSignal
   clock?: Clock
@@ -48,9 +50,9 @@ export class DefaultCalls {
   }
 
   async #report(caller: string): Promise<void> {
-    const { agent, proxyId, logger, signal } = this.#options
+    const { agent, proxyId, service, logger, signal } = this.#options
     try {
-      await agent.put(internalApi.defaultCall(proxyId), { Caller: caller }, abortAfter(signal, limits.timeoutMs))
+      await agent.put(internalApi.defaultCall(proxyId), { Caller: caller, Service: service }, abortAfter(signal, limits.timeoutMs))
     } catch (error) {
       this.#reported.delete(caller)
       logger.debug(

@@ -21,6 +21,8 @@ const rootChangeJitterMs = 30_000
 export interface LeafOptions {
   agent: Pick<AgentClient, 'put'>
   proxyId: string
+  /** At a terminating gateway: the linked service that the certificate is for. */
+  service?: string
   logger: Logger
   onLeaf: (identity: ProxyIdentity) => void
   /** True while a failure is no news: the proxy was deregistered, which has a warning of its own. */
@@ -184,8 +186,12 @@ export class Leaf {
 
   async #sign(uri: string): Promise<ProxyIdentity> {
     const key = await createKey()
-    const { agent, proxyId } = this.#options
-    const answer = await agent.put(internalApi.sign(proxyId), encode(SignRequest, { csr: createCsr(key, uri) }), this.#abort.signal)
+    const { agent, proxyId, service } = this.#options
+    const answer = await agent.put(
+      internalApi.sign(proxyId),
+      encode(SignRequest, { csr: createCsr(key, uri), service }),
+      this.#abort.signal,
+    )
     const signed = decode(SignResponse, answer)
     if (!signed.ok)
       throw new MeshError('invalid', `the agent's answer is no signed leaf: ${signed.issues[0]?.path} ${signed.issues[0]?.message}`)

@@ -7,6 +7,7 @@ import type { InboundAuthorizer, RequestAuthorization } from './inbound-authoriz
 import type { FailureLog } from '../failure-log.ts'
 import { reportUnanswered } from './app-dialer.ts'
 import type { AppPool } from './app-pools.ts'
+import { asSent, type OutsideService } from './outside-service.ts'
 import { recordRequest, type DecisionLabel, type RequestTallies } from '../metrics.ts'
 import { RequestRecord, type ReadableHead, type RecordedConnection } from '../records/request-record.ts'
 
@@ -15,6 +16,8 @@ export interface InboundHttp1Options {
   binding: () => SidecarBinding
   /** Connections to the app. */
   pool: AppPool
+  /** Takes the place of the app. */
+  outside?: OutsideService | undefined
   /** The client is an isthmus proxy. */
   isIsthmusClient: boolean
   /** By decision; `none` for requests without one. */
@@ -40,9 +43,12 @@ export class InboundHttp1 implements RequestHandler {
   constructor(options: InboundHttp1Options) {
     this.#options = options
     this.#record = this.#request.record = new RequestRecord(options.connection)
-    const connect = (fresh: boolean) => options.pool.acquire(this.#attempts, fresh)
-    const resume = ({ connection }: UpstreamStream) => options.pool.resume(connection, this.#attempts)
-    this.#opened = { ok: true, connect, resume, attempts: this.#attempts, reportUnreached: options.isIsthmusClient }
+    const { pool, outside } = options
+    const attempts = this.#attempts
+    const connect: Opened['connect'] = outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => pool.acquire(attempts, fresh)
+    const resume = (stream: UpstreamStream) =>
+      outside ? outside.upstream.resume(stream, attempts) : pool.resume(stream.connection, attempts)
+    this.#opened = { ok: true, connect, resume, attempts, reportUnreached: options.isIsthmusClient }
   }
 
   open(head: RequestHead, startedMs: number): Opened | Refused {
@@ -54,7 +60,16 @@ export class InboundHttp1 implements RequestHandler {
     const { self } = this.#options.binding().plan
     this.#attempts.timeoutMs = self.localRequestTimeoutMs
     this.#attempts.idleTimeoutMs = self.localIdleTimeoutMs
-    return this.#opened
+    const { outside } = this.#options
+    return outside === undefined ? this.#opened : (this.#enter(outside, head) ?? this.#opened)
+  }
+
+  #enter(outside: OutsideService, head: RequestHead): Refused | undefined {
+    const refused = outside.enter(this.#attempts, head, this.#record)
+    if (outside.host === undefined) return refused
+    this.#request.head = asSent(head)
+    head.set('host', outside.host)
+    return refused
   }
 
   editResponse(head: ReadableHead): void {
@@ -78,7 +93,9 @@ export class InboundHttp1 implements RequestHandler {
   }
 
   finished(outcome: Outcome): void {
-    this.#record.end(outcome)
+    const { outside } = this.#options
+    if (outside === undefined) this.#record.end(outcome)
+    else outside.leave(this.#attempts, this.#record, outcome)
     if (outcome.source === 'upstream')
       reportUnanswered(this.#options.binding().plan.self, this.#record, this.#attempts, this.#options.failures)
     this.#attempts.end(outcome)

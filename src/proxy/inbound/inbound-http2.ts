@@ -2,6 +2,7 @@
  * Handles the requests of one inbound HTTP/2 connection: authorizes them (inbound-authorizer.ts), counts them and sends them to the app,
  * which speaks HTTP/2 without TLS.
  */
+import type { HttpFacts } from '../../mesh/authorize.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { Outcome, Refused } from '../http1/request-handler.ts'
@@ -12,6 +13,7 @@ import type { Carried } from '../../wire/tokens.ts'
 import type { FailureLog } from '../failure-log.ts'
 import { reportUnanswered } from './app-dialer.ts'
 import type { AppHttp2Pool } from './app-pools.ts'
+import { asSent, type OutsideService } from './outside-service.ts'
 import { recordRequest, type DecisionLabel, type RequestTallies } from '../metrics.ts'
 import { RequestRecord, type ReadableHead, type RecordedConnection } from '../records/request-record.ts'
 
@@ -20,6 +22,8 @@ export interface InboundHttp2Options {
   binding: () => SidecarBinding
   /** Connections to the app. */
   pool: AppHttp2Pool
+  /** Takes the place of the app. */
+  outside?: OutsideService | undefined
   /** The client is an isthmus proxy. */
   isIsthmusClient: boolean
   /** By decision; `none` for requests without one. */
@@ -62,7 +66,7 @@ class InboundRequest implements HandledRequest, RequestAuthorization {
   readonly refused: Refused | undefined
   readonly attempts = new RequestAttempts()
   readonly record: RequestRecord
-  head: RequestFields
+  head: HttpFacts
   xfcc: string | undefined
   tokens: Carried | undefined
   decision: DecisionLabel | 'none' = 'none'
@@ -78,10 +82,17 @@ class InboundRequest implements HandledRequest, RequestAuthorization {
     const { self } = options.binding().plan
     this.attempts.timeoutMs = self.localRequestTimeoutMs
     this.attempts.idleTimeoutMs = self.localIdleTimeoutMs
+    const { outside } = options
+    if (outside === undefined || this.refused !== undefined) return
+    this.refused = outside.enter(this.attempts, fields, this.record)
+    if (outside.host === undefined) return
+    this.head = asSent(fields)
+    fields.authority = outside.host
   }
 
-  connect(): ReturnType<HandledRequest['connect']> {
-    return this.#options.pool.acquire(this.attempts)
+  connect(fresh: boolean): ReturnType<HandledRequest['connect']> {
+    const { pool, outside } = this.#options
+    return outside === undefined ? pool.acquire(this.attempts) : outside.upstream.connectHttp2(fresh, this.attempts)
   }
 
   editResponse(head: ReadableHead): void {
@@ -97,8 +108,9 @@ class InboundRequest implements HandledRequest, RequestAuthorization {
   }
 
   finished(outcome: Outcome): void {
-    const { binding, failures } = this.#options
-    this.record.end(outcome)
+    const { binding, failures, outside } = this.#options
+    if (outside === undefined) this.record.end(outcome)
+    else outside.leave(this.attempts, this.record, outcome)
     if (outcome.source === 'upstream') reportUnanswered(binding().plan.self, this.record, this.attempts, failures)
     this.attempts.end(outcome)
     recordRequest(this.#options.requests[this.decision], outcome)

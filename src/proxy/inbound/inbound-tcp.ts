@@ -9,6 +9,7 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import type { Tally } from '../metrics.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { AppDialer } from './app-dialer.ts'
+import type { OutsideService } from './outside-service.ts'
 import type { RecordedConnection } from '../records/request-record.ts'
 
 /** A denied caller that sends nothing is disconnected after this time. */
@@ -17,6 +18,8 @@ const deniedIdleMs = 60_000
 export interface InboundTcpOptions {
   binding: () => SidecarBinding | undefined
   dialer: AppDialer
+  /** Takes the place of the app. */
+  outside?: OutsideService | undefined
   callerUri: string
   connection: RecordedConnection
   authorize: () => Decision
@@ -25,11 +28,17 @@ export interface InboundTcpOptions {
 }
 
 export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): ServedConnection {
-  const { binding, dialer, callerUri } = options
+  const { binding, dialer, outside, callerUri } = options
   const record = options.connection.recordAtClose()
   const authorize = () => (record.decision = options.authorize())
   let tunnel: Tunnel | undefined
   let state: 'denied' | 'dialing' | 'open' = 'denied'
+  const dialApp = async () => {
+    const dialed = await dialer.dial(binding()!.plan.self, callerUri)
+    if (dialed?.ok) return dialed.stream
+    record.cause = { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
+    return undefined
+  }
   const connect = async () => {
     state = 'dialing'
     options.allowed.count += 1
@@ -37,16 +46,14 @@ export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): 
     socket.off('end', onDeniedEnd)
     socket.pause()
     socket.setTimeout(0)
-    const dialed = await dialer.dial(binding()!.plan.self, callerUri)
-    if (!binding()) return void socket.destroy()
-    if (!dialed?.ok || socket.destroyed || !authorize().allow) {
-      if (dialed?.ok) dialed.stream.destroy()
-      else record.cause = { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
+    const stream = await (outside ? outside.dial(record) : dialApp())
+    if (!stream || !binding() || socket.destroyed || !authorize().allow) {
+      stream?.destroy()
       socket.destroy()
       return
     }
     state = 'open'
-    tunnel = openTunnel(socket, dialed.stream, { idleMs: Infinity, lingers: true })
+    tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
   }
   const onDeniedData = () => {
     options.countDecision(authorize())

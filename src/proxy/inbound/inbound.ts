@@ -24,11 +24,12 @@ import { InboundHttp1 } from './inbound-http1.ts'
 import { InboundHttp2 } from './inbound-http2.ts'
 import { expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
+import type { OutsideService } from './outside-service.ts'
 import { type DecisionLabel, type ProxyMetrics, type RefusalReason, type RequestTallies, type Tally } from '../metrics.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../sockets/socket-reads.ts'
-import { remoteOf, TlsServer, type Caller } from '../identity/tls-server.ts'
+import { normalizedServerName, remoteOf, TlsServer, type Caller } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol } from '../identity/tls.ts'
 import { callerOf, decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../records/recorder.ts'
@@ -46,6 +47,14 @@ const gatewayChangeMs = 1000
 interface InboundCaller extends Caller {
   /** Protocol of the service when the connection began. When it changes, the connection is closed. */
   protocol: string
+  /** When its server name leads elsewhere, the connection is drained. */
+  outside: OutsideService | undefined
+}
+
+/** What the requests of one connection share. */
+interface Link {
+  connection: RecordedConnection
+  outside: OutsideService | undefined
 }
 
 export interface InboundOptions {
@@ -56,6 +65,8 @@ export interface InboundOptions {
   limits?: Partial<Http1Limits & Http2Limits>
   /** Default: a connection to the app's address. */
   dialApp?: DialApp | undefined
+  /** At a terminating gateway, in place of an app: where a server name leads. */
+  outsideOf?: (serverName: string) => OutsideService | undefined
   /** No intention matches a caller: the default has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
 }
@@ -99,7 +110,8 @@ export class Inbound {
     this.#decisions = byDecision(label => metrics.decision(label))
     const requests = byDecision(label => metrics.requests('inbound', '', label))
     this.#requests = { ...requests, none: metrics.requests('inbound', '') }
-    metrics.gauges.open.set('inbound', () => this.#sockets.size)
+    // A terminating gateway counts the connections of all its services.
+    if (!options.outsideOf) metrics.gauges.open.set('inbound', () => this.#sockets.size)
     this.#tlsServer = new TlsServer<InboundCaller>({
       direction: 'inbound',
       recorder: options.recorder,
@@ -167,22 +179,30 @@ export class Inbound {
   }
 
   /** Serves an authenticated caller by the protocol of the service. */
-  #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller {
+  #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller | undefined {
+    const outside = this.#outsideOf(socket)
+    if (this.#options.outsideOf && !outside) return undefined
     this.#accepted.count += 1
     const { protocol } = this.#options.binding()!.plan.self
     useSharedBuffer(socket)
-    return { socket, tlsPeer, protocol, served: this.#connectionOf(socket, tlsPeer, protocol) }
+    return { socket, tlsPeer, protocol, outside, served: this.#connectionOf(socket, tlsPeer, protocol, outside) }
   }
 
-  #connectionOf(socket: TLSSocket, tlsPeer: PeerIdentity, protocol: string): ServedConnection {
-    const connection = this.#options.recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername })
-    if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, connection)
+  #outsideOf(socket: TLSSocket): OutsideService | undefined {
+    return this.#options.outsideOf?.(normalizedServerName(socket.servername))
+  }
+
+  #connectionOf(socket: TLSSocket, tlsPeer: PeerIdentity, protocol: string, outside: OutsideService | undefined): ServedConnection {
+    const { recorder, binding } = this.#options
+    const plan = outside && (() => binding()!.plan)
+    const connection = recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername, plan })
+    const link = { connection, outside }
+    if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, link)
     if (isHttpLike(protocol))
-      return socket.alpnProtocol === muxProtocol
-        ? this.#serveMux(socket, tlsPeer, connection)
-        : this.#serveHttp1(socket, tlsPeer, connection, false)
+      return socket.alpnProtocol === muxProtocol ? this.#serveMux(socket, tlsPeer, link) : this.#serveHttp1(socket, tlsPeer, link, false)
     return serveInboundTcp(socket, {
-      binding: this.#options.binding,
+      binding,
+      outside,
       dialer: this.#appDialer,
       callerUri: tlsPeer.uri,
       connection,
@@ -192,16 +212,16 @@ export class Inbound {
     })
   }
 
-  #serveHttp1(stream: ByteStream, tlsPeer: PeerIdentity, connection: RecordedConnection, isIsthmusClient: boolean): ServedConnection {
+  #serveHttp1(stream: ByteStream, tlsPeer: PeerIdentity, link: Link, isIsthmusClient: boolean): ServedConnection {
     return serveHttp1(
       stream,
-      new InboundHttp1({ ...this.#handlerOptions(tlsPeer), connection, pool: this.#appPool, isIsthmusClient }),
+      new InboundHttp1({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appPool, isIsthmusClient }),
       this.#limits,
     )
   }
 
   /** Each stream of a multiplexed session counts as a connection towards the limit. */
-  #serveMux(socket: TLSSocket, tlsPeer: PeerIdentity, connection: RecordedConnection): ServedConnection {
+  #serveMux(socket: TLSSocket, tlsPeer: PeerIdentity, link: Link): ServedConnection {
     this.#muxSessions += 1
     return serveMux(socket, {
       serve: stream => {
@@ -212,7 +232,7 @@ export class Inbound {
         }
         this.#muxStreams += 1
         stream.once('close', () => (this.#muxStreams -= 1))
-        return this.#serveHttp1(stream, tlsPeer, connection, true)
+        return this.#serveHttp1(stream, tlsPeer, link, true)
       },
       closed: fault => {
         this.#muxSessions -= 1
@@ -221,12 +241,12 @@ export class Inbound {
     })
   }
 
-  #serveHttp2(socket: TLSSocket, tlsPeer: PeerIdentity, connection: RecordedConnection): ServedConnection {
+  #serveHttp2(socket: TLSSocket, tlsPeer: PeerIdentity, link: Link): ServedConnection {
     const flooded = () => this.#countRefusal('limit')
     const isIsthmusClient = socket.alpnProtocol === isthmusHttp2
     return serveHttp2(
       socket,
-      new InboundHttp2({ ...this.#handlerOptions(tlsPeer), connection, pool: this.#appHttp2Pool, isIsthmusClient, flooded }),
+      new InboundHttp2({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appHttp2Pool, isIsthmusClient, flooded }),
       this.#http2Limits,
     )
   }
@@ -279,7 +299,8 @@ export class Inbound {
     if (label === 'audit') this.#logAudited(decision)
     if (!decision.allow) {
       const { binding, metrics } = this.#options
-      metrics.denials(callerOf(binding()!.plan.authorizer, tlsPeer.uri, xfcc), decisionCode(decision)!).count += 1
+      const { authorizer, self } = binding()!.plan
+      metrics.denials(callerOf(authorizer, tlsPeer.uri, xfcc), decisionCode(decision)!, self.service).count += 1
     }
     return label
   }
@@ -310,7 +331,7 @@ export class Inbound {
       const trusted = !rootsChanged || this.#tlsServer.isStillTrusted(caller)
       if (!trusted || caller.protocol !== protocol) caller.socket.destroy()
       else caller.served.reauthorize()
-      if (draining) caller.served.drain()
+      if (draining || caller.outside !== this.#outsideOf(caller.socket)) caller.served.drain()
     }
     if (before && before.plan.self.peerRoutes !== binding.plan.self.peerRoutes) this.#drainPeers(binding.plan.self.trustDomain)
   }

@@ -43,7 +43,7 @@ export class Calls {
       if (known.decision !== decision || known.xfcc !== xfcc || known.upstream !== upstream || known.cause !== cause) continue
       if (known.source === source && known.reason === reason && known.told === told) return call
     }
-    const call = describe(record, this.#plan, told)
+    const call = describe(record, record.connection.plan?.() ?? this.#plan, told)
     if (alike.unshift({ call, decision, xfcc, upstream, cause, source, reason, told }) > limits.alike) alike.pop()
     else if (++this.#count > limits.all) {
       this.#known.clear()
@@ -90,7 +90,7 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
   const decision = told === undefined ? record.decision : toldDecision(told)
   const isInbound = door === 'inbound'
   const isForwarded = outcome.source === 'app' && outcome.reason !== 'denied'
-  const endpoint: typeof app = isInbound && decision?.allow ? app : record.endpoint
+  const endpoint: typeof app = isInbound && decision?.allow ? (app ?? record.endpoint) : record.endpoint
   const cause = causeOf(record, decision)
   const isAllowed = decision?.allow ?? (isForwarded && head !== undefined)
   return {
@@ -100,7 +100,7 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
     destination: isInbound ? service : connection.upstream.replace('?peer=', '@') || (upstream ? shown(upstream.resource) : ''),
     target: upstream ? targetName(upstream) : '',
     route: record.route,
-    cluster: isInbound ? 'local_app' : (upstream?.resource.sni ?? ''),
+    cluster: isInbound && app ? 'local_app' : (upstream?.resource.sni ?? ''),
     endpoint: endpoint ? (endpoint.socketPath ?? hostPort(endpoint.address, endpoint.port)) : '',
     protocol: protocolOf(record),
     method: head?.method ?? '',

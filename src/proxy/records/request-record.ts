@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net'
 import { hostPort } from '../../lib/address.ts'
 import type { Decision } from '../../mesh/authorize.ts'
-import type { UpstreamPlan } from '../../mesh/plan.ts'
+import type { Plan, UpstreamPlan } from '../../mesh/plan.ts'
 import type { Door, Reason, RequestFacts } from '../../mesh/records/request-facts.ts'
 import { withoutQueryValues } from '../../mesh/records/secrets.ts'
 import type { TracedHead } from '../../mesh/records/trace-context.ts'
@@ -48,6 +48,8 @@ const noOutcome: Outcome = {
 export interface TlsFacts {
   peerUri?: string
   serverName?: unknown
+  /** At a terminating gateway: the present plan of the service that the server name has selected. */
+  plan?: (() => Plan) | undefined
 }
 
 /** A socket, or a stream of a session. */
@@ -64,10 +66,12 @@ export class RecordedConnection {
   readonly upstream: string
   readonly peerUri: string
   readonly serverName: string
+  readonly plan: TlsFacts['plan']
   readonly #socket: RecordedSocket
   #addresses: { remote: string; local: string; kind: string } | undefined
 
-  constructor(recorder: Recorder, door: Door, upstream: string, socket: RecordedSocket, { peerUri = '', serverName }: TlsFacts) {
+  constructor(recorder: Recorder, door: Door, upstream: string, socket: RecordedSocket, { peerUri = '', serverName, plan }: TlsFacts) {
+    this.plan = plan
     this.recorder = recorder
     this.door = door
     this.upstream = upstream

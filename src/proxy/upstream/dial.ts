@@ -43,6 +43,14 @@ export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (so
   return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
 }
 
+/** TLS to a server outside the mesh, whose certificate Node verifies by these options. */
+export function dialPublicTls({ address, port }: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
+  const socket = tryOpen(() => connectTls({ host: address, port, ...socketOptions, ...tls, rejectUnauthorized: true }))
+  if (!socket) return Promise.resolve(refused)
+  socket.setNoDelay(true)
+  return settle<Socket>(socket, 'secureConnect', timeoutMs, () => ({ ok: true, stream: useSharedBuffer(socket) }))
+}
+
 /** How an upstream is reached, and which servers are accepted. */
 export interface TlsTarget {
   sni: string

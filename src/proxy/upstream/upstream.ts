@@ -5,6 +5,7 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import { DateWarning } from './date-warning.ts'
+import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
@@ -38,7 +39,15 @@ const allTimedOut: ConnectFailure = { reset: 'connection timeout' }
 const unusable: ConnectFailure = { reset: 'remote connection failure' }
 const noneTried: ReadonlySet<string> = new Set()
 
+/** Opens the connections to a service outside the mesh, in place of mTLS. */
+export interface OutsideDialer {
+  /** Connections that were opened with another key are replaced at the next update. */
+  readonly key: string
+  dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>>
+}
+
 export interface UpstreamParts {
+  outside?: OutsideDialer
   contexts: ClientContexts
   metrics: ProxyMetrics
   logger: Logger | undefined
@@ -51,12 +60,13 @@ const leaveAfterMs = [500, 3000]
 export class Upstream {
   readonly limits: UpstreamLimits
   readonly #contexts: ClientContexts
+  readonly #outside: OutsideDialer | undefined
   readonly #dateWarning: DateWarning
   /** Which connections to a peer's gateways are replaced because there are more instances behind them. */
   readonly #redeal = new Redeal()
   /** One of these two exists, depending on the protocol. */
-  readonly #http1: ConnectionPool<UpstreamStream, TLSSocket> | undefined
-  readonly #http2: ConnectionPool<Channel, TLSSocket> | undefined
+  readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
+  readonly #http2: ConnectionPool<Channel, Socket> | undefined
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
@@ -66,7 +76,8 @@ export class Upstream {
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined
 
-  constructor(plan: UpstreamPlan, identity: ProxyIdentity, { contexts, metrics, logger, http2Limits }: UpstreamParts) {
+  constructor(plan: UpstreamPlan, identity: ProxyIdentity, { contexts, metrics, logger, http2Limits, outside }: UpstreamParts) {
+    this.#outside = outside
     this.#contexts = contexts
     this.#dateWarning = new DateWarning(logger)
     this.#plan = plan
@@ -94,7 +105,9 @@ export class Upstream {
       this.#http1 = new ConnectionPool({
         ...this.#dialer(),
         connection: (socket, facts) =>
-          socket.alpnProtocol === muxProtocol ? new MuxConnection(socket, facts) : new Http1Connection(socket, facts),
+          socket instanceof TLSSocket && socket.alpnProtocol === muxProtocol
+            ? new MuxConnection(socket, facts)
+            : new Http1Connection(socket, facts),
       })
     }
     this.#pool.setKey(key)
@@ -158,9 +171,9 @@ export class Upstream {
   }
 
   /** True if the present plan accepts the server of this stream. */
-  accepts(stream: ByteStream | TLSSocket): boolean {
+  accepts(stream: ByteStream | Socket): boolean {
     const socket = stream instanceof MuxStream ? stream.session.socket : stream
-    return !(socket instanceof TLSSocket) || serverIdentity(socket, this.#target) !== undefined
+    return this.#outside !== undefined || !(socket instanceof TLSSocket) || serverIdentity(socket, this.#target) !== undefined
   }
 
   hasEndpoint(endpoint: Endpoint): boolean {
@@ -189,7 +202,7 @@ export class Upstream {
   }
 
   /** Opens a connection outside of the pool, for a TCP tunnel. Connections with the same `hash` go to the same endpoint. */
-  dial(hash?: number): Promise<Opened<TLSSocket>> {
+  dial(hash?: number): Promise<Opened<Socket>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return Promise.resolve({ ok: false, failure: limits.over('connections') })
     return this.#dial(undefined, hash)
@@ -204,12 +217,12 @@ export class Upstream {
     this.#gauges.locality.delete(this.#plan.name)
   }
 
-  get #pool(): ConnectionPool<UpstreamStream, TLSSocket> | ConnectionPool<Channel, TLSSocket> {
+  get #pool(): ConnectionPool<UpstreamStream, Socket> | ConnectionPool<Channel, Socket> {
     return (this.#http1 ?? this.#http2)!
   }
 
   /** How the pool chooses endpoints, opens connections and counts them. */
-  #dialer(): Omit<PoolDialer<never, TLSSocket>, 'connection'> {
+  #dialer(): Omit<PoolDialer<never, Socket>, 'connection'> {
     const { circuit, outlier } = this.limits
     return {
       pick: (attempts, fresh) =>
@@ -246,7 +259,7 @@ export class Upstream {
   }
 
   /** Opens one more connection to this endpoint, beside others. A failure says nothing about the endpoint, which can be reached. */
-  async #dialExtra(endpoint: Endpoint): Promise<Opened<TLSSocket>> {
+  async #dialExtra(endpoint: Endpoint): Promise<Opened<Socket>> {
     const target = this.#target
     const dialled = this.#count(await this.#connect(endpoint, target))
     if (!dialled.ok) return { ok: false, failure: { reset: dialled.reset } }
@@ -272,7 +285,7 @@ export class Upstream {
   }
 
   /** Tries up to `maxAttempts` endpoints. The caller has counted the connection with `beginConnection`. */
-  async #dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<TLSSocket>> {
+  async #dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<Socket>> {
     const target = this.#target
     const tried = new Set<string>()
     let failure: DialFailure | undefined
@@ -296,14 +309,15 @@ export class Upstream {
     return { ok: false, failure: failure ? { reset: failure.reset } : this.#noEndpoint }
   }
 
-  async #connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<TLSSocket>> {
+  async #connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
+    if (this.#outside) return this.#outside.dial(endpoint, this.#plan.resource.connectTimeoutMs)
     const dialled = await dialTls(endpoint, target, this.#alpn, this.#plan.resource.connectTimeoutMs)
     if (!dialled.ok && dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     return dialled
   }
 
   /** Tries one endpoint, and records whether it could be reached. */
-  async #reach(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<TLSSocket>> {
+  async #reach(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
     const dialled = await this.#connect(endpoint, target)
     if (dialled.ok) {
       this.#dials.ok.count += 1
@@ -331,7 +345,7 @@ export class Upstream {
   }
 
   /** Counts an open connection until it closes. */
-  #count(dialled: Dialed<TLSSocket>): Dialed<TLSSocket> {
+  #count(dialled: Dialed<Socket>): Dialed<Socket> {
     const { circuit } = this.limits
     if (dialled.ok && !dialled.stream.closed) {
       dialled.stream.once('close', () => {
@@ -357,7 +371,7 @@ export class Upstream {
       context,
       isOfPeer: plan.resource.peer !== '',
     }
-    return { key: `${key}/${sni}`, target }
+    return { key: this.#outside?.key ?? `${key}/${sni}`, target }
   }
 }
 

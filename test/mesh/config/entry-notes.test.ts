@@ -36,6 +36,14 @@ t.test('settings that change nothing are named with what is so instead', t => {
       { Kind: 'service-intentions', Name: 'a', Sources: ['web@east', 'peer:east/web', 'web '].map(Name => ({ Name, Action: 'deny' })) },
       [/^the source "web@east" .* matches no caller of a peer/, /^the source "peer:east\/web" /, /^"web " .* does not match "web"$/],
     ],
+    [
+      {
+        Kind: 'terminating-gateway',
+        Name: 'a',
+        Services: [{ Name: 'b', SNI: 'b' }, { Name: 'c', CAFile: '/c' }, { Name: 'd', CAFile: '/d', SNI: 'd' }, { Name: '*' }],
+      },
+      [/^Services\["b"\]\.SNI changes nothing without CAFile/, /^Services\["c"\] has no SNI, so any certificate/],
+    ],
     [{ Kind: 'service-intentions', Name: 'a@west', Sources: [{ Name: 'b', Peer: 'east', Action: 'deny' }] }, [/^"a@west" is taken as/]],
     [{ Kind: 'ingress-gateway', Name: 'a' }, [/^entries of kind "ingress-gateway" are stored, but/]],
     [{ Kind: 'service-intentions', Name: 'a', Sources: [{ Name: 'b', Action: 'allow' }] }, []],

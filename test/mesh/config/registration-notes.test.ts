@@ -79,7 +79,7 @@ t.test('an upstream in another datacenter is named, and one in its own is not', 
 })
 
 t.test('gateways that nothing runs are named', async t => {
-  for (const kind of ['ingress-gateway', 'terminating-gateway', 'api-gateway']) {
+  for (const kind of ['ingress-gateway', 'api-gateway']) {
     t.same(notesOfService({ Name: 'gw', Kind: kind, Port: 8443 }), [
       `Kind ${kind} is stored, but nothing here runs such a gateway: of gateways there is only the mesh-gateway`,
     ])

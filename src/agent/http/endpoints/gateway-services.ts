@@ -1,6 +1,5 @@
 /**
  * The services of an ingress or terminating gateway, by its config entry. `*` means all other ordinary services with the listener's protocol.
- * isthmus does not run such gateways.
  */
 import { compareText } from '../../../lib/order.ts'
 import { isTypical } from '../../../mesh/service.ts'

@@ -12,7 +12,7 @@ import { encode } from '../../../lib/shape.ts'
 import type { HealthCheck } from '../../../mesh/check.ts'
 import type { Asks, SnapshotLine } from '../../../mesh/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
-import { parseSpiffeId } from '../../../mesh/spiffe.ts'
+import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
 import { DefaultCall, FoundWay, proxyNode, SignRequest, SignResponse } from '../../../wire/internal-api.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import { proxyKey, reportLimits, TrafficReport } from '../../../wire/traffic-report.ts'
@@ -153,14 +153,33 @@ function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks 
   response.write(lines.map(line => `${JSON.stringify(asks && line.kind === 'sync' ? { ...line, asks } : line)}\n`).join(''))
 }
 
+/** Throws unless the proxy is a terminating gateway that links the service, and its token may write that. */
+function linkedService(call: Call, name: string): string {
+  const { proxyId, node } = proxyOf(call)
+  if (!call.agent.snapshots.knows(proxyId, node)) throw unknownProxy(call)
+  const service = call.agent.snapshots.linkedService(proxyId, node, name)
+  if (service === undefined)
+    throw badRequest(
+      `${proxyId} is no terminating gateway that links ${JSON.stringify(name)}: add the service to the gateway's terminating-gateway entry`,
+    )
+  call.caller.demand('service', 'write', service)
+  return service
+}
+
 async function sign(call: Call): Promise<Reply> {
-  const { csr } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
+  const { csr, service } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
+  const { ca, config } = call.agent
+  if (service) return signed(await ca.signCsr(csr, serviceId(ca.trustDomain, config.datacenter, linkedService(call, service))))
   const { proxyId, node } = proxyOf(call)
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
   const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames)
   call.agent.acl.denials.noteCertificate(self.value.proxyId, leaf.validBeforeMs)
   call.agent.traffic.reports.noteCertificate(proxyKey(node, proxyId), leaf.validBeforeMs)
+  return signed(leaf)
+}
+
+function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }): Reply {
   return json(
     encode(SignResponse, {
       certPem: leaf.certPem,
@@ -195,9 +214,9 @@ async function serving(call: Call): Promise<Reply> {
 
 /** `isthmus acl report` shows the caller and the proxy's service. */
 function defaultCall(call: Call): Reply {
-  const { caller } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
+  const { caller, service } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
   const source = parseSpiffeId(caller)
-  const destination = serviceOfProxy(call)
+  const destination = service ? linkedService(call, service) : serviceOfProxy(call)
   if (destination === undefined) throw unknownProxy(call)
   const { acl, ca } = call.agent
   const isDenied = acl.defaultIntentionPolicy === 'deny'

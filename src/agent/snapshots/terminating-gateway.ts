@@ -1,0 +1,123 @@
+/**
+ * The resources of a terminating gateway. For each linked service it gets what a sidecar of that service would get, and in place of an app an
+ * upstream for each subset, with the server names that lead there. Services that its token may not write are left out.
+ */
+import { aggregateStatus } from '../../mesh/check.ts'
+import type { TerminatingLink } from '../../mesh/config/terminating-entry.ts'
+import { isSameName, nameKey } from '../../mesh/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import { names, type LinkedService, type Resource, type Self } from '../../mesh/snapshot.ts'
+import { externalSni, internalSni } from '../../mesh/sni.ts'
+import { namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
+import { linkOf, plainInstances } from '../catalog/linked-services.ts'
+import { nameOwner } from '../catalog/name-owner.ts'
+import { subsetEndpoints } from './endpoints.ts'
+import { consumersOf } from './exports.ts'
+import { localRoots } from './roots.ts'
+import { addSidecar } from './sidecar.ts'
+import { SnapshotBuilder, snapshotLimits, type SnapshotContext } from './snapshot-builder.ts'
+import { trafficOf } from './traffic.ts'
+
+/** `only`: leaves out all other services. */
+export function addTerminatingGateway(gateway: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext, only?: string): void {
+  localRoots(builder, context)
+  builder.part(part => part.add('self', gateway.service.id, asSidecarOf(gateway.service.service, gateway, part, context).self))
+  const linked = only === undefined ? builder.part(part => candidates(gateway, part, context)) : [only]
+  for (const name of linked) builder.part(part => addLinked(name, gateway, part, context))
+}
+
+/** Names that the entry may link. */
+function candidates(gateway: CheckServiceNode, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
+  const listed = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))?.services?.map(({ name }) => name) ?? []
+  const all = listed.includes('*') ? [...listed, ...builder.read(tables.services()).keys()] : listed
+  return [...new Set(all.map(nameKey))].slice(0, snapshotLimits.maxUpstreams)
+}
+
+/** The link of a gateway for a name, with the spelling that callers expect in the certificate. */
+export function linkedBy(
+  gateway: CheckServiceNode,
+  name: string,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): { link: TerminatingLink; service: string } | undefined {
+  // What is linked does not depend on what the token may read.
+  const tables = context.unfiltered ?? context.tables
+  const entry = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))
+  const link = entry && linkOf(entry, name, () => builder.read(tables.instances(name)))
+  return link && { link, service: nameOwner(builder.read(tables.connectInstances(name))).spelling ?? name }
+}
+
+function addLinked(name: string, gateway: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const found = linkedBy(gateway, name, builder, context)
+  if (found === undefined || (context.mayWrite && !builder.read(context.mayWrite(found.service)))) return
+  const { service, link } = found
+  const { self, others } = asSidecarOf(service, gateway, builder, context)
+  for (const { kind, name: each, value } of others) builder.add(kind, each, value!)
+  const { caFile, certFile, keyFile, sni } = link
+  builder.add('linked', service, {
+    self,
+    jwtProviders: others.filter(({ kind }) => kind === 'jwt-provider').map(each => each.name),
+    serverNames: addSubsets(self, gateway, builder, context),
+    ...(caFile && { tls: { caFile, certFile, keyFile, sni } }),
+  })
+}
+
+/** The resources of a sidecar of `service` that had the registration of the gateway. */
+function asSidecarOf(
+  service: string,
+  gateway: CheckServiceNode,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): { self: Self; others: Resource[] } {
+  const proxy = { ...gateway.service.proxy, destinationServiceName: service, upstreams: [] }
+  const sidecar = new SnapshotBuilder()
+  addSidecar({ ...gateway, service: { ...gateway.service, proxy } }, sidecar, context)
+  const resources = builder.read(sidecar.finish())
+  const { app: _, ...self } = resources.find(each => each.kind === 'self')!.value!
+  // Only maintenance drains: a service without a healthy instance has none behind the other gateways, either.
+  const draining = aggregateStatus(gateway.checks) === 'maintenance'
+  return { self: { ...self, kind: 'terminating-gateway', expose: [], draining }, others: resources.filter(each => each.kind !== 'self') }
+}
+
+function addSubsets(
+  { service, protocol, spiffeId, datacenter, trustDomain }: Self,
+  gateway: CheckServiceNode,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): LinkedService['serverNames'] {
+  const { tables } = context
+  const resolver = builder.read(tables.configEntry('service-resolver', service))
+  const client = builder.read(tables.configEntry('service-defaults', gateway.service.service))
+  const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
+  const traffic = trafficOf({ upstream, client, resolver, peered: false, locality: undefined })
+  const instances = plainInstances(builder.read(tables.instances(service)))
+  const upstreamOf = (subset: string) => (subset === '' ? service : names.target(service, subset))
+  const own = internalSni(service, datacenter, trustDomain)
+  const serverNames = new Map<string, string>()
+  for (const subset of ['', ...Object.keys(resolver?.subsets ?? {})]) {
+    const [name, sni] = [upstreamOf(subset), subset === '' ? own : `${subset}.${own}`]
+    builder.add('endpoints', name, subsetEndpoints(instances, resolver?.subsets?.[subset || (resolver.defaultSubset ?? '')] ?? {}))
+    builder.add('upstream', name, { service, peer: '', protocol, sni, spiffeIds: [spiffeId], endpoints: name, ...traffic })
+    serverNames.set(sni, name)
+  }
+  const external = builder.read(tables.configEntry('service-defaults', service))?.externalSni
+  if (external) serverNames.set(external, service)
+  for (const [sni, subset] of exportedNames(service, builder, context)) serverNames.set(sni, upstreamOf(subset))
+  return [...serverNames].map(([name, to]) => ({ name: name.toLowerCase(), upstream: to }))
+}
+
+/** The server names of peers that a mesh gateway passes through to the service, each with its subset. */
+function exportedNames(service: string, builder: SnapshotBuilder, context: SnapshotContext): [string, string][] {
+  const { tables, datacenter } = context
+  const { trustDomain } = context.ca
+  if (!builder.read(tables.configEntry('exported-services', 'default'))) return []
+  return [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].flatMap(name => {
+    const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain }))
+    const target = compiled.ok ? passedThrough(compiled.chain) : undefined
+    if (target === undefined || !isSameName(target.service, service)) return []
+    return consumersOf(name, builder, context).map((peer): [string, string] => [
+      externalSni(name, peer, trustDomain),
+      target.serviceSubset ?? '',
+    ])
+  })
+}

@@ -1,0 +1,25 @@
+/** What a terminating gateway has in place of a sidecar's app: the instances of a service outside the mesh, for one server name. */
+import type { Socket } from 'node:net'
+import type { HttpFacts } from '../../mesh/authorize.ts'
+import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { Hashable } from '../../mesh/balance/request-hash.ts'
+import type { Outcome, Refused } from '../http1/request-handler.ts'
+import type { RequestRecord } from '../records/request-record.ts'
+import type { Upstream } from '../upstream/upstream.ts'
+
+export interface OutsideService {
+  readonly upstream: Pick<Upstream, 'connect' | 'connectHttp2' | 'resume'>
+  /** Replaces the Host of requests, if the service is registered by a host name. */
+  readonly host: string | undefined
+  /** Counts an authorized request towards the limits, and sets its hash and timeout. Returns the refusal, if any. */
+  enter(attempts: RequestAttempts, head: Hashable, record: RequestRecord): Refused | undefined
+  /** Ends the record of a request, before its attempts are ended. */
+  leave(attempts: RequestAttempts, record: RequestRecord, outcome: Outcome): void
+  /** Opens a connection for a tunnel. Undefined if that fails: the record has the cause. */
+  dial(record: RequestRecord): Promise<Socket | undefined>
+}
+
+/** A copy of a head whose Host is about to be replaced, so that an open stream is authorized again by what the caller has sent. */
+export function asSent({ method, path, headers, authority }: HttpFacts): HttpFacts {
+  return { method, path, headers: [...headers], ...(authority !== undefined && { authority }) }
+}

@@ -1,0 +1,169 @@
+/**
+ * A terminating gateway: one mTLS port for all services that its entry links. The server name of a connection selects the service, which serves
+ * it as a sidecar would (terminating/linked-service.ts). A service that is no longer linked loses its connections at once.
+ */
+import type { Socket } from 'node:net'
+import type { SidecarPlan } from '../mesh/plan.ts'
+import { sidecarView } from './admin-views.ts'
+import { AgentClient } from './control/agent-client.ts'
+import { gatewayLimits } from './gateway/gateway.ts'
+import { readHello } from './gateway/hello-reader.ts'
+import type { RefusalReason } from './metrics.ts'
+import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
+import { Listener } from './sockets/listener.ts'
+import { LinkedService, type LinkedServiceOptions } from './terminating/linked-service.ts'
+import type { Upstream } from './upstream/upstream.ts'
+
+export interface TerminatingGatewayOptions extends ProxyOptions {
+  /** The only DNS servers that are asked for the addresses of services, as `IP:PORT`. Default: those of the system. */
+  dnsServers?: readonly string[] | undefined
+}
+
+/** Connections that have not reached their service yet. One more closes the oldest. */
+const maxWaiting = 1024
+
+export async function startTerminatingGateway(options: TerminatingGatewayOptions): Promise<RunningProxy> {
+  const gateway = new TerminatingGateway(options)
+  await gateway.start()
+  return gateway
+}
+
+class TerminatingGateway extends ProxyBase {
+  readonly #serviceOptions: LinkedServiceOptions
+  readonly #services = new Map<string, LinkedService>()
+  #byServerName = new Map<string, LinkedService>()
+  readonly #sockets = new Set<Socket>()
+  /** Oldest first, with the server name once it is read. Callers may learn of a link before its certificate is here. */
+  readonly #waiting = new Map<Socket, { serverName?: string; timer: NodeJS.Timeout }>()
+  #listener: { listener: Listener; address: string } | undefined
+  /** A service that is linked later does not revoke readiness. */
+  #hasServed = false
+  #isDraining = false
+
+  constructor(options: TerminatingGatewayOptions) {
+    super('gateway', { ...options, kind: 'terminating-gateway' })
+    const { proxyId, cacheDir, dnsServers = [] } = options
+    const { metrics, recorder, logger } = this
+    // Deferred, so that it sees a plan as a whole.
+    const onProgress = () => queueMicrotask(() => this.#progress())
+    this.#serviceOptions = { proxyId, agent: new AgentClient(options.agent), cacheDir, dnsServers, metrics, recorder, logger, onProgress }
+    const services = () => [...this.#services.values()]
+    const sum = (count: (upstream: Upstream) => number) =>
+      services().reduce((all, { subsets }) => [...subsets.values()].reduce((total, each) => total + count(each.upstream), all), 0)
+    metrics.gauges.open.set('inbound', () => this.#sockets.size)
+    metrics.gauges.pool.idle = () => sum(upstream => upstream.idleStreams)
+    metrics.gauges.pool.busy = () => sum(upstream => upstream.busyStreams)
+    metrics.gauges.pool.sessions = () => services().reduce((total, { inbound }) => total + inbound.muxSessions, 0)
+    metrics.gauges.leafExpirySeconds = () => {
+      const ends = [this.control, ...services()].flatMap(({ identity }) => identity?.validBeforeMs ?? [])
+      return ends.length === 0 ? 0 : (Math.min(...ends) - Date.now()) / 1000
+    }
+  }
+
+  protected view(): unknown {
+    const services = [...this.#services].map(([service, { missing, subsets }]) => ({
+      service,
+      missing,
+      serverNames: (this.control.plan as SidecarPlan).linked.get(service)?.resource.serverNames,
+      subsets: [...subsets].map(([name, { upstream }]) => ({ name, endpoints: upstream.plan.endpoints })),
+    }))
+    return { ...sidecarView(this.control, []), services }
+  }
+
+  protected missing(): string[] {
+    if (!this.#listener?.listener.listening) return ['the port of the gateway is not bound']
+    if (this.#hasServed) return []
+    const lacking = [...this.#services].flatMap(([service, { missing }]) => (missing === undefined ? [] : [`${service}: ${missing}`]))
+    this.#hasServed = lacking.length === 0
+    return lacking
+  }
+
+  protected startDrain(): void {
+    this.#isDraining = true
+    for (const { inbound } of this.#services.values()) inbound.drain()
+  }
+
+  protected closeServers(): void {
+    this.#listener?.listener.close()
+    for (const service of this.#services.values()) service.close()
+    for (const socket of this.#sockets) socket.destroy()
+  }
+
+  protected apply(plan: SidecarPlan): Promise<void> {
+    for (const [name, service] of this.#services) if (!plan.linked.has(name) && this.#services.delete(name)) service.close()
+    this.#byServerName = new Map()
+    for (const [name, linked] of plan.linked) {
+      const service = this.#services.get(name) ?? new LinkedService(name, this.#serviceOptions)
+      this.#services.set(name, service)
+      if (this.#isDraining) service.inbound.drain()
+      service.update(linked, plan)
+      for (const each of linked.resource.serverNames) this.#byServerName.set(each.name, service)
+    }
+    return this.#listen(plan)
+  }
+
+  #listen({ self: { listen } }: SidecarPlan): Promise<void> {
+    const address = `${listen.address}:${listen.port}`
+    if (this.#listener?.address !== address) {
+      this.#listener?.listener.close()
+      const { logger, sockets } = this
+      const listener = new Listener({ at: listen, purpose: 'gateway lan', logger, sockets, onConnection: socket => this.#accept(socket) })
+      this.#listener = { listener, address }
+      listener.whenListening(() => this.checkReady())
+    }
+    return this.#listener.listener.firstAttempt()
+  }
+
+  #accept(socket: Socket): void {
+    socket.on('error', () => {})
+    if (this.#sockets.size >= gatewayLimits.maxConnections) return this.#refuse(socket, 'limit')
+    if (this.#waiting.size >= maxWaiting) this.#refuse(this.#waiting.keys().next().value!, 'limit')
+    const timer = setTimeout(() => this.#refuse(socket, waiting.serverName ? 'not-ready' : 'timeout'), gatewayLimits.peekMs)
+    const waiting: { serverName?: string; timer: NodeJS.Timeout } = { timer }
+    this.#sockets.add(socket)
+    this.#waiting.set(socket, waiting)
+    socket.once('close', () => {
+      this.#sockets.delete(socket)
+      this.#endWait(socket)
+    })
+    readHello(socket, gatewayLimits.peekMs, {
+      refuse: reason => this.#refuse(socket, reason),
+      found: (hello, serverName) => {
+        socket.unshift(hello)
+        waiting.serverName = serverName
+        this.#pass(socket, serverName)
+      },
+    })
+  }
+
+  /** Passes a connection to its service, unless that cannot serve it yet. */
+  #pass(socket: Socket, serverName: string): void {
+    const service = this.#byServerName.get(serverName)
+    if (service === undefined) return this.#refuse(socket, 'unknown-server-name')
+    if (service.missing !== undefined) return
+    this.#endWait(socket)
+    service.accept(socket)
+  }
+
+  #progress(): void {
+    if (this.closed) return
+    for (const [socket, { serverName }] of this.#waiting) if (serverName !== undefined) this.#pass(socket, serverName)
+    this.checkReady()
+  }
+
+  #endWait(socket: Socket): void {
+    clearTimeout(this.#waiting.get(socket)?.timer)
+    this.#waiting.delete(socket)
+  }
+
+  #refuse(socket: Socket, reason: RefusalReason): void {
+    const serverName = this.#waiting.get(socket)?.serverName
+    this.#endWait(socket)
+    if (socket.destroyed) return
+    const recorded = reason === 'unknown-server-name' ? 'gateway-route-missing' : 'connection-refused'
+    this.recorder.connection('inbound', '', socket, { serverName }).refused(recorded, reason)
+    this.metrics.refused('inbound', reason).count += 1
+    this.logger.debug({ reason, serverName, from: socket.remoteAddress }, 'connection refused')
+    socket.destroy()
+  }
+}

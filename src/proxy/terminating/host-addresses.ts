@@ -1,0 +1,149 @@
+/**
+ * Follows the addresses of one host name, of both IP families. It is looked up again when the shortest TTL of its records, CNAMEs included, has
+ * passed. While no DNS server answers, the last addresses stay.
+ */
+import { lookup, Resolver } from 'node:dns/promises'
+import { readFile } from 'node:fs/promises'
+import { isIP } from 'node:net'
+import { networkInterfaces } from 'node:os'
+import { isLoopbackHost } from '../../lib/address.ts'
+
+const lookupLimits = {
+  /** Bounds of the time between two lookups. */
+  leastMs: 1000,
+  mostMs: 300_000,
+  /** The time for answers without a TTL, and after a failure. */
+  defaultMs: 5000,
+  queryMs: 1000,
+  tries: 2,
+  addresses: 64,
+} as const
+
+export interface HostOptions {
+  /** The only DNS servers to ask, as `IP:PORT`. If empty: the hosts file and the DNS servers of the system. */
+  servers: readonly string[]
+  /** Called after the first lookup, and whenever the addresses have changed. */
+  onChange: () => void
+  onFailure: (text: string) => void
+}
+
+/** Of one IP family. `addresses` is undefined if no server has answered. */
+interface Answer {
+  addresses: string[] | undefined
+  ttlMs: number
+  code?: string
+}
+
+export class HostAddresses {
+  /** Undefined until the first lookup has ended. */
+  addresses: readonly string[] | undefined
+  readonly #name: string
+  readonly #options: HostOptions
+  #resolver: Resolver | undefined
+  #timer: NodeJS.Timeout | undefined
+  #closed = false
+
+  constructor(name: string, options: HostOptions) {
+    this.#name = name
+    this.#options = options
+    void this.#refresh()
+  }
+
+  close(): void {
+    this.#closed = true
+    clearTimeout(this.#timer)
+    this.#resolver?.cancel()
+  }
+
+  async #refresh(): Promise<void> {
+    const answers = await this.#lookUp()
+    if (this.#closed) return
+    const before = this.addresses
+    const [v4, v6] = answers.map(
+      ({ addresses }, i) => addresses?.toSorted() ?? before?.filter(each => isIP(each) === (i === 0 ? 4 : 6)) ?? [],
+    )
+    const found = reachable(alternating(v4!, v6!)).slice(0, lookupLimits.addresses)
+    const isFound = answers.some(({ addresses }) => addresses !== undefined && addresses.length > 0)
+    if (!isFound) {
+      const result = found.length > 0 ? 'keeping its last addresses' : 'correct the address of the service, or its record in DNS'
+      this.#options.onFailure(`found no address of ${this.#name} (${answers[0].code ?? 'ENODATA'}): ${result}`)
+    }
+    const ttlMs = Math.min(...answers.map(each => each.ttlMs), found.length > 0 ? lookupLimits.mostMs : lookupLimits.leastMs)
+    this.#timer = setTimeout(() => void this.#refresh(), Math.max(lookupLimits.leastMs, ttlMs)).unref()
+    if (before?.join() === found.join()) return
+    this.addresses = found
+    this.#options.onChange()
+  }
+
+  async #lookUp(): Promise<[Answer, Answer]> {
+    const { servers } = this.#options
+    const listed = servers.length > 0 ? [] : await inHostsFile(this.#name)
+    if (listed.length > 0) return withoutTtl(listed)
+    // A new one each time, which reads the settings of the system again and has no cache.
+    const resolver = (this.#resolver = new Resolver({ timeout: lookupLimits.queryMs, tries: lookupLimits.tries }))
+    if (servers.length > 0) resolver.setServers(servers)
+    const answers = await Promise.all([
+      answerOf(() => resolver.resolve4(this.#name, { ttl: true })),
+      answerOf(() => resolver.resolve6(this.#name, { ttl: true })),
+    ])
+    if (servers.length > 0 || answers.some(({ addresses }) => addresses?.length !== 0)) return answers
+    // Only the resolver of the system knows search domains.
+    return lookup(this.#name, { all: true }).then(
+      all => withoutTtl(all.map(({ address }) => address)),
+      (error: NodeJS.ErrnoException) => (error.code === 'EAI_AGAIN' ? [unanswered(error.code), unanswered(error.code)] : answers),
+    )
+  }
+}
+
+async function answerOf(query: () => Promise<{ address: string; ttl: number }[]>): Promise<Answer> {
+  try {
+    const records = await query()
+    return { addresses: [...new Set(records.map(each => each.address))], ttlMs: Math.min(...records.map(each => each.ttl * 1000)) }
+  } catch (error) {
+    const { code = 'EFORMERR' } = error as NodeJS.ErrnoException
+    return code === 'ENOTFOUND' || code === 'ENODATA' ? { addresses: [], ttlMs: Infinity, code } : unanswered(code)
+  }
+}
+
+function unanswered(code: string): Answer {
+  return { addresses: undefined, ttlMs: lookupLimits.defaultMs, code }
+}
+
+function withoutTtl(addresses: string[]): [Answer, Answer] {
+  const of = (family: number) => ({
+    addresses: [...new Set(addresses.filter(each => isIP(each) === family))],
+    ttlMs: lookupLimits.defaultMs,
+  })
+  return [of(4), of(6)]
+}
+
+async function inHostsFile(name: string): Promise<string[]> {
+  const lines = (await readFile('/etc/hosts', 'utf8').catch(() => '')).toLowerCase().split('\n')
+  return lines.flatMap(line => {
+    const [address = '', ...names] = line.replace(/#.*/, '').trim().split(/\s+/)
+    return names.includes(name) && isIP(address) !== 0 ? [address] : []
+  })
+}
+
+/** The attempt after a failed one then goes to the other family. */
+function alternating(v4: string[], v6: string[]): string[] {
+  return Array.from({ length: Math.max(v4.length, v6.length) }, (_, i) => [v4[i], v6[i]].filter(each => each !== undefined)).flat()
+}
+
+/** Leaves out addresses of a family in which this host has no address of its own, unless none would be left. */
+function reachable(addresses: string[]): string[] {
+  if (new Set(addresses.map(each => isIP(each))).size < 2) return addresses
+  const own = ownFamilies()
+  const left = addresses.filter(each => isLoopbackHost(each) || own.has(isIP(each)))
+  return left.length > 0 ? left : addresses
+}
+
+function ownFamilies(): Set<number> {
+  try {
+    const all = Object.values(networkInterfaces()).flatMap(each => each ?? [])
+    return new Set(all.filter(({ internal, address }) => !internal && !address.startsWith('fe80:')).map(({ address }) => isIP(address)))
+  } catch {
+    // A sandbox may forbid to list the interfaces.
+    return new Set([4, 6])
+  }
+}

@@ -1,0 +1,149 @@
+/**
+ * One service of a terminating gateway: its certificate, the inbound side of a sidecar with its intentions, and its subsets. Nothing is shared
+ * with the other services, so a connection is served under one identity only.
+ */
+import type { Socket } from 'node:net'
+import type { Logger } from '../../lib/log.ts'
+import type { LinkedPlan, SidecarPlan } from '../../mesh/plan.ts'
+import type { AgentClient } from '../control/agent-client.ts'
+import { bindSidecar, type SidecarBinding } from '../control/binding.ts'
+import { ProxyCache } from '../control/cache.ts'
+import { DefaultCalls } from '../control/default-calls.ts'
+import { Leaf } from '../control/leaf.ts'
+import { FailureLog } from '../failure-log.ts'
+import { defaultHttp2Limits } from '../http2/limits.ts'
+import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
+import { Inbound } from '../inbound/inbound.ts'
+import type { ProxyMetrics } from '../metrics.ts'
+import type { Recorder } from '../records/recorder.ts'
+import { ServiceDialer } from './service-dialer.ts'
+import { ServiceSubset } from './service-subset.ts'
+
+export interface LinkedServiceOptions {
+  proxyId: string
+  agent: AgentClient
+  cacheDir: string | undefined
+  dnsServers: readonly string[]
+  metrics: ProxyMetrics
+  recorder: Recorder
+  logger: Logger
+  /** Called when `missing` may have changed. */
+  onProgress: () => void
+}
+
+/** Time for the requests under way at a subset that was removed. */
+const removedSubsetMs = 60_000
+
+export class LinkedService {
+  readonly inbound: Inbound
+  readonly subsets = new Map<string, ServiceSubset>()
+  readonly #options: LinkedServiceOptions
+  readonly #leaf: Leaf
+  readonly #failures: FailureLog
+  readonly #dialer: ServiceDialer
+  readonly #contexts = new ClientContexts()
+  readonly #abort = new AbortController()
+  readonly #removed = new Set<ServiceSubset>()
+  #byServerName = new Map<string, ServiceSubset | undefined>()
+  #plans: { linked: LinkedPlan; gateway: SidecarPlan } | undefined
+  #binding: SidecarBinding | undefined
+
+  constructor(service: string, options: LinkedServiceOptions) {
+    const { proxyId, agent, cacheDir, metrics, recorder } = options
+    const logger = options.logger.child({ linkedService: service })
+    this.#options = options
+    this.#failures = new FailureLog(logger)
+    this.#dialer = new ServiceDialer(text => this.#failures.report('warn', '', text))
+    const defaultCalls = new DefaultCalls({ agent, proxyId, service, logger, signal: this.#abort.signal })
+    this.inbound = new Inbound({
+      binding: () => this.#binding,
+      metrics,
+      recorder,
+      logger,
+      outsideOf: serverName => this.#byServerName.get(serverName),
+      onDefaultDecision: caller => {
+        const { self } = this.#binding!.plan
+        if (self.reportsDefaultCalls) defaultCalls.note(caller, self.defaultAction)
+        else defaultCalls.forget()
+      },
+    })
+    const cache = cacheDir ? new ProxyCache(cacheDir, `${proxyId}\0${service}`, logger) : undefined
+    const onLeaf = (identity: ProxyIdentity) => {
+      cache?.saveLeaf(identity)
+      this.#bind()
+    }
+    const isDeregistered = () => this.#plans?.gateway.self.deregistered === true
+    this.#leaf = new Leaf({ agent, proxyId, service, logger, isDeregistered, onLeaf })
+    const saved = cache?.loadLeaf()
+    if (saved) this.#leaf.restore(saved)
+  }
+
+  /** What it lacks to serve a call; undefined if nothing. */
+  get missing(): string | undefined {
+    if (this.#binding === undefined) return `no certificate from the agent yet${this.#leaf.failure ? ` (${this.#leaf.failure})` : ''}`
+    return [...this.subsets.values()].every(each => each.isResolved) ? undefined : 'looking up its addresses'
+  }
+
+  get identity(): ProxyIdentity | undefined {
+    return this.#binding?.identity
+  }
+
+  accept(raw: Socket): void {
+    this.inbound.accept(raw)
+  }
+
+  update(linked: LinkedPlan, gateway: SidecarPlan): void {
+    const { self, roots } = linked.plan
+    const isChanged = linked !== this.#plans?.linked
+    this.#plans = { linked, gateway }
+    if (isChanged) this.#leaf.setIdentity(self.spiffeId, roots.get(self.trustDomain)?.pems ?? [])
+    this.#bind()
+  }
+
+  close(): void {
+    this.#abort.abort()
+    this.#leaf.close()
+    this.inbound.close()
+    for (const subset of [...this.subsets.values(), ...this.#removed]) subset.close()
+  }
+
+  #bind(): void {
+    const { identity } = this.#leaf
+    // Without a certificate for the current SPIFFE id, the previous binding stays.
+    if (this.#plans === undefined || identity?.uri !== this.#plans.linked.plan.self.spiffeId) return
+    const { linked, gateway } = this.#plans
+    const isChanged = this.#binding?.plan !== linked.plan || this.#binding.identity !== identity
+    if (isChanged) this.#dialer.update(linked.resource)
+    this.#updateSubsets(linked, gateway, identity)
+    if (!isChanged) return
+    this.#byServerName = new Map(linked.resource.serverNames.map(({ name, upstream }) => [name, this.subsets.get(upstream)]))
+    this.#binding = bindSidecar(linked.plan, identity)
+    this.inbound.update(this.#binding)
+    this.#options.onProgress()
+  }
+
+  #updateSubsets({ resource }: LinkedPlan, { upstreams }: SidecarPlan, identity: ProxyIdentity): void {
+    const plans = new Map(resource.serverNames.map(({ upstream }) => [upstream, upstreams.get(upstream)]))
+    for (const [name, subset] of this.subsets) {
+      const plan = plans.get(name)
+      if (plan?.resource.protocol === subset.upstream.plan.resource.protocol) subset.update(plan, identity)
+      else this.#remove(name, subset)
+    }
+    const { dnsServers, metrics, logger, onProgress: onResolved } = this.#options
+    const parts = { contexts: this.#contexts, metrics, logger, http2Limits: defaultHttp2Limits, outside: this.#dialer }
+    for (const [name, plan] of plans) {
+      if (plan === undefined || this.subsets.has(name)) continue
+      this.subsets.set(name, new ServiceSubset(plan, identity, { ...parts, dnsServers, failures: this.#failures, onResolved }))
+    }
+  }
+
+  #remove(name: string, subset: ServiceSubset): void {
+    this.subsets.delete(name)
+    this.#removed.add(subset)
+    const close = () => {
+      this.#removed.delete(subset)
+      if (!this.#abort.signal.aborted) subset.close(this.subsets.has(name))
+    }
+    setTimeout(close, removedSubsetMs).unref()
+  }
+}

@@ -1,0 +1,86 @@
+/**
+ * Opens connections to a service outside the mesh: plain, or by TLS with the files of its link. Files that were replaced count for new connections
+ * within a second. While they cannot be used, the last usable ones stay; without any, nothing is dialled.
+ */
+import { X509Certificate } from 'node:crypto'
+import { readFileSync } from 'node:fs'
+import { isIP, type Socket } from 'node:net'
+import { checkServerIdentity, createSecureContext, type SecureContext } from 'node:tls'
+import { hostPort } from '../../lib/address.ts'
+import { messageOf } from '../../lib/errors.ts'
+import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
+import type { Endpoint, LinkedService } from '../../mesh/snapshot.ts'
+import { dialPlain, dialPublicTls, type Dialed } from '../upstream/dial.ts'
+import type { OutsideDialer } from '../upstream/upstream.ts'
+
+type Tls = NonNullable<LinkedService['tls']>
+
+const rereadMs = 1000
+
+export class ServiceDialer implements OutsideDialer {
+  key = ''
+  readonly #onFailure: (text: string) => void
+  #service = ''
+  #alpn: string[] = []
+  #tls: Tls | undefined
+  #files: { text: string; context: SecureContext } | undefined
+  #readAtMs = -Infinity
+
+  constructor(onFailure: (text: string) => void) {
+    this.#onFailure = onFailure
+  }
+
+  update({ tls, self: { service, protocol } }: LinkedService): void {
+    this.#service = service
+    this.#alpn = isHttp2(protocol) ? ['h2'] : isHttpLike(protocol) ? ['http/1.1'] : []
+    const key = JSON.stringify(tls ?? null)
+    if (key === this.key) return
+    this.key = key
+    this.#tls = tls
+    this.#files = undefined
+    this.#readAtMs = -Infinity
+    // Logs a wrong path before the first call.
+    if (tls) this.#context(tls)
+  }
+
+  async dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>> {
+    const dialed = await (this.#tls ? this.#dialTls(endpoint, this.#tls, timeoutMs) : dialPlain(endpoint, timeoutMs))
+    if (dialed.ok) return dialed
+    this.#onFailure(`cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.cause ?? dialed.reset}`)
+    return dialed
+  }
+
+  #dialTls(endpoint: Endpoint, tls: Tls, timeoutMs: number): Promise<Dialed<Socket>> | Dialed<Socket> {
+    const secureContext = this.#context(tls)
+    if (secureContext === undefined)
+      return { ok: false, reason: 'refused', reset: 'remote connection failure', cause: 'unusable TLS files' }
+    const { sni = '' } = tls
+    return dialPublicTls(endpoint, timeoutMs, {
+      secureContext,
+      // RFC 6066 3 allows no address as a server name.
+      ...(sni !== '' && isIP(sni) === 0 && { servername: sni }),
+      ...(this.#alpn.length > 0 && { ALPNProtocols: this.#alpn }),
+      checkServerIdentity: (_host, certificate) => (sni === '' ? undefined : checkServerIdentity(sni, certificate)),
+    })
+  }
+
+  #context({ caFile, certFile, keyFile }: Tls): SecureContext | undefined {
+    if (performance.now() - this.#readAtMs < rereadMs) return this.#files?.context
+    this.#readAtMs = performance.now()
+    try {
+      const [ca, cert, key] = [caFile, certFile, keyFile].map(path => (path ? readFileSync(path, 'utf8') : undefined))
+      const text = [ca, cert, key].join('\0')
+      if (text === this.#files?.text) return this.#files.context
+      // For an empty file, Node would trust its own list of authorities.
+      void new X509Certificate(ca!)
+      this.#files = { text, context: createSecureContext({ ca, cert, key, minVersion: 'TLSv1.2' }) }
+    } catch (error) {
+      const paths = [caFile, certFile, keyFile].filter(Boolean).join(', ')
+      const result = this.#files ? 'the former ones stay in use' : 'its calls fail'
+      this.#onFailure(
+        `cannot use the TLS files of ${this.#service} (${paths}): ${messageOf(error)}; ${result} until they are corrected on this host`,
+      )
+    }
+    return this.#files?.context
+  }
+}

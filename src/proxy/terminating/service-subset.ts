@@ -1,0 +1,156 @@
+/**
+ * The instances of one subset of a linked service, as an upstream whose endpoints are addresses: each host name is replaced by what DNS says of it.
+ * Requests to a host name get it as their Host, so of several names a service with requests uses only the first healthy one, as in Consul.
+ */
+import { isIP, type Socket } from 'node:net'
+import { defaultBalance } from '../../mesh/balance/config.ts'
+import { pickable } from '../../mesh/balance/picker.ts'
+import { pickerOf } from '../../mesh/balance/policy.ts'
+import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
+import type { UpstreamPlan } from '../../mesh/plan.ts'
+import { isHttpLike } from '../../mesh/protocol.ts'
+import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
+import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
+import { validHost } from '../http1/head.ts'
+import type { Outcome, Refused } from '../http1/request-handler.ts'
+import type { ProxyIdentity } from '../identity/tls.ts'
+import type { OutsideService } from '../inbound/outside-service.ts'
+import { isUnreached } from '../records/call-facts.ts'
+import type { Cause, RequestRecord } from '../records/request-record.ts'
+import { overflow, tooMany } from '../upstream/upstream-limits.ts'
+import { Upstream, type UpstreamParts } from '../upstream/upstream.ts'
+import { HostAddresses } from './host-addresses.ts'
+
+export interface SubsetOptions extends UpstreamParts {
+  dnsServers: readonly string[]
+  failures: FailureLog
+  /** Called when `isResolved` may have changed. */
+  onResolved: () => void
+}
+
+const settings: TimeSettings = {
+  request: 'RequestTimeout of its service-resolver, or else LocalRequestTimeoutMs of its service-defaults,',
+  attempt: 'RequestTimeout of its service-resolver',
+  idle: 'local_idle_timeout_ms of the gateway',
+}
+const noRequest: Hashable = { target: '', get: () => undefined }
+
+export class ServiceSubset implements OutsideService {
+  readonly upstream: Upstream
+  host: string | undefined
+  /** Each host name has been looked up once. Until then, the endpoints are the former ones. */
+  isResolved = false
+  readonly #options: SubsetOptions
+  readonly #hosts = new Map<string, HostAddresses>()
+  /** With host names. */
+  #plan: UpstreamPlan
+  #identity: ProxyIdentity
+
+  constructor(plan: UpstreamPlan, identity: ProxyIdentity, options: SubsetOptions) {
+    this.#options = options
+    this.#plan = plan
+    this.#identity = identity
+    this.upstream = new Upstream(withEndpoints(plan, [], undefined), identity, options)
+    this.#follow()
+  }
+
+  /** The plan must have the same protocol. */
+  update(plan: UpstreamPlan, identity: ProxyIdentity): void {
+    this.#identity = identity
+    this.upstream.update(this.upstream.plan, identity)
+    if (plan === this.#plan) return
+    this.#plan = plan
+    this.#follow()
+  }
+
+  enter(attempts: RequestAttempts, head: Hashable, record: RequestRecord): Refused | undefined {
+    const { limits, plan } = this.upstream
+    attempts.timeoutMs = plan.resource.requestTimeoutMs ?? attempts.timeoutMs
+    attempts.endpoint = undefined
+    if (attempts.enter(limits)) return plan.hash && void plan.hash.of(head, sourceOf(record), attempts)
+    limits.over('requests')
+    return tooMany
+  }
+
+  leave(attempts: RequestAttempts, record: RequestRecord, outcome: Outcome): void {
+    const { plan } = this.upstream
+    record.upstream = plan
+    record.endpoint = attempts.endpoint
+    if (outcome.source === 'upstream' && isUnreached(outcome.reason)) record.cause = this.#cause
+    record.end(outcome)
+    if (outcome.source !== 'upstream') return
+    this.#options.failures.report('warn', plan.name, failureText(plan.resource.service, outcome, attempts, settings), record)
+  }
+
+  async dial(record: RequestRecord): Promise<Socket | undefined> {
+    const { plan } = this.upstream
+    const affinity: Affinity = { hash: undefined, setCookie: '' }
+    plan.hash?.of(noRequest, sourceOf(record), affinity)
+    const dialed = await this.upstream.dial(affinity.hash)
+    record.upstream = plan
+    if (dialed.ok) record.endpoint = dialed.endpoint
+    else record.cause = dialed.failure === overflow ? { reason: 'overflow', detail: '' } : this.#cause
+    return dialed.ok ? dialed.stream : undefined
+  }
+
+  close(hasSuccessor = false): void {
+    for (const host of this.#hosts.values()) host.close()
+    this.upstream.close({ hasSuccessor })
+  }
+
+  get #cause(): Cause {
+    const isUnknown = this.upstream.plan.picker.size === 0 && this.#hosts.size > 0
+    return isUnknown
+      ? { reason: 'no-endpoint', detail: `no address of ${[...this.#hosts.keys()].join(', ')}` }
+      : this.upstream.unreachedCause
+  }
+
+  /** The healthy instances that are dialled. */
+  get #instances(): readonly Endpoint[] {
+    const healthy = pickable(this.#plan.endpoints)
+    const first = isHttpLike(this.#plan.resource.protocol) ? healthy.map(nameOf).find(Boolean) : undefined
+    return first === undefined ? healthy : healthy.filter(each => nameOf(each) === first)
+  }
+
+  #follow(): void {
+    const names = new Set(this.#instances.flatMap(each => nameOf(each) ?? []))
+    for (const [name, host] of this.#hosts) if (!names.has(name) && this.#hosts.delete(name)) host.close()
+    const { dnsServers: servers, failures } = this.#options
+    const options = {
+      servers,
+      onChange: () => this.#resolve(),
+      onFailure: (text: string) => failures.report('warn', this.#plan.name, text),
+    }
+    for (const name of names) if (!this.#hosts.has(name)) this.#hosts.set(name, new HostAddresses(name, options))
+    this.#resolve()
+  }
+
+  #resolve(): void {
+    this.isResolved = [...this.#hosts.values()].every(({ addresses }) => addresses !== undefined)
+    if (!this.isResolved) return
+    const healthy = this.#instances.flatMap(instance => {
+      const addresses = this.#hosts.get(nameOf(instance) ?? '')?.addresses
+      return addresses?.map(address => ({ ...instance, id: `${instance.id}/${address}`, address })) ?? [instance]
+    })
+    const all = [...this.#plan.endpoints.filter(each => !each.healthy), ...healthy]
+    const [name = ''] = this.#hosts.keys()
+    this.host = name !== '' && validHost(name) ? name : undefined
+    const distinct = [...new Map(all.map(each => [addressOf(each), each])).values()]
+    this.upstream.update(withEndpoints(this.#plan, distinct, this.upstream.plan), this.#identity)
+    this.#options.onResolved()
+  }
+}
+
+function withEndpoints(plan: UpstreamPlan, endpoints: Endpoint[], before: UpstreamPlan | undefined): UpstreamPlan {
+  return { ...plan, endpoints, picker: pickerOf(endpoints, plan.resource.balance ?? defaultBalance, before?.picker) }
+}
+
+function nameOf({ address }: Endpoint): string | undefined {
+  return isIP(address) === 0 ? address.toLowerCase() : undefined
+}
+
+/** The address of the caller's proxy, without its port. */
+function sourceOf({ connection }: RequestRecord): string {
+  return connection.addresses.remote.replace(/:\d+$/, '')
+}

@@ -1,7 +1,7 @@
 // A terminating gateway between real processes: the sidecar of web calls services without one, in its own cluster and from a peer.
 import { Resolver } from 'node:dns/promises'
 import { once } from 'node:events'
-import { copyFileSync, readFileSync } from 'node:fs'
+import { copyFileSync } from 'node:fs'
 import { createServer as createHttpServer, type RequestListener } from 'node:http'
 import { connect as connectHttp2, createSecureServer } from 'node:http2'
 import { createServer as createHttpsServer } from 'node:https'
@@ -69,14 +69,17 @@ const [gatewayPort, meshPort, peerApi, peerDb, ...local] = (await freePorts(4 + 
 const ports = Object.fromEntries(names.map((name, i) => [name, local[i]!])) as Record<(typeof names)[number], number>
 const apiPorts = [await listen(createHttpServer(app('one'))), await listen(createHttpServer(app('two')))] as const
 const dbPort = await listen(database('first'))
-const accessLog = join(mint.dir, 'access.log')
 
 zone.records = [
   { name: 'db.test', type: 'CNAME', data: 'first.test', ttl: 1 },
   { name: 'first.test', type: 'A', data: '127.0.0.1', ttl: 3600 },
   { name: 'secure.test', type: 'A', data: '127.0.0.1', ttl: 3600 },
 ]
-await write({ Kind: 'proxy-defaults', Name: 'global', AccessLogs: { Enabled: true, Type: 'file', Path: accessLog } })
+await write({
+  Kind: 'proxy-defaults',
+  Name: 'global',
+  AccessLogs: { Enabled: true, TextFormat: 'call %ISTHMUS_CALLER% %ISTHMUS_DESTINATION% %UPSTREAM_HOST% %RESPONSE_CODE%' },
+})
 for (const Name of ['api', 'secure', 'later']) await write({ Kind: 'service-defaults', Name, Protocol: 'http' })
 await write({ Kind: 'service-defaults', Name: 'rpc', Protocol: 'grpc' })
 await register('api', 'one', '127.0.0.1', apiPorts[0])
@@ -151,8 +154,8 @@ t.test('the intentions of each service decide about requests and open connection
 })
 
 t.test('the access log of the gateway names the service and its instance', async t => {
-  const isOfGateway = (line: string) => line.includes(`127.0.0.1:${apiPorts[1]}`)
-  t.match(await until('a line is written', async () => readFileSync(accessLog, 'utf8').split('\n').find(isOfGateway)), 'api.default.west.internal')
+  await until('a request and a tunnel are logged', async () => /call web api 127/.test(log()) && /call web db 127/.test(log()))
+  t.match(log(), `call web api 127.0.0.1:${apiPorts[1]} 200`)
 })
 
 t.test('a peer calls exported services through the mesh gateway, by their intentions', async t => {

@@ -1,4 +1,5 @@
 // A terminating gateway between real processes: the sidecar of web calls services without one, in its own cluster and from a peer.
+import { generateKeyPairSync, sign } from 'node:crypto'
 import { Resolver } from 'node:dns/promises'
 import { once } from 'node:events'
 import { copyFileSync } from 'node:fs'
@@ -7,7 +8,7 @@ import { connect as connectHttp2, createSecureServer } from 'node:http2'
 import { createServer as createHttpsServer } from 'node:https'
 import { connect, createServer as createTcpServer, type AddressInfo, type Server } from 'node:net'
 import { join } from 'node:path'
-import type { TLSSocket } from 'node:tls'
+import { createServer as createTlsServer, type TLSSocket } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
@@ -58,7 +59,7 @@ const answers = (port: number, text: string, path = '/') =>
 const why = async (...question: string[]) => (await west.cli('why', ...question)).stdout
 const log = () => west.proxies.get('exit')!.log()
 
-const names = ['api', 'db', 'secure', 'rpc', 'later'] as const
+const names = ['api', 'db', 'secure', 'rpc', 'mail', 'later'] as const
 const [gatewayPort, meshPort, peerApi, peerDb, ...local] = (await freePorts(4 + names.length)) as [
   number,
   number,
@@ -104,12 +105,13 @@ await Promise.all([
   peer({ east, west }),
 ])
 
-async function fourAnswers(): Promise<string> {
+async function fourAnswers(port: number): Promise<string> {
   const texts: string[] = []
-  for (let i = 0; i < 4; i++) texts.push((await call(ports.api, '/')).text.split(' ')[0]!)
+  for (let i = 0; i < 4; i++) texts.push((await call(port, '/')).text.split(' ')[0]!)
   return texts.sort().join()
 }
-const reaches = (expected: string) => until(`the calls reach ${expected}`, async () => (await fourAnswers()) === expected)
+const reaches = (expected: string, port = ports.api) =>
+  until(`the calls reach ${expected}`, async () => (await fourAnswers(port)) === expected)
 
 t.test('the gateway is the mesh endpoint of a linked service, in the API and in DNS', async t => {
   await answers(ports.api, '127.0.0.1')
@@ -153,6 +155,24 @@ t.test('the intentions of each service decide about requests and open connection
   await intentions('db', { Name: 'web', Action: 'allow' })
 })
 
+t.test('a token is demanded by the intentions of one service', async t => {
+  const { publicKey, privateKey } = generateKeyPairSync('ed25519')
+  const encoded = (value: object) => Buffer.from(JSON.stringify(value)).toString('base64url')
+  const JWKS = Buffer.from(JSON.stringify({ keys: [publicKey.export({ format: 'jwk' })] })).toString('base64')
+  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'login', JSONWebKeySet: { Local: { JWKS } } })
+  await write({
+    Kind: 'service-intentions',
+    Name: 'api',
+    JWT: { Providers: [{ Name: 'login' }] },
+    Sources: [{ Name: 'web', Action: 'allow' }],
+  })
+  await answers(ports.api, 'RBAC: access denied')
+  const claims = `${encoded({ alg: 'EdDSA' })}.${encoded({ iss: 'login', exp: Math.round(Date.now() / 1000) + 600 })}`
+  const authorization = `Bearer ${claims}.${sign(null, Buffer.from(claims), privateKey).toString('base64url')}`
+  t.equal((await call(ports.api, '/', { headers: { authorization } })).status, 200)
+  await intentions('api', { Name: 'web', Action: 'allow' })
+})
+
 t.test('the access log of the gateway names the service and its instance', async t => {
   await until('a request and a tunnel are logged', async () => /call web api 127/.test(log()) && /call web db 127/.test(log()))
   t.match(log(), `call web api 127.0.0.1:${apiPorts[1]} 200`)
@@ -169,6 +189,18 @@ t.test('a peer calls exported services through the mesh gateway, by their intent
   await answers(peerApi, '127.0.0.1')
   await until('a tunnel crosses', async () => (await exchange(peerDb, 'x')) === 'first')
   t.match(await why(`web@${eastName}`, 'db'), 'the terminating gateway exit passes calls to 1 instance of db, 1 healthy')
+
+  // Passed through under the name of the export, and then routed at the mesh gateway.
+  const Subsets = { first: { Filter: 'Service.Meta.id == one' }, second: { Filter: 'Service.Meta.id == two' } }
+  await write({ Kind: 'service-resolver', Name: 'api', Subsets, DefaultSubset: 'second' })
+  await reaches('two,two,two,two', peerApi)
+  await write({
+    Kind: 'service-router',
+    Name: 'api',
+    Routes: [{ Match: { HTTP: { PathPrefix: '/' } }, Destination: { ServiceSubset: 'first' } }],
+  })
+  await reaches('one,one,one,one', peerApi)
+  for (const kind of ['router', 'resolver']) await west.api('DELETE', `/v1/config/service-${kind}/api`)
 })
 
 t.test('new connections follow a CNAME by its TTL; open ones stay, and so do the addresses while DNS fails', async t => {
@@ -210,7 +242,9 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   await register('rpc', 'rpc', 'secure.test', await listen(http2))
   const CAFile = join(mint.dir, 'ca.pem')
   const files = { CAFile, CertFile: client.certPath, KeyFile: client.keyPath, SNI: 'name.test' }
-  await link({ Name: 'secure', ...files }, { Name: 'rpc', ...files })
+  const greeter = createTlsServer(tls, socket => socket.on('error', () => {}).end('hello'))
+  await register('mail', 'mail', '127.0.0.1', await listen(greeter))
+  await link(...['secure', 'rpc', 'mail'].map(Name => ({ Name, ...files })))
   await until('the missing file is logged', async () => log().includes('cannot use the TLS files of secure'))
   const fails = (cause: string) =>
     until(
@@ -222,6 +256,9 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   copyFileSync(root.certPath, CAFile)
   await answers(ports.secure, 'secure.test name.test DNS:client.test')
 
+  await until('a server that speaks first is heard', async () => (await connect(ports.mail, '127.0.0.1').toArray()).join() === 'hello')
+  await until('the files are read again', async () => (await call(ports.rpc, '/')).status === 200)
+
   const session = connectHttp2(`http://127.0.0.1:${ports.rpc}`)
   t.teardown(() => session.destroy())
   const stream = session.request({ ':method': 'POST', ':path': '/a.B/C', 'content-type': 'application/grpc' }).end()
@@ -232,10 +269,24 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   await fails('ERR_TLS_CERT_ALTNAME_INVALID')
 })
 
+t.test('a request fails over when the gateway reaches no instance', async t => {
+  const [closed] = (await freePorts(1)) as [number]
+  await register('later', 'later', '127.0.0.1', closed)
+  await link({ Name: 'later' }, { Name: 'api' })
+  await write({ Kind: 'service-resolver', Name: 'later', Failover: { '*': { Targets: [{ Service: 'api' }] } } })
+  await answers(ports.later, '127.0.0.1')
+  await until('the cause is logged', async () => log().includes(`cannot reach later at 127.0.0.1:${closed}: ECONNREFUSED`))
+  t.equal((await call(ports.later, '/', { method: 'POST', body: 'x' })).status, 200)
+  await west.api('DELETE', '/v1/config/service-resolver/later')
+  await west.api('PUT', '/v1/catalog/deregister', { Node: 'outside', ServiceID: 'later' })
+})
+
 t.test('a wildcard links a service that is registered later, and a removed link ends its calls', async t => {
   await link({ Name: '*' })
+  t.same((await west.api('GET', '/v1/health/connect/later')).json, [])
   await register('later', 'later', '127.0.0.1', apiPorts[0])
   await answers(ports.later, 'one')
+  await until('the database is linked again', async () => (await exchange(ports.db, 'x')) === 'second')
   const open = connect(ports.db, '127.0.0.1').on('error', () => {})
   open.write('x')
   await once(open, 'data')

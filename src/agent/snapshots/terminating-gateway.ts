@@ -101,7 +101,8 @@ function addSubsets(
     serverNames.set(sni, name)
   }
   const external = builder.read(tables.configEntry('service-defaults', service))?.externalSni
-  if (external) serverNames.set(external, service)
+  // A name in the trust domain may be that of another service.
+  if (external && !external.toLowerCase().endsWith(trustDomain)) serverNames.set(external, service)
   for (const [sni, subset] of exportedNames(service, builder, context)) serverNames.set(sni, upstreamOf(subset))
   return [...serverNames].map(([name, to]) => ({ name: name.toLowerCase(), upstream: to }))
 }

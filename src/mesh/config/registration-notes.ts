@@ -64,6 +64,9 @@ export function registrationNotes(definition: ServiceDefinition, datacenter?: st
     ...(unservedGateways.has(kind)
       ? [`Kind ${kind} is stored, but nothing here runs such a gateway: of gateways there is only the mesh-gateway`]
       : []),
+    ...(kind === 'terminating-gateway' && proxy?.expose.paths?.length
+      ? ['Proxy.Expose changes nothing here: a terminating gateway has no app']
+      : []),
     ...addressNotes(definition.taggedAddresses, ''),
     ...proxyNotes(proxy, 'Proxy', datacenter),
     ...addressNotes(sidecar?.taggedAddresses, 'Connect.SidecarService.'),

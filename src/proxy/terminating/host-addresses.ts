@@ -41,6 +41,8 @@ export class HostAddresses {
   readonly #options: HostOptions
   #resolver: Resolver | undefined
   #timer: NodeJS.Timeout | undefined
+  /** Consecutive lookups without any address. */
+  #misses = 0
   #closed = false
 
   constructor(name: string, options: HostOptions) {
@@ -68,7 +70,9 @@ export class HostAddresses {
       const result = found.length > 0 ? 'keeping its last addresses' : 'correct the address of the service, or its record in DNS'
       this.#options.onFailure(`found no address of ${this.#name} (${answers[0].code ?? 'ENODATA'}): ${result}`)
     }
-    const ttlMs = Math.min(...answers.map(each => each.ttlMs), found.length > 0 ? lookupLimits.mostMs : lookupLimits.leastMs)
+    this.#misses = found.length > 0 ? 0 : this.#misses + 1
+    const mostMs = found.length > 0 ? lookupLimits.mostMs : Math.min(this.#misses * lookupLimits.leastMs, lookupLimits.defaultMs)
+    const ttlMs = Math.min(...answers.map(each => each.ttlMs), mostMs)
     this.#timer = setTimeout(() => void this.#refresh(), Math.max(lookupLimits.leastMs, ttlMs)).unref()
     if (before?.join() === found.join()) return
     this.addresses = found

@@ -87,6 +87,14 @@ t.test('gateways that nothing runs are named', async t => {
   t.same(notesOfService({ Name: 'gw', Kind: 'mesh-gateway', Port: 8443 }), [])
 })
 
+t.test('exposed paths of a terminating gateway are named', async t => {
+  const gateway = { Name: 'gw', Kind: 'terminating-gateway', Port: 8443 }
+  t.same(notesOfService(gateway), [])
+  t.same(notesOfService({ ...gateway, Proxy: { Expose: { Paths: [{ Path: '/a', ListenerPort: 1, LocalPathPort: 2 }] } } }), [
+    'Proxy.Expose changes nothing here: a terminating gateway has no app',
+  ])
+})
+
 t.test('an address for other clusters that cannot be dialled is named', async t => {
   const tagged = (address: string) => ({
     Name: 'gw',

@@ -46,7 +46,9 @@ class TerminatingGateway extends ProxyBase {
     const { metrics, recorder, logger } = this
     // Deferred, so that it sees a plan as a whole.
     const onProgress = () => queueMicrotask(() => this.#progress())
-    this.#serviceOptions = { proxyId, agent: new AgentClient(options.agent), cacheDir, dnsServers, metrics, recorder, logger, onProgress }
+    // One connection for all services: a request at once for each would exceed the agent's limit for this host.
+    const agent = new AgentClient(options.agent, { keepAlive: true })
+    this.#serviceOptions = { proxyId, agent, cacheDir, dnsServers, metrics, recorder, logger, onProgress }
     const services = () => [...this.#services.values()]
     const sum = (count: (upstream: Upstream) => number) =>
       services().reduce((all, { subsets }) => [...subsets.values()].reduce((total, each) => total + count(each.upstream), all), 0)
@@ -87,6 +89,7 @@ class TerminatingGateway extends ProxyBase {
     this.#listener?.listener.close()
     for (const service of this.#services.values()) service.close()
     for (const socket of this.#sockets) socket.destroy()
+    this.#serviceOptions.agent.close()
   }
 
   protected apply(plan: SidecarPlan): Promise<void> {

@@ -126,7 +126,7 @@ export class LinkedService {
     const plans = new Map(resource.serverNames.map(({ upstream }) => [upstream, upstreams.get(upstream)]))
     for (const [name, subset] of this.subsets) {
       const plan = plans.get(name)
-      if (plan?.resource.protocol === subset.upstream.plan.resource.protocol) subset.update(plan, identity)
+      if (plan?.resource.protocol === subset.upstream.plan.resource.protocol) subset.update(plan)
       else this.#remove(name, subset)
     }
     const { dnsServers, metrics, logger, onProgress: onResolved } = this.#options

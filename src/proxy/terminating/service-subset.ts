@@ -45,20 +45,25 @@ export class ServiceSubset implements OutsideService {
   readonly #hosts = new Map<string, HostAddresses>()
   /** With host names. */
   #plan: UpstreamPlan
-  #identity: ProxyIdentity
+  /** An upstream asks for one. The dialer does not use it. */
+  readonly #identity: ProxyIdentity
+  #dialerKey: string | undefined
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, options: SubsetOptions) {
     this.#options = options
     this.#plan = plan
     this.#identity = identity
+    this.#dialerKey = options.outside?.key
     this.upstream = new Upstream(withEndpoints(plan, [], undefined), identity, options)
     this.#follow()
   }
 
   /** The plan must have the same protocol. */
-  update(plan: UpstreamPlan, identity: ProxyIdentity): void {
-    this.#identity = identity
-    this.upstream.update(this.upstream.plan, identity)
+  update(plan: UpstreamPlan): void {
+    const key = this.#options.outside?.key
+    // Replaces the connections that were opened with other TLS settings.
+    if (key !== this.#dialerKey) this.upstream.update(this.upstream.plan, this.#identity)
+    this.#dialerKey = key
     if (plan === this.#plan) return
     this.#plan = plan
     this.#follow()

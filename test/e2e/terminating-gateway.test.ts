@@ -135,6 +135,11 @@ t.test('requests are balanced over the healthy instances of their subset', async
   await reaches('one,one,one,one')
   await west.api('DELETE', '/v1/config/service-resolver/api')
   await reaches('one,one,two,two')
+  const LoadBalancer = { Policy: 'ring_hash', HashPolicies: [{ Field: 'header', FieldValue: 'host' }] }
+  await write({ Kind: 'service-resolver', Name: 'api', LoadBalancer })
+  const isSticky = async () => new Set((await Promise.all([1, 2, 3, 4].map(() => fourAnswers(ports.api)))).join().split(',')).size === 1
+  await until('equal requests reach one instance', isSticky)
+  await west.api('DELETE', '/v1/config/service-resolver/api')
   t.match(withoutGateway, 'api is linked to the terminating gateway exit, of which no instance is registered')
 })
 

@@ -167,7 +167,7 @@ function linksOf(service: string, context: SnapshotContext): LinkFacts[] {
   const entries = tables
     .configEntries('terminating-gateway')
     .value.filter(entry => linkOf(entry, service, () => tables.instances(service).value))
-  return entries.map(({ name, modifyIndex = 0 }) => {
+  return entries.map(({ name, modifyIndex }) => {
     const instance = tables.instances(name).value.find(isTerminating)
     return { gateway: name, index: modifyIndex, plan: instance && (compiled(instance, withLinked(service), context).plan as SidecarPlan) }
   })

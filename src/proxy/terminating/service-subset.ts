@@ -73,9 +73,12 @@ export class ServiceSubset implements OutsideService {
     const { limits, plan } = this.upstream
     attempts.timeoutMs = plan.resource.requestTimeoutMs ?? attempts.timeoutMs
     attempts.endpoint = undefined
-    if (attempts.enter(limits)) return plan.hash && void plan.hash.of(head, sourceOf(record), attempts)
-    limits.over('requests')
-    return tooMany
+    if (!attempts.enter(limits)) {
+      limits.over('requests')
+      return tooMany
+    }
+    plan.hash?.of(head, sourceOf(record), attempts)
+    return undefined
   }
 
   leave(attempts: RequestAttempts, record: RequestRecord, outcome: Outcome): void {

@@ -1,6 +1,6 @@
 /**
- * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan or
- * certificate makes a new binding, which replaces the current one as a whole.
+ * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
+ * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
 import type { SidecarPlan } from '../mesh/plan.ts'
 import { bindSidecar, type SidecarBinding } from './control/binding.ts'
@@ -10,6 +10,7 @@ import type { Http2Limits } from './http2/limits.ts'
 import type { DialApp } from './inbound/app-dialer.ts'
 import { Inbound } from './inbound/inbound.ts'
 import { drainTimes } from './drain-times.ts'
+import { ProviderKeys } from './keys/provider-keys.ts'
 import { Listener } from './sockets/listener.ts'
 import type { Via } from './metrics.ts'
 import { Outbound, type UpstreamPort } from './outbound/outbound.ts'
@@ -45,7 +46,10 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly #inbound: Inbound
   readonly #outbound: Outbound
   readonly #expose: Expose
+  readonly #keys: ProviderKeys
   #binding: SidecarBinding | undefined
+  /** The public port stays closed until the keys of the first plan were tried. */
+  #awaitsKeys = false
   /** The first attempt to bind each port of the first plan is over. */
   #applied = false
   #publicListener: { listener: Listener; address: string } | undefined
@@ -65,6 +69,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     })
     this.#outbound = new Outbound({ metrics, recorder, logger, sockets, ...limits, countConnection: link?.countOutbound })
     this.#expose = new Expose(logger, sockets)
+    this.#keys = new ProviderKeys({ logger, onChange: () => this.#binding && this.#bind(this.#binding.plan, this.#binding.identity) })
     const { appPool } = this.#inbound
     // An app in this process needs no port.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound
@@ -89,6 +94,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   /** Like `drainInbound`, and closes the public port, so that callers who were not told of the end try other instances. */
   protected endInbound(limitMs: number): Promise<void> {
+    this.#awaitsKeys = false
     this.#inbound.drain()
     return this.stopAccepting(() => this.#publicListener?.listener.close(), limitMs, 'inbound')
   }
@@ -99,6 +105,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   protected missing(): string[] {
     if (!this.#binding) return ['no leaf certificate from the agent yet']
+    if (this.#awaitsKeys) return ['loading the keys of jwt-providers']
     if (!this.#publicListener?.listener.listening) return ['the public port is not bound']
     return this.#applied ? [] : ['binding the ports of upstreams']
   }
@@ -109,6 +116,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   protected closeServers(): void {
+    this.#awaitsKeys = false
+    this.#keys.close()
     this.#publicListener?.listener.close()
     this.#inbound.close()
     this.#outbound.close()
@@ -118,11 +127,37 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   protected async apply(plan: SidecarPlan, identity: ProxyIdentity | undefined): Promise<void> {
     // Without a certificate for the current SPIFFE id, the previous binding stays.
     if (!identity) return
-    const binding = bindSidecar(plan, identity)
+    // A key server may be an upstream, so keys are fetched once the ports of upstreams are bound.
+    let allowFetch!: () => void
+    this.#keys.update(plan.jwtProviders, new Promise<void>(resolve => (allowFetch = resolve)))
+    try {
+      const isFirst = this.#binding === undefined
+      const binding = this.#bind(plan, identity)
+      if (isFirst) this.#listenAfterKeys()
+      await Promise.all([this.#awaitsKeys || this.#listen(plan), this.#outbound.update(binding), this.#expose.update(plan.self)])
+    } finally {
+      allowFetch()
+    }
+    this.#applied = true
+  }
+
+  /** Also authorizes open tunnels and streams again. */
+  #bind(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
+    const binding = bindSidecar(plan, identity, this.#keys.loaded)
     this.#binding = binding
     this.#inbound.update(binding)
-    await Promise.all([this.#listen(plan), this.#outbound.update(binding), this.#expose.update(plan.self)])
-    this.#applied = true
+    return binding
+  }
+
+  /** Without this wait, each restart would refuse valid tokens until the keys have arrived. Calls of the app do not wait. */
+  #listenAfterKeys(): void {
+    const attempts = this.#keys.firstAttempts()
+    this.#awaitsKeys = attempts !== undefined
+    void attempts?.then(async () => {
+      if (!this.#awaitsKeys) return
+      this.#awaitsKeys = false
+      await this.#listen(this.#binding!.plan)
+    })
   }
 
   #listen({ self }: SidecarPlan): Promise<void> {

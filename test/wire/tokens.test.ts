@@ -2,6 +2,7 @@
 import { createHmac, generateKeyPairSync, sign, constants, type KeyObject } from 'node:crypto'
 import t from 'tap'
 import { Tokens } from '../../src/wire/tokens.ts'
+import { providerWith, signingKey } from '../support/key-server.ts'
 
 const part = (value: unknown) => Buffer.from(JSON.stringify(value)).toString('base64url')
 
@@ -137,4 +138,14 @@ t.test('the app gets the claims where the provider says so, and no token that is
     undefined,
     'a provider that is gone vouches for nobody',
   )
+})
+
+t.test('without the keys of a file or a URI, an explanation judges the claims and not the signature', async t => {
+  const tokens = new Tokens(new Map([['p', providerWith({ Local: { Filename: 'keys.json' } })]]))
+  const explained = (more: object) => {
+    const explainer = tokens.explain({ headers: ['authorization', signingKey('a').bearer(more)] })
+    return [explainer.claims('p'), explainer.assumingSigned.claims('p'), explainer.problem('p')]
+  }
+  t.same(explained({}), [undefined, { iss: 'me' }, 'the token may be valid: only the sidecar has the keys to check its signature'])
+  t.same(explained({ exp: 1 }), [undefined, undefined, 'the token has expired'])
 })

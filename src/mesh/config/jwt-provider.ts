@@ -1,10 +1,8 @@
-/**
- * jwt-provider entries: issuers and keys of the tokens that intentions require. Keys are read only from the entry itself (`Local.JWKS`). If
- * they are at a URI or in a file, every token is refused.
- */
+/** jwt-provider entries: issuers and keys of the tokens that intentions require. The keys are in the entry, at a URI or in a file. */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { indexes, opaqueWithDurations } from './entry-members.ts'
+import { KeySource, remoteKeysOf, remoteNotes } from './key-source.ts'
 import { isEditable } from '../match/header-edit.ts'
 
 /** Where a request carries the token. */
@@ -52,6 +50,8 @@ export const JwtProviderResource = z.object({
   forwarding: z.object({ header: z.string(), pad: z.boolean() }).optional(),
   /** A JSON web key set in base64; empty if the keys are elsewhere. */
   jwks: z.string(),
+  /** Where the proxy gets the keys if `jwks` is empty. */
+  keySource: KeySource.optional(),
 })
 export type JwtProviderResource = z.infer<typeof JwtProviderResource>
 
@@ -61,13 +61,16 @@ export const defaultClockSkewSeconds = 30
 /** The provider's data for proxies. */
 export function providerResource(entry: JwtProvider): JwtProviderResource {
   const { headerName = '', padForwardPayloadHeader: pad = false } = entry.forwarding ?? {}
+  const { local, remote } = entry.jsonWebKeySet ?? {}
+  const keySource = remote ? { remote: remoteKeysOf(remote) } : local?.filename ? { file: local.filename } : undefined
   return {
     issuer: entry.issuer ?? '',
     audiences: entry.audiences ?? [],
     locations: entry.locations ?? [],
     clockSkewSeconds: entry.clockSkewSeconds ?? defaultClockSkewSeconds,
     ...(headerName === '' ? {} : { forwarding: { header: headerName.toLowerCase(), pad } }),
-    jwks: entry.jsonWebKeySet?.local?.jwks ?? '',
+    jwks: local?.jwks ?? '',
+    ...(keySource ? { keySource } : {}),
   }
 }
 
@@ -107,10 +110,8 @@ function checkRemote(uri: string): string | undefined {
 
 /** Settings without effect: the name, its value, and what happens instead. */
 export function providerNotes({ jsonWebKeySet, cacheConfig }: JwtProvider): [string, unknown, string][] {
-  const keys = 'keys are not fetched, and no token of this provider is valid; put them into JSONWebKeySet.Local.JWKS'
   return [
-    ['JSONWebKeySet.Remote', jsonWebKeySet?.remote, keys],
-    ['JSONWebKeySet.Local.Filename', jsonWebKeySet?.local?.filename, keys],
+    ...(jsonWebKeySet?.remote ? remoteNotes(jsonWebKeySet.remote) : []),
     ['CacheConfig', cacheConfig?.size, 'the size of the cache is fixed'],
   ]
 }

@@ -4,7 +4,7 @@
  */
 import type { X509Certificate } from 'node:crypto'
 import type { SidecarPlan } from '../../mesh/plan.ts'
-import { Tokens } from '../../wire/tokens.ts'
+import { Tokens, type LoadedKeys } from '../../wire/tokens.ts'
 import { readBundle } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
@@ -19,7 +19,8 @@ export interface SidecarBinding {
   tokens: Tokens | undefined
 }
 
-export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
+/** `keys` are those of the providers that have a `keySource`. Without them, the tokens of these providers are refused. */
+export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity, keys?: ReadonlyMap<string, LoadedKeys>): SidecarBinding {
   const inboundRoots = new Map<string, readonly X509Certificate[]>()
   const inboundPems: string[] = []
   for (const trustDomain of plan.inboundTrustDomains) {
@@ -28,6 +29,6 @@ export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity): Sidecar
     inboundRoots.set(trustDomain, readBundle(roots.pems))
     inboundPems.push(...roots.pems)
   }
-  const tokens = plan.jwtProviders.size > 0 ? new Tokens(plan.jwtProviders) : undefined
+  const tokens = plan.jwtProviders.size > 0 ? new Tokens(plan.jwtProviders, keys) : undefined
   return { plan, identity, inboundRoots, inboundPems, tokens }
 }

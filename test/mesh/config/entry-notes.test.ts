@@ -11,8 +11,8 @@ t.test('settings that change nothing are named with what is so instead', t => {
     ],
     [{ Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_2' } }, Peering: { PeerThroughMeshGateways: true } }, []],
     [
-      { Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Remote: { URI: 'https://login.example/keys' } } },
-      [/^JSONWebKeySet\.Remote changes nothing here: keys are not fetched, and no token of this provider is valid/],
+      { Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Remote: { URI: 'ftp://login.example/keys' } } },
+      [/^JSONWebKeySet\.Remote changes nothing here: keys are fetched over http and https only/],
     ],
     [{ Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Local: { JWKS: 'e30=' } } }, []],
     [

@@ -1,0 +1,103 @@
+/** Where a proxy gets the keys of a jwt-provider that has none in its entry. Defaults and limits are applied here, so proxies need none. */
+import * as z from 'zod'
+import { isObject } from '../../lib/shape.ts'
+
+/** The CAs that verify a key server. One member is set. */
+const TrustedCa = z.object({ file: z.string().optional(), variable: z.string().optional(), pem: z.string().optional() })
+export type TrustedCa = z.infer<typeof TrustedCa>
+
+const RemoteKeys = z.object({
+  uri: z.string(),
+  /** Limits one attempt, from the lookup of the name to the last byte. */
+  timeoutMs: z.number(),
+  cacheMs: z.number(),
+  retry: z.object({ count: z.number(), firstMs: z.number(), maxMs: z.number() }),
+  /** A starting sidecar opens its public port without waiting for the first attempt. */
+  isAsync: z.boolean(),
+  /** Without it, the CAs that Node trusts verify the server. */
+  trustedCa: TrustedCa.optional(),
+})
+export type RemoteKeys = z.infer<typeof RemoteKeys>
+
+/** One member is set. */
+export const KeySource = z.object({ file: z.string().optional(), remote: RemoteKeys.optional() })
+export type KeySource = z.infer<typeof KeySource>
+
+/** `JSONWebKeySet.Remote` of an entry. */
+export interface RemoteSettings {
+  uri?: string | undefined
+  requestTimeoutMs?: number | undefined
+  cacheDurationMs?: number | undefined
+  fetchAsynchronously?: boolean | undefined
+  retryPolicy?: unknown
+  jwksCluster?: unknown
+}
+
+const defaults = { timeoutMs: 5000, cacheMs: 600_000, retryMs: 1000 } as const
+const limits = { maxTimeoutMs: 60_000, minCacheMs: 1000, minRetryMs: 100 } as const
+
+export function remoteKeysOf(settings: RemoteSettings): RemoteKeys {
+  const { uri = '', requestTimeoutMs, cacheDurationMs, fetchAsynchronously = false, retryPolicy, jwksCluster } = settings
+  const intervalMs = (name: string) => positive(Number(memberAt(retryPolicy, 'RetryPolicyBackOff', name)) / 1e6)
+  const firstMs = Math.max(intervalMs('BaseInterval') ?? defaults.retryMs, limits.minRetryMs)
+  const trustedCa = trustedCaOf(memberAt(jwksCluster, 'TLSCertificates', 'TrustedCA'))
+  return {
+    uri,
+    timeoutMs: Math.min(positive(requestTimeoutMs) ?? defaults.timeoutMs, limits.maxTimeoutMs),
+    cacheMs: Math.max(positive(cacheDurationMs) ?? defaults.cacheMs, limits.minCacheMs),
+    retry: {
+      count: positive(Number(memberAt(retryPolicy, 'NumRetries'))) ?? 0,
+      firstMs,
+      maxMs: Math.max(intervalMs('MaxInterval') ?? 10 * firstMs, firstMs),
+    },
+    isAsync: fetchAsynchronously,
+    ...(trustedCa ? { trustedCa } : {}),
+  }
+}
+
+/** A `TrustedCA` without a usable member trusts no server: it must not fall back to the public CAs. */
+function trustedCaOf(given: unknown): TrustedCa | undefined {
+  if (given === undefined) return undefined
+  const [file, variable, pem, bytes] = ['Filename', 'EnvironmentVariable', 'InlineString', 'InlineBytes'].map(name => {
+    const value = memberAt(given, name)
+    return typeof value === 'string' ? value : ''
+  })
+  if (file) return { file }
+  if (variable) return { variable }
+  try {
+    return { pem: pem || atob(bytes ?? '') }
+  } catch {
+    return { pem: '' }
+  }
+}
+
+/** Settings without effect: the name, its value, and what happens instead. */
+export function remoteNotes({ uri = '', jwksCluster }: RemoteSettings): [string, unknown, string][] {
+  if (!/^https?:\/\//i.test(uri)) {
+    return [['JSONWebKeySet.Remote', uri, 'keys are fetched over http and https only, so no token of this provider is valid']]
+  }
+  const row = (path: string, instead: string): [string, unknown, string] => {
+    return [`JSONWebKeySet.Remote.JWKSCluster.${path}`, memberAt(jwksCluster, ...path.split('.')), instead]
+  }
+  return [
+    row('DiscoveryType', 'the host of the URI is looked up for each fetch'),
+    row('ConnectTimeout', 'RequestTimeoutMs limits the whole fetch'),
+    /^https/i.test(uri)
+      ? row('TLSCertificates.CaCertificateProviderInstance', 'the server is verified with TrustedCA, or else with the CAs that Node trusts')
+      : row('TLSCertificates', 'the URI is not https, so the server is not verified'),
+  ]
+}
+
+/** Reads a struct that is stored as it was written, in CamelCase or snake_case. */
+function memberAt(struct: unknown, ...path: string[]): unknown {
+  let found = struct
+  for (const name of path) {
+    if (!isObject(found)) return undefined
+    found = Object.entries(found).find(([key]) => key.replaceAll('_', '').toLowerCase() === name.toLowerCase())?.[1]
+  }
+  return found ?? undefined
+}
+
+function positive(value: number | undefined): number | undefined {
+  return value !== undefined && Number.isFinite(value) && value > 0 ? value : undefined
+}

@@ -1,0 +1,139 @@
+/**
+ * Reads the key set of one jwt-provider again and again, one attempt at a time. A failed attempt reports no keys, so the previous ones stay
+ * valid. Its timers do not keep the process alive.
+ */
+import { Backoff } from '../../lib/backoff.ts'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { KeySource } from '../../mesh/config/key-source.ts'
+import { parseKeySet, verifierLimits, type Key } from '../../wire/tokens.ts'
+import { readKeySet } from './read-key-set.ts'
+
+export const refreshTimes = {
+  /** A file is polled: a watch misses replaced links and network file systems. */
+  fileMs: 1000,
+  /** Least time between two fetches that tokens have caused. */
+  unknownKeyMs: 10_000,
+  /** Waits after a failure, once the retries of RetryPolicy are used up. */
+  failed: { firstMs: 1000, maxMs: 30_000, jitter: 0.25 },
+  /** Least time between two log lines about failures. */
+  logMs: 60_000,
+} as const
+
+export interface KeyRefresherOptions {
+  provider: string
+  source: KeySource
+  logger: Logger
+  clock: Clock
+  /** Called with the first key set, and with each one that differs from the last. */
+  onKeys: (keys: readonly Key[]) => void
+  hasKeys: () => boolean
+}
+
+export class KeyRefresher {
+  /** Resolves when the first attempt has ended, with or without keys. */
+  readonly firstAttempt: Promise<void>
+  readonly #options: KeyRefresherOptions
+  readonly #fields: { provider: string; source: string }
+  readonly #closed = new AbortController()
+  readonly #retryBackoff: Backoff
+  readonly #failedBackoff = new Backoff(refreshTimes.failed)
+  /** Undefined during an attempt. */
+  #next: { timer: Timer; atMs: number } | undefined
+  #text: string | undefined
+  /** Failed attempts in a row. */
+  #failures = 0
+  #warnedMs = -Infinity
+  /** A failure was logged, and no success since. */
+  #hasWarned = false
+  /** A token with an unknown key has arrived since the last attempt began. */
+  #isRequested = false
+  /** Earliest time of the next attempt that a token may cause. */
+  #requestAllowedMs = -Infinity
+
+  constructor(options: KeyRefresherOptions) {
+    const { provider, source } = options
+    this.#options = options
+    // The user, password and query of a URI may be secret.
+    this.#fields = {
+      provider,
+      source: source.remote?.uri.replace(/\/\/[^/]*@|[?#].*/g, part => (part[0] === '/' ? '//' : '')) ?? source.file ?? '',
+    }
+    this.#retryBackoff = new Backoff({ ...refreshTimes.failed, ...source.remote?.retry })
+    this.firstAttempt = this.#attempt()
+  }
+
+  /** Brings the next attempt forward. Within the rate limit the attempt is delayed, never dropped. */
+  requestRefresh(): void {
+    if (this.#isRequested) return
+    this.#isRequested = true
+    if (this.#next) this.#schedule(this.#next.atMs)
+  }
+
+  close(): void {
+    this.#closed.abort()
+    this.#next?.timer.cancel()
+  }
+
+  #schedule(dueMs: number): void {
+    if (this.#closed.signal.aborted) return
+    const { clock } = this.#options
+    const atMs = this.#isRequested ? Math.min(dueMs, this.#requestAllowedMs) : dueMs
+    this.#next?.timer.cancel()
+    this.#next = { atMs, timer: clock.after(Math.max(0, atMs - clock.monotonicMs()), () => void this.#attempt()) }
+  }
+
+  async #attempt(): Promise<void> {
+    const { clock, source } = this.#options
+    const { signal } = this.#closed
+    this.#next = undefined
+    if (this.#isRequested) this.#requestAllowedMs = clock.monotonicMs() + refreshTimes.unknownKeyMs
+    this.#isRequested = false
+    let waitMs = source.remote?.cacheMs ?? refreshTimes.fileMs
+    try {
+      const text = await readKeySet(source, signal)
+      if (signal.aborted) return
+      this.#accept(text)
+    } catch (error) {
+      if (signal.aborted) return
+      this.#failures += 1
+      if (source.remote) waitMs = (this.#failures <= source.remote.retry.count ? this.#retryBackoff : this.#failedBackoff).nextMs()
+      this.#warn(error)
+    }
+    this.#schedule(clock.monotonicMs() + waitMs)
+  }
+
+  #accept(text: string): void {
+    const { logger, onKeys } = this.#options
+    if (text !== this.#text) {
+      const set = parseKeySet(text)
+      if (set === undefined) throw new MeshError('invalid', 'the content is not a JSON web key set, which is an object with a list "keys"')
+      this.#text = text
+      onKeys(set.keys)
+      const fields = { ...this.#fields, keys: set.keys.length, ignored: set.listed - set.keys.length }
+      if (set.keys.length === 0) logger.warn(fields, 'the key set of a jwt-provider has no usable key; its tokens are refused')
+      else if (set.listed <= verifierLimits.keys) logger.info(fields, 'loaded the keys of a jwt-provider')
+      else logger.warn({ ...fields, limit: verifierLimits.keys }, 'the key set of a jwt-provider is too long; the last keys are ignored')
+    } else if (this.#hasWarned) logger.info(this.#fields, 'the keys of a jwt-provider can be loaded again')
+    this.#hasWarned = false
+    this.#failures = 0
+    this.#retryBackoff.reset()
+    this.#failedBackoff.reset()
+  }
+
+  #warn(error: unknown): void {
+    const { clock, logger, hasKeys } = this.#options
+    if (clock.monotonicMs() - this.#warnedMs < refreshTimes.logMs) return
+    this.#warnedMs = clock.monotonicMs()
+    this.#hasWarned = true
+    // A name with several addresses fails with one error for each, and without a message.
+    const causes: unknown[] = error instanceof AggregateError ? error.errors : [error]
+    logger.warn(
+      { ...this.#fields, error: causes.map(messageOf).join('; '), failures: this.#failures },
+      hasKeys()
+        ? 'failed to refresh the keys of a jwt-provider; keeping the previous keys and retrying'
+        : 'failed to load the keys of a jwt-provider; refusing its tokens and retrying',
+    )
+  }
+}

@@ -1,0 +1,102 @@
+/**
+ * The keys that a proxy loads for the jwt-providers of its plan, from URIs and files. Keys are used only while the provider names the
+ * place that they came from. The code that loads them is imported with the first such provider.
+ */
+import { systemClock, type Clock } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { isSameJson } from '../../lib/same-json.ts'
+import type { KeySource } from '../../mesh/config/key-source.ts'
+import type { JwtProviderResource } from '../../mesh/snapshot.ts'
+import type { Key, LoadedKeys } from '../../wire/tokens.ts'
+import type { KeyRefresher } from './key-refresher.ts'
+
+/** Longest time that a starting proxy waits for keys. */
+const startWaitMs = 5000
+
+export interface ProviderKeysOptions {
+  logger: Logger
+  /** Called when `loaded` has changed by itself, not by `update`. */
+  onChange: () => void
+  clock?: Clock
+}
+
+interface Followed {
+  source: KeySource
+  refresher?: KeyRefresher
+  firstAttempt?: Promise<void>
+}
+
+export class ProviderKeys {
+  readonly #options: Required<ProviderKeysOptions>
+  readonly #followed = new Map<string, Followed>()
+  readonly #loaded = new Map<string, LoadedKeys>()
+
+  constructor(options: ProviderKeysOptions) {
+    this.#options = { clock: systemClock, ...options }
+  }
+
+  /** By provider. An element is replaced when its keys change. */
+  get loaded(): ReadonlyMap<string, LoadedKeys> {
+    return this.#loaded
+  }
+
+  /** Follows the sources of these providers, and no others. New sources are first read when `canFetch` has resolved. */
+  update(providers: ReadonlyMap<string, JwtProviderResource>, canFetch?: Promise<unknown>): void {
+    for (const [name, { source, refresher }] of this.#followed) {
+      const next = providers.get(name)?.keySource
+      if (isSameJson(source, next)) continue
+      refresher?.close()
+      this.#followed.delete(name)
+      if (next?.file !== source.file || next?.remote?.uri !== source.remote?.uri) this.#loaded.delete(name)
+    }
+    for (const [name, { keySource }] of providers) {
+      if (keySource === undefined || this.#followed.has(name)) continue
+      const followed: Followed = { source: keySource }
+      this.#followed.set(name, followed)
+      if (!this.#loaded.has(name)) this.#setKeys(name, [])
+      followed.firstAttempt = this.#follow(name, followed, canFetch).catch((error: unknown) => {
+        this.#options.logger.error({ provider: name, error: messageOf(error) }, 'internal error while loading the keys of a jwt-provider')
+      })
+    }
+  }
+
+  /** Resolves when each source that a start waits for was tried once, or after `startWaitMs`. Undefined if there is no such source. */
+  firstAttempts(): Promise<void> | undefined {
+    const attempts = [...this.#followed.values()].flatMap(each => (each.source.remote?.isAsync ? [] : (each.firstAttempt ?? [])))
+    if (attempts.length === 0) return undefined
+    return new Promise(resolve => {
+      const timer = this.#options.clock.after(startWaitMs, resolve)
+      void Promise.all(attempts).then(() => {
+        timer.cancel()
+        resolve()
+      })
+    })
+  }
+
+  close(): void {
+    this.update(new Map())
+  }
+
+  async #follow(provider: string, followed: Followed, canFetch: Promise<unknown> | undefined): Promise<void> {
+    const [{ KeyRefresher }] = await Promise.all([import('./key-refresher.ts'), canFetch])
+    if (this.#followed.get(provider) !== followed) return
+    const { logger, clock, onChange } = this.#options
+    followed.refresher = new KeyRefresher({
+      provider,
+      source: followed.source,
+      logger,
+      clock,
+      hasKeys: () => Boolean(this.#loaded.get(provider)?.keys.length),
+      onKeys: keys => {
+        this.#setKeys(provider, keys)
+        onChange()
+      },
+    })
+    await followed.refresher.firstAttempt
+  }
+
+  #setKeys(provider: string, keys: readonly Key[]): void {
+    this.#loaded.set(provider, { keys, onUnknownKey: () => this.#followed.get(provider)?.refresher?.requestRefresh() })
+  }
+}

@@ -1,0 +1,76 @@
+/** Reads the text of a key set from a file or a server, within limits of size and time. Errors never quote what was read. */
+import { constants } from 'node:fs'
+import { open } from 'node:fs/promises'
+import * as http from 'node:http'
+import { connectByName } from '../../lib/connect-by-name.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { nodeHttps } from '../../lib/node-on-demand.ts'
+import type { KeySource, RemoteKeys, TrustedCa } from '../../mesh/config/key-source.ts'
+
+export const maxKeySetBytes = 1024 * 1024
+
+export async function readKeySet({ file = '', remote }: KeySource, signal: AbortSignal): Promise<string> {
+  // `TextDecoder` removes a byte-order mark.
+  return new TextDecoder().decode(remote ? await fetchKeySet(remote, signal) : await readSmallFile(file))
+}
+
+async function readSmallFile(path: string): Promise<Buffer> {
+  // Without O_NONBLOCK, opening a named pipe would wait for a writer.
+  const file = await open(path, constants.O_RDONLY | constants.O_NONBLOCK)
+  try {
+    const stats = await file.stat()
+    if (!stats.isFile()) throw new MeshError('invalid', `${path} is not a regular file`)
+    if (stats.size > maxKeySetBytes) throw new MeshError('invalid', `${path} is larger than ${maxKeySetBytes} bytes`)
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(stats.size), 0, stats.size, 0)
+    return buffer.subarray(0, bytesRead)
+  } finally {
+    await file.close()
+  }
+}
+
+async function fetchKeySet({ uri, timeoutMs, trustedCa }: RemoteKeys, signal: AbortSignal): Promise<Buffer> {
+  if (!/^https?:\/\//i.test(uri) || !URL.canParse(uri)) throw new MeshError('invalid', 'the URI is not a valid http or https address')
+  const url = new URL(uri)
+  // An agent of its own, and explicit verification: an app in this process may have changed the defaults of Node.
+  const client = url.protocol === 'https:' ? nodeHttps() : http
+  const ca = client !== http && trustedCa ? { ca: await readCa(trustedCa) } : {}
+  const agent = new client.Agent({ ...connectByName, ...ca, rejectUnauthorized: true })
+  const headers = { accept: 'application/jwk-set+json, application/json, */*', 'accept-encoding': 'identity', 'user-agent': 'isthmus' }
+  let timer: NodeJS.Timeout | undefined
+  try {
+    return await new Promise((resolve, reject) => {
+      timer = setTimeout(() => reject(new MeshError('unavailable', `no complete answer within ${timeoutMs} ms`)), timeoutMs).unref()
+      client
+        .get(url, { agent, headers, signal }, response => void bodyOf(response).then(resolve, reject))
+        .on('socket', socket => socket.unref())
+        .on('error', reject)
+    })
+  } finally {
+    clearTimeout(timer)
+    agent.destroy()
+  }
+}
+
+async function bodyOf(response: http.IncomingMessage): Promise<Buffer> {
+  const { statusCode = 0 } = response
+  if (statusCode !== 200) {
+    const hint = statusCode >= 300 && statusCode < 400 ? '; redirects are not followed, so set URI to the final address' : ''
+    throw new MeshError('unavailable', `the server answered with status ${statusCode}${hint}`)
+  }
+  const chunks: Buffer[] = []
+  let bytes = 0
+  for await (const chunk of response as AsyncIterable<Buffer>) {
+    bytes += chunk.length
+    if (bytes > maxKeySetBytes) throw new MeshError('invalid', `the answer is larger than ${maxKeySetBytes} bytes`)
+    chunks.push(chunk)
+  }
+  return Buffer.concat(chunks)
+}
+
+/** Read for each fetch, so that a renewed file takes effect. */
+async function readCa({ file, variable, pem }: TrustedCa): Promise<string> {
+  const text = file ? (await readSmallFile(file)).toString() : variable ? process.env[variable] : pem
+  // With an empty text, Node would trust its own CAs.
+  if (!text?.includes('-----BEGIN ')) throw new MeshError('invalid', 'TrustedCA has no certificate in PEM')
+  return text
+}

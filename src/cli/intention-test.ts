@@ -1,9 +1,9 @@
 /** `isthmus intention test`: tests intentions and routes in CI. Exit code 0 if all cases pass, else 1. */
 import type { Command } from 'commander'
 import { EntrySet } from '../mesh/explain/entry-set.ts'
-import { callOf, differences, parseCases, titleOf, type CaseFile } from '../mesh/explain/intention-cases.ts'
+import { callOf, differences, parseCases, titleOf, type CaseFile, type IntentionCase } from '../mesh/explain/intention-cases.ts'
 import { providerResource } from '../mesh/config/jwt-provider.ts'
-import { Outcomes } from '../mesh/explain/outcome.ts'
+import { Outcomes, type Outcome } from '../mesh/explain/outcome.ts'
 import { Tokens } from '../wire/tokens.ts'
 import { agentEntries, entryOf, type AgentEntries } from './agent-entries.ts'
 import type { AgentClient } from './client.ts'
@@ -27,7 +27,7 @@ export function registerIntentionTest(intention: Command, context: CliContext): 
     const tokens = new Tokens(new Map(entries.all('jwt-provider').map(each => [each.name, providerResource(each)])))
     const results = file.cases.map(each => ({
       title: titleOf(each),
-      differs: differences(each, outcomes.of(callOf(each, request => tokens.explain(request)))),
+      differs: differences(each, outcomeOf(each, outcomes, tokens)),
     }))
     const failed = results.filter(each => each.differs.length > 0)
     if (format === 'json')
@@ -47,6 +47,15 @@ export function registerIntentionTest(intention: Command, context: CliContext): 
     if (failed.length > 0) throw new CliError('')
   })
   withFormat(command).argument('[file]', 'test cases as JSON or YAML; - for standard input')
+}
+
+/** The verdict is `unknown` if it depends on a signature whose keys only the sidecars have. */
+function outcomeOf(each: IntentionCase, outcomes: Outcomes, tokens: Tokens): Outcome {
+  const refused = outcomes.of(callOf(each, request => tokens.explain(request)))
+  const accepted = outcomes.of(callOf(each, request => tokens.explain(request).assumingSigned))
+  if (accepted.verdict === refused.verdict) return refused
+  const text = `${accepted.verdict} if the signature of the token is valid, which only a sidecar can check; give the case claims instead`
+  return { ...accepted, verdict: 'unknown', text }
 }
 
 /** The entries in the file, or else those of the agent. */

@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
+import { signingKey } from '../support/key-server.ts'
 import { against, isthmus } from './harness.ts'
 
 const dir = mkdtempSync(join(tmpdir(), 'isthmus-cases-'))
@@ -60,6 +61,24 @@ cases:
   - { source: web, destination: api, path: /v2/ping, expect: deny }
   - { source: web, destination: api, path: /west, expect: unknown, target: api@west }
 `
+
+t.test('a case that depends on keys which only sidecars have is unknown', async t => {
+  const remote = entries.replace('{ Local: { JWKS: e30= } }', '{ Remote: { URI: "https://login.example/keys" } }')
+  const key = signingKey('a')
+  const put = (claims: object, expect: string) =>
+    `  - { source: web, destination: api, method: PUT, headers: { authorization: ${key.bearer(claims)} }, expect: ${expect} }\n`
+  const cases = [put({ role: 'writer' }, 'deny'), put({ role: 'reader' }, 'deny'), put({ role: 'writer', exp: 1 }, 'deny')]
+  t.same(await isthmus(['intention', 'test', '-'], { stdin: `default: deny\n${remote}${passing}${cases.join('')}` }), {
+    code: 1,
+    stdout: [
+      'FAILED web -> api PUT /',
+      '  outcome: expected deny, got unknown (allow if the signature of the token is valid, which only a sidecar can check; give the case claims instead)',
+      '14 passed, 1 failed',
+      '',
+    ].join('\n'),
+    stderr: '',
+  })
+})
 
 t.test('cases with their own entries need no agent', async t => {
   const test = (text: string, ...more: string[]) =>

@@ -5,6 +5,7 @@ import { createHmac } from 'node:crypto'
 import { connect } from 'node:net'
 import t from 'tap'
 import type { ProbeReport } from '../../src/cli/why-probe.ts'
+import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
 import { eastName, startTwoClusters, westName } from '../support/two-clusters.ts'
 
@@ -149,6 +150,13 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
     const real = await call(scene.apiPort, '/', authorization === undefined ? {} : { headers: { authorization } })
     t.equal(real.status, verdict === 'allow' ? 200 : 403)
   }
+  const key = signingKey('a')
+  const Remote = { URI: (await startKeyServer(t, keySet(key))).uri }
+  await west.api('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'idp', Issuer: 'me', JSONWebKeySet: { Remote } })
+  const [admin, user] = [key.bearer({ role: 'admin' }), key.bearer({ role: 'user' })]
+  await until('the keys are fetched', async () => (await call(scene.apiPort, '/', { headers: { authorization: admin } })).status === 200)
+  t.match(await exporters('api', 'GET', '/', `Authorization: ${admin}`), { Verdict: 'unknown', Text: /only the sidecar can check/ })
+  t.match(await exporters('api', 'GET', '/', `Authorization: ${user}`), { Verdict: 'deny', Text: /the claim role is not/ })
   await scene.allow('web', 'api')
 
   await west.api('PUT', '/v1/agent/check/fail/api-ttl?note=gone', {})

@@ -5,7 +5,7 @@
 import { ruleOf, type Decision, type RuleView } from '../authorize.ts'
 import { isHttpLike } from '../protocol.ts'
 import { entryWithSource, type IntentionsEntry } from './entry-with-source.ts'
-import type { TokenExplainer } from '../jwt.ts'
+import type { TokenExplainer, TokenReader } from '../jwt.ts'
 import type { PermissionMatch } from '../permission.ts'
 import type { SidecarPlan } from '../plan.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
@@ -18,8 +18,8 @@ import { decisionCode } from './decision-facts.ts'
 export interface CalledSidecar {
   plan: SidecarPlan
   intentions: Intentions
-  /** Reads the tokens of a request. */
-  tokens(request: RouteFacts): TokenExplainer
+  /** Reads the tokens of a request. `assumingSigned` also accepts those whose keys only the sidecar has. */
+  tokens(request: RouteFacts): TokenExplainer & { assumingSigned?: TokenReader }
 }
 
 export interface AuthorizedCall {
@@ -44,7 +44,8 @@ export function explainIntentions(
   const { service, protocol } = plan.self
   const facts = isHttpLike(protocol) ? request : undefined
   const principal = plan.authorizer.identify(uri)
-  const tokens = sidecar.tokens(request)
+  const verified = sidecar.tokens(request)
+  const tokens = { ...verified, ...verified.assumingSigned }
   const decision: Decision = principal ? plan.authorizer.authorize(principal, facts, tokens) : unknownCaller
   const view = principal && plan.authorizer.explain(principal, request, tokens)
   const rules = intentions.sources.map(source => ruleView(source, { caller, decision, view, facts, entries }))
@@ -54,6 +55,16 @@ export function explainIntentions(
   const code = decisionCode(decision)
   const { text, next } = describeDecision(decision, about)
   const scope = facts === undefined ? `intentions apply to the connection, not to single requests (${protocol}): ` : ''
+  if (principal && plan.authorizer.authorize(principal, facts, verified).allow !== decision.allow) {
+    return {
+      step: 'intentions',
+      state: 'unknown',
+      code: 'token-needed',
+      text: `${text} if the signature of the token is valid, which only the sidecar can check`,
+      intentions: rules,
+      next: `send the request; if it is refused, search the log of the sidecar of ${service} for "keys of a jwt-provider"`,
+    }
+  }
   return {
     step: 'intentions',
     state: decision.allow ? (decision.audited ? 'warning' : 'ok') : 'failed',

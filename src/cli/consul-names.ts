@@ -29,7 +29,7 @@ const absent: Readonly<Record<string, string>> = {
   rtt: 'agents do not gossip, so they do not measure round trip times',
   troubleshoot: 'use isthmus why to find out why a call fails',
   'connect envoy': 'run isthmus sidecar or isthmus gateway',
-  'connect expose': 'there are no ingress gateways in this version',
+  'connect expose': 'write an ingress-gateway entry and an intention with isthmus config write',
   'connect proxy': 'run isthmus sidecar',
   'connect redirect-traffic': 'applications connect to the local ports of their upstreams',
 }

@@ -64,6 +64,8 @@ export const ProxyCondition = z.object({
   node: z.string(),
   service: z.string(),
   kind,
+  /** An ingress, API or terminating gateway. Its `kind` is `sidecar`, whose rates it has. */
+  isGateway: z.boolean().optional(),
   /** `down`: a check of the proxy or of its node is critical. `detached`: its checks pass, but it gets no configuration from a server. */
   state: z.enum(['up', 'down', 'detached']),
   /** A server refuses its token. Such a proxy is listed even after its node was removed. */

@@ -154,7 +154,7 @@ class EdgeGateway extends ProxyBase {
       else this.#ports.set(listener.port, new OpenPort(address, listener, this.#owner))
       if (self.draining) open?.drain()
     }
-    await Promise.all([this.#health, ...this.#ports.values()].map(each => each?.listener.firstAttempt()))
+    await Promise.all([...this.#ports.values(), ...(this.#health ? [this.#health] : [])].map(each => each.listener.firstAttempt()))
   }
 
   #listenForChecks(at: { address: string; port: number } | undefined): void {

@@ -78,6 +78,7 @@ export const RefusedProxy = z.object({
   proxyId: z.string(),
   service: z.string(),
   kind: z.enum(['sidecar', 'mesh-gateway']),
+  isGateway: z.boolean().optional(),
 })
 export type RefusedProxy = z.infer<typeof RefusedProxy>
 

@@ -163,8 +163,8 @@ t.test('the intentions of each service decide about requests and open connection
 t.test('a token is demanded by the intentions of one service', async t => {
   const { publicKey, privateKey } = generateKeyPairSync('ed25519')
   const encoded = (value: object) => Buffer.from(JSON.stringify(value)).toString('base64url')
-  const JWKS = Buffer.from(JSON.stringify({ keys: [publicKey.export({ format: 'jwk' })] })).toString('base64')
-  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'login', JSONWebKeySet: { Local: { JWKS } } })
+  const Filename = `${t.testdir({ 'keys.json': JSON.stringify({ keys: [publicKey.export({ format: 'jwk' })] }) })}/keys.json`
+  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'login', JSONWebKeySet: { Local: { Filename } } })
   await write({
     Kind: 'service-intentions',
     Name: 'api',
@@ -174,7 +174,7 @@ t.test('a token is demanded by the intentions of one service', async t => {
   await answers(ports.api, 'RBAC: access denied')
   const claims = `${encoded({ alg: 'EdDSA' })}.${encoded({ iss: 'login', exp: Math.round(Date.now() / 1000) + 600 })}`
   const authorization = `Bearer ${claims}.${sign(null, Buffer.from(claims), privateKey).toString('base64url')}`
-  t.equal((await call(ports.api, '/', { headers: { authorization } })).status, 200)
+  t.ok(await until('the keys are loaded', async () => (await call(ports.api, '/', { headers: { authorization } })).status === 200))
   await intentions('api', { Name: 'web', Action: 'allow' })
 })
 

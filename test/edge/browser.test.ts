@@ -41,7 +41,7 @@ t.test('it is redirected to HTTPS, uploads, downloads, gets events one by one an
     if (request.url === '/download') return response.end(Buffer.alloc(20_000_000))
     if (request.url === '/next') return response.end(next())
     if (request.url !== '/events')
-      return response.end(`<!doctype html><title>${/svc\/[\w-]+$/.exec(String(request.headers['x-forwarded-client-cert']))}</title>`)
+      return response.end(`<!doctype html><title>${/svc\/[\w-]+$/.exec(String(request.headers['x-forwarded-client-cert']))?.[0]}</title>`)
     let count = 0
     next = () => void response.write(`data: ${++count}\n\n`)
     response.setHeader('content-type', 'text/event-stream')

@@ -41,7 +41,11 @@ function entries(ingress: number, api: number): object[] {
       Name: 'web',
       Sources: [{ Name: 'ingress-gateway', Permissions: [{ Action: 'deny', HTTP: { PathPrefix: '/admin' } }] }],
     },
-    { Kind: 'ingress-gateway', Name: 'ingress-gateway', Listeners: [{ Port: ingress, Protocol: 'http', Services: [web, { Name: 'api' }] }] },
+    {
+      Kind: 'ingress-gateway',
+      Name: 'ingress-gateway',
+      Listeners: [{ Port: ingress, Protocol: 'http', Services: [web, { Name: 'api' }] }],
+    },
     { Kind: 'api-gateway', Name: 'api-gateway', Listeners: [{ Name: 'l', Port: api, Protocol: 'http', Hostname: '*.example.com' }] },
     { Kind: 'http-route', Name: 'shop', Parents, Hostnames: ['shop.example.com'], Rules },
     { Kind: 'http-route', Name: 'rest', Parents, Rules: [to('api', { Matches: [path('/public')] })] },
@@ -149,7 +153,7 @@ t.test('ingress and API gateways answer as those of Consul with Envoy', { skip }
     const { Status } = (await cluster.api('GET', `/v1/config/${entry}`)).json as {
       Status: { Conditions: { LastTransitionTime: unknown }[] }
     }
-    return Status.Conditions.map(({ LastTransitionTime: _, ...rest }) => JSON.stringify(rest)).sort()
+    return Status.Conditions.map(each => JSON.stringify({ ...each, LastTransitionTime: null })).sort()
   }
   for (const entry of ['api-gateway/api-gateway', 'http-route/shop'])
     t.same(await conditions(own, entry), await conditions(consul, entry), entry)

@@ -119,7 +119,7 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
       return { form: 'query', query: queryName(parts), datacenter: locality.datacenter }
     }
     default:
-      // `ingress`: there are no ingress gateways here.
+      // `ingress` is not served.
       return unknown
   }
 }

@@ -88,7 +88,7 @@ function* ofPeer({ peer, state, silentSeconds, freshness, gateways, gatewaysUp }
 }
 
 function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRows): Generator<Found> {
-  const proxy = kind === 'sidecar' ? `sidecar of ${service}` : `gateway ${service}`
+  const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
   const refused = proxies.filter(({ isRefused }) => isRefused)
   if (refused.length > 0) {
     yield {

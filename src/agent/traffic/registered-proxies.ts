@@ -15,11 +15,21 @@ export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>
 }
 
 export function isProxy(kind: string | undefined): boolean {
-  return kind === 'connect-proxy' || kind === 'mesh-gateway' || isEdgeKind(kind)
+  return kind === 'connect-proxy' || kind === 'mesh-gateway' || isOtherGateway(kind)
+}
+
+function isOtherGateway(kind: string | undefined): boolean {
+  return isEdgeKind(kind) || kind === 'terminating-gateway'
 }
 
 export function proxyNames(node: string, { id, kind, service, proxy }: NodeService): RefusedProxy {
-  return { proxyId: id, node, service: proxy.destinationServiceName || service, kind: kind === 'mesh-gateway' ? 'mesh-gateway' : 'sidecar' }
+  return {
+    proxyId: id,
+    node,
+    service: proxy.destinationServiceName || service,
+    kind: kind === 'mesh-gateway' ? 'mesh-gateway' : 'sidecar',
+    ...(isOtherGateway(kind) && { isGateway: true }),
+  }
 }
 
 /** An alias check is about the app, and maintenance is intended. */

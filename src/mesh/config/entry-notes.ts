@@ -1,7 +1,6 @@
 /** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
 import { auditMeta, auditNote } from '../intention-sources.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
-import { notServedYet } from './gateway-entry.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import type { ServiceRouter } from './routing-entry.ts'
@@ -13,8 +12,6 @@ import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
 const maxNameNotes = 5
 
 export function entryNotes(entry: ConfigEntry): string[] {
-  const kind = notServedYet(entry.kind)
-  if (kind !== undefined) return [kind]
   if (entry.kind === 'terminating-gateway') return terminatingNotes(entry)
   if (entry.kind === 'service-intentions')
     return [...(entry.meta?.[auditMeta] === 'true' ? [auditNote(entry.name)] : []), ...intentionNameNotes(entry)]

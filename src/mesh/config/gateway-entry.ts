@@ -150,7 +150,3 @@ export type FileSystemCertificate = z.infer<typeof FileSystemCertificate>
 
 /** In the Meta of an api-gateway: its HTTP listeners without TLS redirect every request to HTTPS on this port. */
 export const redirectMeta = 'isthmus_redirect_to_https'
-
-export function notServedYet(_kind: string): string | undefined {
-  return undefined
-}

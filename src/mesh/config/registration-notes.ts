@@ -54,19 +54,12 @@ const proxySettings: Readonly<Record<string, Judge>> = {
   ...metricsKeys,
 }
 
-const unservedGateways: ReadonlySet<string> = new Set(['ingress-gateway', 'api-gateway'])
-
 /** `datacenter`: that of the cluster. Without it, upstreams in other datacenters are not noted. */
 export function registrationNotes(definition: ServiceDefinition, datacenter?: string): string[] {
   const { kind = '', proxy, connect } = definition
   const sidecar = connect?.sidecarService
   return [
-    ...(unservedGateways.has(kind)
-      ? [`Kind ${kind} is stored, but nothing here runs such a gateway: of gateways there is only the mesh-gateway`]
-      : []),
-    ...(kind === 'terminating-gateway' && proxy?.expose.paths?.length
-      ? ['Proxy.Expose changes nothing here: a terminating gateway has no app']
-      : []),
+    ...(kind.endsWith('-gateway') && proxy?.expose.paths?.length ? [`Proxy.Expose changes nothing here: a gateway has no app`] : []),
     ...addressNotes(definition.taggedAddresses, ''),
     ...proxyNotes(proxy, 'Proxy', datacenter),
     ...addressNotes(sidecar?.taggedAddresses, 'Connect.SidecarService.'),

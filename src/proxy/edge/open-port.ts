@@ -152,7 +152,10 @@ export class OpenPort implements EdgePort {
   #serveTcp(socket: Socket): ServedConnection | undefined {
     const { recorder, metrics } = this.#owner
     const name = tcpServiceOf(this.#plan!)
-    if (name === undefined) return void this.#refuse(socket, 'no-endpoint')
+    if (name === undefined) {
+      this.#refuse(socket, 'no-endpoint')
+      return undefined
+    }
     const record = recorder.connection('outbound', name, socket).recordAtClose()
     const unreachable = () => this.failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
     const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, metrics.unanswered(name))

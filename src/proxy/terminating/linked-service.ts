@@ -14,6 +14,7 @@ import { FailureLog } from '../failure-log.ts'
 import { defaultHttp2Limits } from '../http2/limits.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Inbound } from '../inbound/inbound.ts'
+import { ProviderKeys } from '../keys/provider-keys.ts'
 import type { ProxyMetrics } from '../metrics.ts'
 import type { Recorder } from '../records/recorder.ts'
 import { ServiceDialer } from './service-dialer.ts'
@@ -39,6 +40,7 @@ export class LinkedService {
   readonly subsets = new Map<string, ServiceSubset>()
   readonly #options: LinkedServiceOptions
   readonly #leaf: Leaf
+  readonly #keys: ProviderKeys
   readonly #failures: FailureLog
   readonly #dialer: ServiceDialer
   readonly #contexts = new ClientContexts()
@@ -53,6 +55,7 @@ export class LinkedService {
     const logger = options.logger.child({ linkedService: service })
     this.#options = options
     this.#failures = new FailureLog(logger)
+    this.#keys = new ProviderKeys({ logger, onChange: () => this.#bind({ hasOtherKeys: true }) })
     this.#dialer = new ServiceDialer(text => this.#failures.report('warn', '', text))
     const defaultCalls = new DefaultCalls({ agent, proxyId, service, logger, signal: this.#abort.signal })
     this.inbound = new Inbound({
@@ -96,6 +99,7 @@ export class LinkedService {
     const { self, roots } = linked.plan
     const isChanged = linked !== this.#plans?.linked
     this.#plans = { linked, gateway }
+    if (isChanged) this.#keys.update(linked.plan.jwtProviders)
     if (isChanged) this.#leaf.setIdentity(self.spiffeId, roots.get(self.trustDomain)?.pems ?? [])
     this.#bind()
   }
@@ -103,11 +107,12 @@ export class LinkedService {
   close(): void {
     this.#abort.abort()
     this.#leaf.close()
+    this.#keys.close()
     this.inbound.close()
     for (const subset of [...this.subsets.values(), ...this.#removed]) subset.close()
   }
 
-  #bind(): void {
+  #bind({ hasOtherKeys = false } = {}): void {
     const { identity } = this.#leaf
     // Without a certificate for the current SPIFFE id, the previous binding stays.
     if (this.#plans === undefined || identity?.uri !== this.#plans.linked.plan.self.spiffeId) return
@@ -115,9 +120,9 @@ export class LinkedService {
     const isChanged = this.#binding?.plan !== linked.plan || this.#binding.identity !== identity
     if (isChanged) this.#dialer.update(linked.resource)
     this.#updateSubsets(linked, gateway, identity)
-    if (!isChanged) return
+    if (!isChanged && !hasOtherKeys) return
     this.#byServerName = new Map(linked.resource.serverNames.map(({ name, upstream }) => [name, this.subsets.get(upstream)]))
-    this.#binding = bindSidecar(linked.plan, identity)
+    this.#binding = bindSidecar(linked.plan, identity, this.#keys.loaded)
     this.inbound.update(this.#binding)
     this.#options.onProgress()
   }

@@ -315,6 +315,13 @@ export const visibleCases: VisibleCase[] = [
     needs: ['service:write:app'],
   },
   {
+    method: 'PUT',
+    route: '/v1/internal/isthmus/edge-key/:proxy',
+    path: '/v1/internal/isthmus/edge-key/app1-sidecar-proxy',
+    body: { Name: 'site' },
+    needs: ['service:write:app'],
+  },
+  {
     route: '/v1/isthmus/why',
     path: '/v1/isthmus/why?source=web&destination=db',
     needs: ['all service:read:', 'all intention:read:', 'all node:read:'],

@@ -163,6 +163,13 @@ t.test('a sidecar whose agent does not answer is not called down: it may still s
   t.notMatch(await cluster.shows([/^agent-lost: The agent on n1 does not answer\. If the sidecar of api still runs/m]), /proxy-down/)
 })
 
+t.test('gateways of every kind are called gateways', async t => {
+  const cluster = await startCluster(keeper(t), {})
+  const kinds = ['ingress-gateway', 'api-gateway', 'terminating-gateway']
+  for (const Kind of kinds) await cluster.api('PUT', '/v1/agent/service/register', { Kind, Name: Kind, Port: 9, Check: { TTL: '1h' } })
+  t.ok(await cluster.shows(kinds.map(kind => RegExp(`^proxy-down: The gateway ${kind} is down`, 'm'))))
+})
+
 t.test('an app whose check is critical is a problem without any call, unless it is in maintenance', async t => {
   const cluster = await startCluster(keeper(t), {})
   const register = (ID: string, Status: string) => {

@@ -46,9 +46,9 @@ t.test('what is never stored says why', async t => {
     issues: [{ path: '', message: 'Permission denied: only writeable by controller' }],
   })
   const pem = (what: string) => `-----BEGIN ${what}-----\nx\n-----END ${what}-----`
-  t.match(answer({ Kind: 'inline-certificate', Name: 'c', Certificate: pem('CERTIFICATE'), PrivateKey: pem('PRIVATE KEY') }), {
+  t.match(answer({ Kind: 'inline-certificate', Name: 'c', Certificate: pem('CERTIFICATE'), PrivateKey: pem('PUBLIC KEY') }), {
     status: 500,
-    text: /so its private key is not stored/,
+    text: /failed to parse private key PEM/,
   })
 })
 

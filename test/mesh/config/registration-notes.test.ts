@@ -78,20 +78,11 @@ t.test('an upstream in another datacenter is named, and one in its own is not', 
   t.same(notesOfService(definition(''), 'dc1'), [])
 })
 
-t.test('gateways that nothing runs are named', async t => {
-  for (const kind of ['ingress-gateway', 'api-gateway']) {
-    t.same(notesOfService({ Name: 'gw', Kind: kind, Port: 8443 }), [
-      `Kind ${kind} is stored, but nothing here runs such a gateway: of gateways there is only the mesh-gateway`,
-    ])
-  }
-  t.same(notesOfService({ Name: 'gw', Kind: 'mesh-gateway', Port: 8443 }), [])
-})
-
 t.test('exposed paths of a terminating gateway are named', async t => {
   const gateway = { Name: 'gw', Kind: 'terminating-gateway', Port: 8443 }
   t.same(notesOfService(gateway), [])
   t.same(notesOfService({ ...gateway, Proxy: { Expose: { Paths: [{ Path: '/a', ListenerPort: 1, LocalPathPort: 2 }] } } }), [
-    'Proxy.Expose changes nothing here: a terminating gateway has no app',
+    'Proxy.Expose changes nothing here: a gateway has no app',
   ])
 })
 

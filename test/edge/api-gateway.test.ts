@@ -236,6 +236,20 @@ t.test('conditions and notes say why a route is not served; invalid entries are 
     await t.rejects(scene.write(entry), text)
 })
 
+t.test('why follows a call from the gateway', async t => {
+  const { api, write, app } = await startSimple(t)
+  await app('other')
+  const why = async (destination: string) => (await api('GET', `/v1/isthmus/why?source=edge&destination=${destination}`)).json
+  t.match(await why('api'), {
+    Verdict: 'allow',
+    Probe: undefined,
+    Steps: [{ Step: 'source' }, { Details: [/^port \d+, host \*, prefix \/ \[http-route\/all\[0\]\]$/] }],
+  })
+  t.match(await why('other'), { Verdict: 'unreachable', Steps: [{}, { Code: 'upstream-missing' }] })
+  await write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'edge', Action: 'deny' }] })
+  t.match(await why('api'), { Verdict: 'deny' })
+})
+
 t.test('a listener whose certificate is missing serves nothing in plain text', async t => {
   const { port, write } = await startSimple(t)
   await write({

@@ -11,6 +11,7 @@ import type { Freshness } from '../../mesh/freshness.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
+import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { type CheckServiceNode, leadsToService, type Upstream } from '../../mesh/service.ts'
 import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot.ts'
@@ -23,6 +24,7 @@ import { Tokens } from '../../wire/tokens.ts'
 import { readChain } from '../catalog/chains.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
+import { addEdgeGateway } from './edge-gateway.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
@@ -101,7 +103,8 @@ function compiled(instance: CheckServiceNode, gather: typeof addSidecar, context
 function callerOf(service: string, destination: Question['destination'], context: SnapshotContext): WhyScene['caller'] {
   const { tables } = context
   const instances = tables.instances(service).value.length
-  const proxies = sidecarsOf(service, context)
+  const sidecars = sidecarsOf(service, context)
+  const proxies = sidecars.length > 0 ? sidecars : edgeGatewaysOf(service, context)
   const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination)
   // Prefer a sidecar that has the upstream.
   const isUp = (each: CheckServiceNode) => !isDown(servingStatus(each))
@@ -122,7 +125,18 @@ function callerOf(service: string, destination: Question['destination'], context
       .filter(leadsToService)
       .map(each => ({ service: each.destinationName, peer: each.destinationPeer ?? '' })),
   }
-  return { ...facts, plan: plan as SidecarPlan }
+  if (sidecars.length > 0) return { ...facts, plan: plan as SidecarPlan }
+  const { listeners } = compiled(proxy, addEdgeGateway, context).plan as SidecarPlan
+  return { ...facts, plan: plan as SidecarPlan, edge: { entry: `${proxy.service.kind}/${service}`, listeners } }
+}
+
+/** Each as if it were the sidecar of a service with its name. */
+function edgeGatewaysOf(name: string, { tables }: SnapshotContext): CheckServiceNode[] {
+  const gateways = tables.instances(name).value.filter(({ service }) => isEdgeKind(service.kind))
+  return gateways.map(({ service, ...rest }) => ({
+    ...rest,
+    service: { ...service, proxy: { ...service.proxy, destinationServiceName: service.service } },
+  }))
 }
 
 function upstreamAt({ service }: CheckServiceNode, destination: Question['destination']): number | undefined {

@@ -15,6 +15,7 @@ import { externalSni } from '../sni.ts'
 import { names, type Endpoint } from '../snapshot.ts'
 import { serviceId } from '../spiffe.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
+import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
 import { explainLink, type LinkFacts } from './why-linked.ts'
 import {
@@ -51,6 +52,8 @@ export interface CallerFacts {
   /** The services to which the registration has upstreams. */
   dialled: readonly ServiceName[]
   plan: SidecarPlan
+  /** Set if the caller is an ingress or API gateway. `plan` is then that of a sidecar in its place. */
+  edge?: EdgeFacts
 }
 
 export interface PeerFacts {
@@ -139,16 +142,19 @@ class Explanation {
     const { source, destination } = this.#question
     const { caller } = this.#scene
     if (caller === undefined || 'missing' in caller) return this.#noCaller(caller?.missing ?? 'service')
-    const { plan, proxyId, isDown, proxies, index, instances } = caller
-    const many = proxies.length > 1 ? `, one of ${proxies.length} sidecars` : ''
+    const { plan, proxyId, isDown, proxies, index, instances, edge } = caller
+    const many = proxies.length > 1 ? `, one of ${proxies.length} ${edge ? 'gateways' : 'sidecars'}` : ''
     const text = `${source.service} has ${instances} instance${instances === 1 ? '' : 's'}; its calls go through ${proxyId}${many}`
     const from = [{ entry: `service/${proxyId}`, index }]
     if (isDown) {
-      const next = `start it on the host of the app: isthmus sidecar --for ${shellWord(source.service)}`
+      const next = edge
+        ? 'start it: isthmus gateway'
+        : `start it on the host of the app: isthmus sidecar --for ${shellWord(source.service)}`
       const critical = `${text}, which is critical: it does not run, or its check does not reach it`
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
     } else this.#add({ step: 'source', state: 'ok', text, from })
-    this.#upstream(caller)
+    if (edge) this.#add(explainEdge(edge, destination))
+    else this.#upstream(caller)
     const { service, peer } = destination
     if (peer !== '') return this.#toPeer(plan)
     const { steps, targets } = explainRoute(service, this.#scene.chain(service), plan, this.#question.request, entry => this.#from(entry))
@@ -405,7 +411,8 @@ class Explanation {
 
   #probeAt(name: string, { upstreams, chains }: SidecarPlan, targets: readonly ReachedTarget[]): void {
     const resource = chains.get(name)?.resource ?? upstreams.get(name)?.resource
-    if (resource?.listen === undefined) return
+    const { caller } = this.#scene
+    if (resource?.listen === undefined || (caller && 'edge' in caller)) return
     const { address, port, socketPath } = resource.listen
     this.probe = {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },

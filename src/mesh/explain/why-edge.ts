@@ -1,0 +1,32 @@
+/** The part of `why` about a caller that is an ingress or API gateway: which of its listeners lead to the service. */
+import type { EdgeListener } from '../edge/listener.ts'
+import { isSameName, shown } from '../service-name.ts'
+import type { ServiceName, WhyStep } from './why-report.ts'
+
+export interface EdgeFacts {
+  /** Its config entry, as in `api-gateway/edge`. */
+  entry: string
+  listeners: readonly EdgeListener[]
+}
+
+const maxShown = 10
+
+export function explainEdge({ entry, listeners }: EdgeFacts, destination: ServiceName): WhyStep {
+  const ways = listeners.flatMap(({ port, hosts }) =>
+    hosts.flatMap(({ name, rules }) =>
+      rules
+        .filter(({ targets }) => destination.peer === '' && targets.some(({ service }) => isSameName(service, destination.service)))
+        .map(({ entry: rule, match: { path } }) => `port ${port}, host ${name}${path.value && `, ${path.match} ${path.value}`} [${rule}]`),
+    ),
+  )
+  if (ways.length > 0) {
+    const text = `the gateway leads clients to ${shown(destination)}; the following steps take the request as it leaves the gateway's own rules`
+    return { step: 'upstream', state: 'ok', text, details: ways.slice(0, maxShown) }
+  }
+  const next =
+    destination.peer === ''
+      ? `name it in ${entry} or in one of its routes, and give it the protocol of the listener; isthmus config read shows the Status of a route`
+      : 'a gateway reaches a peer by a name of this cluster whose service-resolver redirects there: ask with that name'
+  const text = `no listener of the gateway leads to ${shown(destination)}; the following steps assume one`
+  return { step: 'upstream', state: 'failed', code: 'upstream-missing', text, next }
+}

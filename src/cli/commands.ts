@@ -18,7 +18,7 @@ export const commands: readonly CommandGroup[] = [
   },
   {
     names: ['gateway'],
-    listed: ['gateway [options]', 'Register and run a mesh gateway'],
+    listed: ['gateway [options]', 'Register and run a gateway'],
     load: async () => (await import('./gateway.ts')).registerGateway,
   },
   {

@@ -249,6 +249,7 @@ export const differences: ReadonlyMap<string, Difference> = new Map([
     'a3-api-gateway-get a5-http-route-get',
     'body.Status.Conditions',
   ),
+  ...because("recorded before Consul's controller had set the conditions", 'config', 'a7-tcp-route-get', 'body.Status.Conditions'),
   ...because('routes are bound for each read: there is no bound-api-gateway', 'config', 'a8-bound-get', answer),
   ...because('no proxy is transparent: virtual addresses are given out, not taken', 'internal', 'service-virtual-ip', answer),
   ...because('no proxy is transparent: virtual addresses are given out, not taken', 'internal', 'service-virtual-ip-bad', 'body'),

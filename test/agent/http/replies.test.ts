@@ -141,7 +141,7 @@ t.test('an entry that nothing is served by is stored, and its writer is told so'
   const Listeners = [{ Port: 8080, Protocol: 'http', Services: [{ Name: 'web' }] }]
   const written = await put('/v1/config', JSON.stringify({ Kind: 'ingress-gateway', Name: 'in', Listeners }))
   t.same([written.status, written.body.toString()], [200, 'true'])
-  t.match(written.headers['x-isthmus-note'], /^not served yet: service "web" has protocol "tcp"/)
+  t.match(written.headers['x-isthmus-note'], /^not served: service "web" has protocol "tcp"/)
   const served = await put('/v1/config', JSON.stringify({ Kind: 'service-defaults', Name: 'web', Protocol: 'http' }))
   t.same([served.status, served.headers['x-isthmus-note']], [200, undefined])
 })

@@ -45,7 +45,7 @@ t.test('settings that change nothing are named with what is so instead', t => {
       [/^Services\["b"\]\.SNI changes nothing without CAFile/, /^Services\["c"\] has no SNI, so any certificate/],
     ],
     [{ Kind: 'service-intentions', Name: 'a@west', Sources: [{ Name: 'b', Peer: 'east', Action: 'deny' }] }, [/^"a@west" is taken as/]],
-    [{ Kind: 'ingress-gateway', Name: 'a' }, [/^entries of kind "ingress-gateway" are stored, but/]],
+    [{ Kind: 'ingress-gateway', Name: 'a' }, []],
     [{ Kind: 'service-intentions', Name: 'a', Sources: [{ Name: 'b', Action: 'allow' }] }, []],
   ]
   for (const [input, notes] of cases) {

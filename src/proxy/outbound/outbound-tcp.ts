@@ -12,8 +12,8 @@ import type { Router } from './router.ts'
 import type { RequestRecord } from '../records/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
 
-/** A tunnel to an endpoint that has left the plan is closed once it was idle for `quietMs`, at the latest after `limitMs`. */
-const drain = { quietMs: 1000, limitMs: 10_000 } as const
+/** A tunnel to an endpoint that has left the plan is closed after this time. Not before: one that waits for the result of a query looks idle. */
+const drainMs = 10_000
 
 /** Stands for the request that a TCP connection does not have. Only the client's address can be hashed. */
 const noRequest: RouteFacts & Hashable = { method: '', path: '', target: '', headers: [], get: () => undefined }
@@ -41,7 +41,7 @@ export function serveOutboundTcp(
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     reauthorize = () => {
       if (!upstream.accepts(stream)) tunnel.destroy()
-      else if (!upstream.hasEndpoint(endpoint)) tunnel.drain(drain.quietMs, drain.limitMs)
+      else if (!upstream.hasEndpoint(endpoint)) tunnel.drain(Infinity, drainMs)
     }
   })
   return { drain: () => {}, reauthorize: () => reauthorize?.() }

@@ -5,7 +5,6 @@
 import type { Socket } from 'node:net'
 import type { edgeKinds, EdgeListener } from '../mesh/edge/listener.ts'
 import type { SidecarPlan } from '../mesh/plan.ts'
-import { isHttp2 } from '../mesh/protocol.ts'
 import { sidecarView } from './admin-views.ts'
 import { AgentClient } from './control/agent-client.ts'
 import { Certificates } from './edge/certificates.ts'
@@ -58,7 +57,10 @@ class EdgeGateway extends ProxyBase {
     const { metrics, recorder, logger, sockets } = this
     const http1 = { ...defaultHttp1Limits, headTimeoutMs: edgeLimits.headTimeoutMs, ...options.limits }
     const http2 = { ...defaultHttp2Limits, ...options.limits }
-    const onChange = () => this.#ports.forEach(port => port.updateCertificates())
+    const onChange = () => {
+      for (const port of this.#ports.values()) port.updateCertificates()
+      if (!this.#applied && sockets.succeeds) void this.#open()
+    }
     const accepted = metrics.connections('outbound')
     this.#upstreams = new Upstreams(metrics, http2, logger)
     this.#owner = {
@@ -88,6 +90,7 @@ class EdgeGateway extends ProxyBase {
 
   protected missing(): string[] {
     if (!this.#plan) return ['no leaf certificate from the agent yet']
+    if (this.#awaited.length > 0) return [`cannot load the certificate ${this.#awaited.join(', ')}`]
     return this.#applied ? [] : ['binding the ports of its listeners']
   }
 
@@ -117,10 +120,28 @@ class EdgeGateway extends ProxyBase {
       plan.listeners.flatMap(({ tls }) => tls?.certificates ?? []),
       identity,
     )
-    // A successor must not take connections from its predecessor before it has the keys.
     if (!this.#applied) await loaded
-    if (!this.closed) await this.#listen(this.#plan).finally(releaseOld)
+    await this.#open().finally(releaseOld)
+  }
+
+  async #open(): Promise<void> {
+    if (this.closed || this.#awaited.length > 0) return
+    await this.#listen(this.#plan!)
     this.#applied = true
+    this.checkReady()
+  }
+
+  /** A successor takes no connections from its predecessor before it has all keys: that one may still have a pair that is gone. */
+  get #awaited(): string[] {
+    return this.sockets.succeeds && !this.#applied ? this.#owner.certificates.missing : []
+  }
+
+  /** Why a balancer should send no clients here; empty if it may. */
+  get #trouble(): string {
+    if (this.#isDraining) return 'draining'
+    if (this.#ports.size === 0) return 'no listener'
+    const closed = [...this.#ports].find(([, port]) => !port.isServing)
+    return closed ? `port ${closed[0]} is not bound, or has no certificate` : ''
   }
 
   get #isDraining(): boolean {
@@ -132,7 +153,7 @@ class EdgeGateway extends ProxyBase {
     const protocol = (chains.get(name) ?? upstreams.get(name))?.resource.protocol ?? ''
     const service = {
       router: this.#upstreams.router(name) ?? noRouter,
-      isHttp2: isHttp2(protocol),
+      protocol,
       requests: this.metrics.requests('outbound', name),
     }
     this.#services.set(name, service)
@@ -164,7 +185,7 @@ class EdgeGateway extends ProxyBase {
     const open = (): Refused => ({
       ok: false,
       reason: 'ok',
-      ...(this.#isDraining ? { status: 503, body: 'draining\n' } : { status: 200, body: 'ready\n' }),
+      ...(this.#trouble ? { status: 503, body: `${this.#trouble}\n` } : { status: 200, body: 'ready\n' }),
     })
     const onConnection = (socket: Socket) => {
       socket.on('error', () => {})

@@ -73,11 +73,20 @@ class TerminatingGateway extends ProxyBase {
   }
 
   protected missing(): string[] {
+    const lacking = this.#lacking()
+    if (lacking.length > 0) return lacking
     if (!this.#listener?.listener.listening) return ['the port of the gateway is not bound']
+    this.#hasServed = true
+    return []
+  }
+
+  /** A successor also waits for DNS: its predecessor still has the last addresses. */
+  #lacking(): string[] {
     if (this.#hasServed) return []
-    const lacking = [...this.#services].flatMap(([service, { missing }]) => (missing === undefined ? [] : [`${service}: ${missing}`]))
-    this.#hasServed = lacking.length === 0
-    return lacking
+    return [...this.#services].flatMap(([service, { missing, subsets }]) => {
+      const awaitsDns = this.sockets.succeeds && [...subsets.values()].some(each => each.awaitsDns)
+      return missing === undefined && !awaitsDns ? [] : [`${service}: ${missing ?? 'DNS does not answer'}`]
+    })
   }
 
   protected startDrain(): void {
@@ -105,7 +114,9 @@ class TerminatingGateway extends ProxyBase {
     return this.#listen(plan)
   }
 
+  /** A successor takes no connections from its predecessor before it can serve them. */
   #listen({ self: { listen } }: SidecarPlan): Promise<void> {
+    if (this.sockets.succeeds && this.#listener === undefined && this.#lacking().length > 0) return Promise.resolve()
     const address = `${listen.address}:${listen.port}`
     if (this.#listener?.address !== address) {
       this.#listener?.listener.close()
@@ -151,6 +162,7 @@ class TerminatingGateway extends ProxyBase {
   #progress(): void {
     if (this.closed) return
     for (const [socket, { serverName }] of this.#waiting) if (serverName !== undefined) this.#pass(socket, serverName)
+    if (this.#listener === undefined && this.control.plan) void this.#listen(this.control.plan as SidecarPlan)
     this.checkReady()
   }
 

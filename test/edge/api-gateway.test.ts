@@ -199,7 +199,7 @@ t.test('conditions and notes say why a route is not served; invalid entries are 
     return Status.Conditions.map(({ Type, Status, Reason }) => `${Type} ${Status} ${Reason}`)
   }
   const route = { Kind: 'http-route', Name: 'r', Parents, Rules: [to('api')] }
-  t.match((await scene.write(route)).headers['x-isthmus-note'], /not served yet: route protocol does not match .*"api" has tcp/)
+  t.match((await scene.write(route)).headers['x-isthmus-note'], /not served: route protocol does not match .*"api" has tcp/)
   t.same(await conditions('http-route/r'), ['Accepted False InvalidDiscoveryChain', 'Bound False GatewayNotFound'])
   await scene.write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
   const index = (await scene.api('GET', '/v1/config/http-route/r')).headers['x-consul-index']
@@ -234,6 +234,16 @@ t.test('conditions and notes say why a route is not served; invalid entries are 
     [{ ...gateway(http), Meta: { isthmus_redirect_to_https: 'true' } }, /must be the port/],
   ] as const)
     await t.rejects(scene.write(entry), text)
+})
+
+t.test('a service with the wrong protocol fails alone, and its host falls to no other route', async t => {
+  const { port, write } = await startSimple(t)
+  const Filters = { Headers: [{ Set: { Host: 'inner' } }] }
+  const Rules = [to('mistyped'), to('api', { Matches: [path('/api')], Filters })]
+  const { headers } = await write({ Kind: 'http-route', Name: 'admin', Parents, Hostnames: ['admin.test'], Rules })
+  t.match(headers['x-isthmus-note'], /"mistyped" has tcp, so calls to it fail.*the header "Host" is not changed/)
+  await until('the route is in use', async () => (await ask1(port, 'admin.test')).status === 503)
+  t.equal((await ask1(port, 'admin.test', '/api')).status, 200)
 })
 
 t.test('why follows a call from the gateway', async t => {

@@ -42,7 +42,7 @@ t.test('hosts, the wildcard, headers, the routers of services, and TCP', async t
     'web.ingress.consul',
     'db.ingress.consul',
   ]
-  t.same(await Promise.all(hosts.map(host => outcome(host))), ['web /', 'web /', 'web /', 404, 'api /', 404, 404])
+  t.same(await Promise.all(hosts.map(host => outcome(host))), ['web /', 'web /', 'web /', 404, 'api /', 404, 503])
   t.equal(await outcome('shop.example.com', '/api/x'), 'api /x')
   const answer = await ask2(scene.http2(`http://127.0.0.1:${port}`), { ':authority': 'shop.example.com', ':path': '/' })
   t.same([answer.seen.headers['x-in'], answer.headers['x-out'], answer.headers['x-app']], ['1', '2', undefined])

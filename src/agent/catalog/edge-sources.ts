@@ -1,11 +1,17 @@
 /** Reads what the entries of ingress and API gateways refer to, and tells their state: as conditions to readers, and as notes to writers. */
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
+import { rulesOf } from '../../mesh/edge/api-gateway.ts'
+import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { Route } from '../../mesh/edge/binding.ts'
 import { gatewayConditions, isFault, routeConditions, type Condition } from '../../mesh/edge/conditions.ts'
 import { protocolProblem } from '../../mesh/edge/ingress.ts'
 import type { EdgeSources } from '../../mesh/edge/sources.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
+
+/** The notes of an entry are sent in one header. */
+const maxNotes = 5
 
 type EntryTables = Pick<Tables, 'configEntry' | 'configEntries' | 'protocol'>
 
@@ -38,22 +44,44 @@ export function shownEntry(entry: ConfigEntry, tables: EntryTables, reads: ReadS
   return conditions ? ({ ...entry, status: { conditions } } as ConfigEntry) : entry
 }
 
-/** What an entry that is being written does not serve yet, and why. */
+/** What an entry that is being written does not serve, and why. */
 export function edgeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
-  const reads = new ReadSet()
-  if (entry.kind !== 'ingress-gateway') {
-    const faults = (conditionsOf(entry, tables, reads) ?? []).filter(isFault).slice(0, 1)
-    return faults.map(({ Message, Resource }) => `not served yet${Resource.Name ? ` at ${Resource.Name}` : ''}: ${Message}`)
+  return (entry.kind === 'ingress-gateway' ? ingressNotes(entry, tables) : [...faultNotes(entry, tables), ...settingNotes(entry)]).slice(
+    0,
+    maxNotes,
+  )
+}
+
+function faultNotes(entry: ConfigEntry, tables: EntryTables): string[] {
+  const faults = (conditionsOf(entry, tables, new ReadSet()) ?? []).filter(isFault).slice(0, 1)
+  return faults.map(({ Message, Resource }) => `not served${Resource.Name ? ` at ${Resource.Name}` : ''}: ${Message}`)
+}
+
+function settingNotes(entry: ConfigEntry): string[] {
+  const notes: string[] = []
+  if (entry.kind === 'http-route') {
+    void new EdgeRoutes({ hosts: [{ name: entry.hostnames?.[0] ?? '*', rules: rulesOf(entry) }] }, notes)
+    const weights = entry.rules?.flatMap(({ services }) => (services.length > 1 ? services : []))
+    if (weights?.some(({ weight }) => weight < 1))
+      notes.push('a Weight of 0 counts as 1, as in Consul: remove a service that is to get no requests')
   }
+  for (const { name, tls } of entry.kind === 'api-gateway' ? entry.listeners : [])
+    if (!tls.certificates?.length && (tls.minVersion || tls.maxVersion || tls.cipherSuites?.length))
+      notes.push(`the listener ${JSON.stringify(name)} has no TLS.Certificates, so it speaks plain text`)
+  return notes
+}
+
+function ingressNotes(entry: IngressGateway, tables: EntryTables): string[] {
+  const reads = new ReadSet()
   const sources = edgeSources(tables, reads)
   const listeners = entry.listeners ?? []
   const protocols = listeners.flatMap(listener => listener.services.flatMap(({ name }) => protocolProblem(name, listener, sources) ?? []))
   const named = [entry, ...listeners, ...listeners.flatMap(({ services }) => services)].flatMap(({ tls }) => tls?.sds?.certResource || [])
   const missing = named.filter(name => sources.certificate('', name) === undefined)
   return [
-    ...protocols.map(each => `not served yet: ${each}; set Protocol in its service-defaults`),
+    ...protocols.map(each => `not served: ${each}; set Protocol in its service-defaults`),
     ...missing.map(
       name => `no SDS server is asked: write an inline-certificate or a file-system-certificate with the name ${JSON.stringify(name)}`,
     ),
-  ].slice(0, 5)
+  ]
 }

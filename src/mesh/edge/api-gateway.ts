@@ -20,7 +20,7 @@ export function apiListeners(gateway: ApiGateway, routes: readonly Route[], sour
     if (protocol === 'http' && !tls && redirectPort > 0) return { port, protocol, hosts: [], redirectPort }
     const byHost = new Map<string, EdgeRule[]>()
     for (const listener of listeners) {
-      for (const route of routesOf(listener, gateway, routes, sources))
+      for (const route of routesOf(listener, gateway, routes))
         for (const host of hostsOf(route, listener)) byHost.set(host, [...(byHost.get(host) ?? []), ...rulesOf(route)])
     }
     return { port, protocol, ...(tls && { tls }), hosts: [...byHost].map(([name, rules]) => ({ name, rules: rules.sort(byPrecedence) })) }
@@ -52,7 +52,7 @@ function byPrecedence({ match: a }: EdgeRule, { match: b }: EdgeRule): number {
   )
 }
 
-function rulesOf(route: Route): EdgeRule[] {
+export function rulesOf(route: Route): EdgeRule[] {
   const entry = `${route.kind}/${route.name}`
   if (route.kind === 'tcp-route')
     return [

@@ -13,13 +13,13 @@ export function servicesOf(route: Route): string[] {
   return (services ?? []).map(({ name }) => name)
 }
 
-/** Why a route is not accepted. */
+/** Why a route is not accepted. One with services is bound all the same: its hosts must not fall to other routes, and its other rules go on. */
 export function routeProblem(route: Route, sources: EdgeSources): { reason: string; message: string } | undefined {
   const services = servicesOf(route)
   if (services.length === 0) return { reason: 'NoUpstreamServicesTargeted', message: 'route must target at least one upstream service' }
   const other = services.find(name => isHttpLike(sources.protocolOf(name)) !== (route.kind === 'http-route'))
   if (other === undefined) return undefined
-  const message = `route protocol does not match targeted service protocol: ${JSON.stringify(other)} has ${sources.protocolOf(other)} by its service-defaults`
+  const message = `route protocol does not match targeted service protocol: ${JSON.stringify(other)} has ${sources.protocolOf(other)}, so calls to it fail; check its name, and Protocol in its service-defaults`
   return { reason: 'InvalidDiscoveryChain', message }
 }
 
@@ -44,7 +44,7 @@ export function hostsOf(route: Route, listener: ApiListener): string[] {
   return route.hostnames.map(host => host.toLowerCase()).filter(fits)
 }
 
-/** The listeners that one parent of an accepted route leads to. */
+/** The listeners that one parent of a route leads to. */
 export function listenersOf(route: Route, parent: Parent, gateway: ApiGateway): ApiListener[] {
   if (!isParent(parent, gateway)) return []
   return gateway.listeners.filter(
@@ -56,9 +56,9 @@ export function listenersOf(route: Route, parent: Parent, gateway: ApiGateway): 
 }
 
 /** Oldest first: of routes that match alike, and of several for a TCP listener, that one counts. */
-export function routesOf(listener: ApiListener, gateway: ApiGateway, routes: readonly Route[], sources: EdgeSources): Route[] {
+export function routesOf(listener: ApiListener, gateway: ApiGateway, routes: readonly Route[]): Route[] {
   return routes
     .filter(route => route.parents?.some(parent => listenersOf(route, parent, gateway).includes(listener)))
-    .filter(route => routeProblem(route, sources) === undefined)
+    .filter(route => servicesOf(route).length > 0)
     .sort((a, b) => a.createIndex - b.createIndex)
 }

@@ -1,6 +1,6 @@
 /** The status conditions of API gateways and routes, in Consul's words. They are computed for each read, so they have no time of their last change. */
 import type { ApiGateway } from '../config/gateway-entry.ts'
-import { listenersOf, missingCertificates, protocolOf, routeProblem, routesOf, type Route } from './binding.ts'
+import { listenersOf, missingCertificates, protocolOf, routeProblem, routesOf, servicesOf, type Route } from './binding.ts'
 import type { EdgeSources } from './sources.ts'
 
 export type Condition = {
@@ -38,7 +38,7 @@ export function gatewayConditions(gateway: ApiGateway, routes: readonly Route[],
       : condition('ResolvedRefs', true, 'ResolvedRefs', 'resolved refs', about(listener.name))
   })
   const conflicts = gateway.listeners.map(listener =>
-    protocolOf(listener) === 'tcp' && routesOf(listener, gateway, routes, sources).length > 1
+    protocolOf(listener) === 'tcp' && routesOf(listener, gateway, routes).length > 1
       ? condition(
           'Conflicted',
           true,
@@ -60,9 +60,10 @@ export function routeConditions(route: Route, gatewayOf: (name: string) => ApiGa
     const about = { ...parent, kind: parent.kind || 'api-gateway' }
     const gateway = gatewayOf(parent.name)
     if (gateway === undefined) return condition('Bound', false, 'GatewayNotFound', 'gateway was not found', about)
-    if (!problem && listenersOf(route, parent, gateway).length > 0)
+    const isEmpty = servicesOf(route).length === 0
+    if (!isEmpty && listenersOf(route, parent, gateway).length > 0)
       return condition('Bound', true, 'Bound', 'successfully bound route', about)
-    const why = problem ? 'route has not been accepted' : 'no listener has its section name, its protocol and one of its hostnames'
+    const why = isEmpty ? 'route has not been accepted' : 'no listener has its section name, its protocol and one of its hostnames'
     return condition('Bound', false, 'FailedToBind', `failed to bind route to gateway ${gateway.name}: ${why}`, about)
   })
   return [condition('Accepted', !problem, problem?.reason ?? 'Accepted', problem?.message ?? 'route is valid'), ...bound]

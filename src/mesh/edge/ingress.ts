@@ -21,7 +21,7 @@ export function ingressListeners(entry: IngressGateway, sources: IngressSources)
   })
 }
 
-/** Why a listener does not serve a service that it names; undefined if it does. */
+/** Why the calls of a listener to a service that it names fail. Its hosts stay, so that they do not fall to another service. */
 export function protocolProblem(service: string, { protocol }: Listener, sources: EdgeSources): string | undefined {
   const own = sources.protocolOf(service)
   if (service === '*' || isHttpLike(own) === isHttpLike(protocol)) return undefined
@@ -38,7 +38,7 @@ function servicesOf(listener: Listener, sources: IngressSources): IngressService
         .filter(isOther)
         .map(name => ({ ...wildcard, name }))
     : []
-  return [...named.filter(({ name }) => protocolProblem(name, listener, sources) === undefined), ...others]
+  return [...named, ...others]
 }
 
 function hostsOf({ name, hosts, requestHeaders, responseHeaders }: IngressService, listener: Listener, entry: IngressGateway): EdgeHost[] {

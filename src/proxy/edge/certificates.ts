@@ -67,6 +67,11 @@ export class Certificates {
     return certificate.source === 'mesh' ? this.#own : this.#held.get(keyOf(certificate))?.pair
   }
 
+  /** The names of those that have no pair. */
+  get missing(): string[] {
+    return [...this.#held.values()].flatMap(({ wanted, pair }) => (pair ? [] : [wanted.name]))
+  }
+
   close(): void {
     clearInterval(this.#timer)
     this.#abort.abort()

@@ -12,6 +12,7 @@ import {
   type TargetPlan,
 } from '../../mesh/edge/edge-routes.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
+import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { rewritten } from '../../mesh/routing/routing.ts'
 import type { FailureLog } from '../failure-log.ts'
 import { noWebSockets, type Refused } from '../http1/request-handler.ts'
@@ -23,7 +24,8 @@ import { noRouter, type Router } from '../outbound/router.ts'
 /** A service that listeners lead to. */
 export interface EdgeService {
   router: Router
-  isHttp2: boolean
+  /** Empty if it has no upstream. */
+  protocol: string
   requests: RequestTallies
 }
 
@@ -43,6 +45,9 @@ export interface EdgeClient {
   address: string
   scheme: 'http' | 'https'
 }
+
+/** Apps that ran behind Envoy may trust the last three. */
+const notFromClients = ['x-forwarded-for', 'x-forwarded-proto', 'x-envoy-internal', 'x-envoy-original-path', 'x-envoy-external-address']
 
 const badPath: Refused = { ok: false, status: 400, body: 'the path has an ambiguous dot segment', reason: 'malformed-request' }
 const badField: Refused = { ok: false, status: 400, body: 'the name of a header is no token', reason: 'malformed-request' }
@@ -91,8 +96,8 @@ export class EdgeCall implements OutboundOptions, Admission {
     this.name = target.service
     this.entry = target.entry
     this.requests = service.requests
-    this.#router = service.router
-    if (service.isHttp2 && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
+    this.#router = isHttpLike(service.protocol) ? service.router : noRouter
+    if (isHttp2(service.protocol) && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
     if (target.rewrite !== undefined) {
       head.retarget(rewritten(target.rewrite, head.target, head.path))
       // The prefix `/api` leaves `../x` of `/api../x`.
@@ -115,8 +120,7 @@ export class EdgeCall implements OutboundOptions, Admission {
       for (let i = 0; i < headers.length; i += 2)
         if (headers[i] === 'x-forwarded-for' && headers[i + 1] !== '') before += `${headers[i + 1]!}, `
     }
-    head.remove('x-forwarded-for')
-    head.remove('x-forwarded-proto')
+    for (const name of notFromClients) head.remove(name)
     head.append('x-forwarded-for', before + address)
     head.append('x-forwarded-proto', scheme)
   }

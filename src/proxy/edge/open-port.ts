@@ -6,6 +6,7 @@ import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
+import { isHttpLike } from '../../mesh/protocol.ts'
 import type { FailureLog } from '../failure-log.ts'
 import { keepAlive } from '../io/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
@@ -61,6 +62,10 @@ export class OpenPort implements EdgePort {
     this.update(plan)
     const onConnection = (socket: Socket) => this.#accept(socket)
     this.listener = new Listener({ at: { address, port: plan.port }, purpose: `listener ${plan.port}`, logger, sockets, onConnection })
+  }
+
+  get isServing(): boolean {
+    return this.listener.listening && this.#tls?.pairs.length !== 0
   }
 
   service(name: string): EdgeService {
@@ -152,7 +157,7 @@ export class OpenPort implements EdgePort {
   #serveTcp(socket: Socket): ServedConnection | undefined {
     const { recorder, metrics } = this.#owner
     const name = tcpServiceOf(this.#plan!)
-    if (name === undefined) {
+    if (name === undefined || isHttpLike(this.service(name).protocol)) {
       this.#refuse(socket, 'no-endpoint')
       return undefined
     }

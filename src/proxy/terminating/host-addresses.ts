@@ -37,6 +37,8 @@ interface Answer {
 export class HostAddresses {
   /** Undefined until the first lookup has ended. */
   addresses: readonly string[] | undefined
+  /** No server has answered yet. */
+  isUnanswered = true
   readonly #name: string
   readonly #options: HostOptions
   #resolver: Resolver | undefined
@@ -74,7 +76,9 @@ export class HostAddresses {
     const mostMs = found.length > 0 ? lookupLimits.mostMs : Math.min(this.#misses * lookupLimits.leastMs, lookupLimits.defaultMs)
     const ttlMs = Math.min(...answers.map(each => each.ttlMs), mostMs)
     this.#timer = setTimeout(() => void this.#refresh(), Math.max(lookupLimits.leastMs, ttlMs)).unref()
-    if (before?.join() === found.join()) return
+    const wasUnanswered = this.isUnanswered
+    this.isUnanswered &&= !isFound && answers.some(({ addresses }) => addresses === undefined)
+    if (before?.join() === found.join() && wasUnanswered === this.isUnanswered) return
     this.addresses = found
     this.#options.onChange()
   }

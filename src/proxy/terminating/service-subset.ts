@@ -134,6 +134,10 @@ export class ServiceSubset implements OutsideService {
     this.#resolve()
   }
 
+  get awaitsDns(): boolean {
+    return [...this.#hosts.values()].some(each => each.isUnanswered)
+  }
+
   #resolve(): void {
     this.isResolved = [...this.#hosts.values()].every(({ addresses }) => addresses !== undefined)
     if (!this.isResolved) return

@@ -69,7 +69,11 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     })
     this.#outbound = new Outbound({ metrics, recorder, logger, sockets, ...limits, countConnection: link?.countOutbound })
     this.#expose = new Expose(logger, sockets)
-    this.#keys = new ProviderKeys({ logger, onChange: () => this.#binding && this.#bind(this.#binding.plan, this.#binding.identity) })
+    const onChange = () => {
+      if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
+      if (this.#keys.missing.length === 0) void this.#listenWithKeys()
+    }
+    this.#keys = new ProviderKeys({ logger, onChange })
     const { appPool } = this.#inbound
     // An app in this process needs no port.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound
@@ -153,11 +157,14 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #listenAfterKeys(): void {
     const attempts = this.#keys.firstAttempts()
     this.#awaitsKeys = attempts !== undefined
-    void attempts?.then(async () => {
-      if (!this.#awaitsKeys) return
-      this.#awaitsKeys = false
-      await this.#listen(this.#binding!.plan)
-    })
+    void attempts?.then(() => this.#listenWithKeys())
+  }
+
+  /** A successor waits until it has all keys: its predecessor may still have those of a source that is away. */
+  async #listenWithKeys(): Promise<void> {
+    if (!this.#awaitsKeys || (this.sockets.succeeds && this.#keys.missing.length > 0)) return
+    this.#awaitsKeys = false
+    await this.#listen(this.#binding!.plan)
   }
 
   #listen({ self }: SidecarPlan): Promise<void> {

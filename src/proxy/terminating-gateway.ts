@@ -80,12 +80,12 @@ class TerminatingGateway extends ProxyBase {
     return []
   }
 
-  /** A successor also waits for DNS: its predecessor still has the last addresses. */
+  /** A successor also waits for DNS and for the keys of tokens: its predecessor still has the last ones. */
   #lacking(): string[] {
     if (this.#hasServed) return []
-    return [...this.#services].flatMap(([service, { missing, subsets }]) => {
-      const awaitsDns = this.sockets.succeeds && [...subsets.values()].some(each => each.awaitsDns)
-      return missing === undefined && !awaitsDns ? [] : [`${service}: ${missing ?? 'DNS does not answer'}`]
+    return [...this.#services].flatMap(([service, { missing, notFetched }]) => {
+      const lack = missing ?? (this.sockets.succeeds ? notFetched : undefined)
+      return lack === undefined ? [] : [`${service}: ${lack}`]
     })
   }
 

@@ -13,6 +13,7 @@ import type { KeyRefresher } from './key-refresher.ts'
 
 /** Longest time that a starting proxy waits for keys. */
 const startWaitMs = 5000
+const notRead: readonly Key[] = []
 
 export interface ProviderKeysOptions {
   logger: Logger
@@ -41,6 +42,12 @@ export class ProviderKeys {
     return this.#loaded
   }
 
+  /** Names each provider whose source has not answered yet, unless starts do not wait for it. */
+  get missing(): string[] {
+    const awaited = [...this.#followed].filter(([name, { source }]) => !source.remote?.isAsync && this.#loaded.get(name)?.keys === notRead)
+    return awaited.map(([name]) => `the keys of the jwt-provider ${name}`)
+  }
+
   /** Follows the sources of these providers, and no others. New sources are first read when `canFetch` has resolved. */
   update(providers: ReadonlyMap<string, JwtProviderResource>, canFetch?: Promise<unknown>): void {
     for (const [name, { source, refresher }] of this.#followed) {
@@ -54,7 +61,7 @@ export class ProviderKeys {
       if (keySource === undefined || this.#followed.has(name)) continue
       const followed: Followed = { source: keySource }
       this.#followed.set(name, followed)
-      if (!this.#loaded.has(name)) this.#setKeys(name, [])
+      if (!this.#loaded.has(name)) this.#setKeys(name, notRead)
       followed.firstAttempt = this.#follow(name, followed, canFetch).catch((error: unknown) => {
         this.#options.logger.error({ provider: name, error: messageOf(error) }, 'internal error while loading the keys of a jwt-provider')
       })

@@ -112,6 +112,12 @@ export class LinkedService {
     for (const subset of [...this.subsets.values(), ...this.#removed]) subset.close()
   }
 
+  /** What a predecessor may have from before its source went away. */
+  get notFetched(): string | undefined {
+    if ([...this.subsets.values()].some(each => each.awaitsDns)) return 'DNS does not answer'
+    return this.#keys.missing.map(each => `cannot load ${each}`)[0]
+  }
+
   #bind({ hasOtherKeys = false } = {}): void {
     const { identity } = this.#leaf
     // Without a certificate for the current SPIFFE id, the previous binding stays.

@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net'
 import type { edgeKinds, EdgeListener } from '../mesh/edge/listener.ts'
 import type { SidecarPlan } from '../mesh/plan.ts'
+import { Tokens } from '../wire/tokens.ts'
 import { sidecarView } from './admin-views.ts'
 import { AgentClient } from './control/agent-client.ts'
 import { Certificates } from './edge/certificates.ts'
@@ -16,6 +17,7 @@ import { defaultHttp1Limits, type Http1Limits } from './http1/limits.ts'
 import type { Refused } from './http1/request-handler.ts'
 import { defaultHttp2Limits, type Http2Limits } from './http2/limits.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
+import { ProviderKeys } from './keys/provider-keys.ts'
 import { noRouter } from './outbound/router.ts'
 import { Upstreams } from './outbound/upstreams.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
@@ -46,6 +48,8 @@ class EdgeGateway extends ProxyBase {
   readonly #ports = new Map<number, OpenPort>()
   readonly #services = new Map<string, EdgeService>()
   readonly #clients = new Set<Socket>()
+  readonly #keys: ProviderKeys
+  #tokens: Tokens | undefined
   #health: { listener: Listener; address: string } | undefined
   #plan: SidecarPlan | undefined
   /** The first attempt to bind each port and to load each certificate of the first plan is over. */
@@ -61,6 +65,14 @@ class EdgeGateway extends ProxyBase {
       for (const port of this.#ports.values()) port.updateCertificates()
       if (!this.#applied && sockets.succeeds) void this.#open()
     }
+    this.#keys = new ProviderKeys({
+      logger,
+      onChange: () => {
+        this.#bindTokens()
+        for (const port of this.#ports.values()) port.reauthorize()
+        onChange()
+      },
+    })
     const accepted = metrics.connections('outbound')
     this.#upstreams = new Upstreams(metrics, http2, logger)
     this.#owner = {
@@ -72,6 +84,7 @@ class EdgeGateway extends ProxyBase {
       certificates: new Certificates({ agent: new AgentClient(options.agent), proxyId: options.proxyId, logger, onChange }),
       limits: { http1, http2, handshakeMs: options.limits?.handshakeMs ?? edgeLimits.handshakeMs },
       service: name => this.#services.get(name) ?? this.#addService(name),
+      tokens: () => this.#tokens,
       isDraining: () => this.#isDraining,
       admit: socket => {
         accepted.count += 1
@@ -90,7 +103,7 @@ class EdgeGateway extends ProxyBase {
 
   protected missing(): string[] {
     if (!this.#plan) return ['no leaf certificate from the agent yet']
-    if (this.#awaited.length > 0) return [`cannot load the certificate ${this.#awaited.join(', ')}`]
+    if (this.#awaited.length > 0) return [`cannot load ${this.#awaited.join(', ')}`]
     return this.#applied ? [] : ['binding the ports of its listeners']
   }
 
@@ -104,6 +117,7 @@ class EdgeGateway extends ProxyBase {
     for (const port of this.#ports.values()) port.listener.close()
     for (const socket of this.#clients) socket.destroy()
     this.#owner.certificates.close()
+    this.#keys.close()
     this.#upstreams.close()
   }
 
@@ -116,12 +130,19 @@ class EdgeGateway extends ProxyBase {
     this.#plan = plan
     const releaseOld = this.#upstreams.update(plan, identity)
     this.#services.clear()
+    this.#keys.update(plan.jwtProviders)
+    this.#bindTokens()
     const loaded = this.#owner.certificates.update(
       plan.listeners.flatMap(({ tls }) => tls?.certificates ?? []),
       identity,
     )
-    if (!this.#applied) await loaded
+    if (!this.#applied) await Promise.all([loaded, this.#keys.firstAttempts()])
     await this.#open().finally(releaseOld)
+  }
+
+  #bindTokens(): void {
+    const { jwtProviders } = this.#plan!
+    this.#tokens = jwtProviders.size > 0 ? new Tokens(jwtProviders, this.#keys.loaded) : undefined
   }
 
   async #open(): Promise<void> {
@@ -133,7 +154,8 @@ class EdgeGateway extends ProxyBase {
 
   /** A successor takes no connections from its predecessor before it has all keys: that one may still have a pair that is gone. */
   get #awaited(): string[] {
-    return this.sockets.succeeds && !this.#applied ? this.#owner.certificates.missing : []
+    if (!this.sockets.succeeds || this.#applied) return []
+    return [...this.#owner.certificates.missing.map(name => `the certificate ${name}`), ...this.#keys.missing]
   }
 
   /** Why a balancer should send no clients here; empty if it may. */

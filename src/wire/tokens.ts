@@ -91,6 +91,11 @@ export class Tokens {
   pass(carried: Carried, head: TokenHead): void {
     for (const [name, provider] of this.#providers) provider.pass(carried.found.get(name), head)
   }
+
+  /** For a request whose tokens are not read: removes the headers in which the app expects claims. */
+  removeClaims(head: TokenHead): void {
+    for (const provider of this.#providers.values()) provider.pass(undefined, head)
+  }
 }
 
 /** The tokens of a request that were valid when it arrived, each until it expires. */

@@ -312,3 +312,27 @@ t.test('clients that are slow or too many are dropped; the health port tells of 
   t.equal((await call(health, '/')).status, 503)
   await drained
 })
+
+t.test('a rule has its own timeout and retries, and edits responses', async t => {
+  let calls = 0
+  const { api, write, port, session } = await startSimple(t, (request, response) => {
+    if (request.url === '/slow') return
+    response.writeHead(request.url === '/shaky' && ++calls < 3 ? 502 : 200, { server: 'app' }).end()
+  })
+  const Filters = { TimeoutFilter: { RequestTimeout: '200ms' } }
+  const ResponseFilters = { Headers: [{ Set: { 'strict-transport-security': 'max-age=1' }, Remove: ['server'] }] }
+  const Rules = [
+    to('api', { Matches: [path('/slow')], Filters }),
+    to('api', { Filters: { RetryFilter: { NumRetries: 2, RetryOnStatusCodes: [502] } }, ResponseFilters }),
+  ]
+  await write({ Kind: 'http-route', Name: 'all', Parents, Rules })
+  await until('it applies', async () => (await ask1(port, 'a')).headers['strict-transport-security'] === 'max-age=1')
+  t.match(await ask2(session, { ':path': '/shaky' }), { status: 200, headers: { server: undefined } })
+  t.equal(calls, 3)
+  const began = performance.now()
+  t.equal((await ask1(port, 'a', '/slow')).status, 504)
+  t.ok(performance.now() - began < 10_000)
+  t.match((await api('GET', '/v1/config/http-route/all')).text, /"RequestTimeout": ?200000000\b/)
+  const wrong = { Kind: 'http-route', Name: 'x', Rules: [to('api', { Filters: { RetryFilter: { RetryOn: ['rain'] } } })] }
+  t.match((await api('PUT', '/v1/config', wrong)).text, /RetryFilter contains an invalid retry condition: "rain"/)
+})

@@ -54,7 +54,7 @@ export async function startScene(t: Test) {
     api,
     write,
     keep,
-    async app(Name: string, Protocol = 'http', handler: Handler | NetServer = echo(Name)) {
+    app: async (Name: string, Protocol = 'http', handler: Handler | NetServer = echo(Name)) => {
       const server =
         typeof handler !== 'function' ? handler : Protocol === 'http' ? createServer(handler) : createHttp2Server(handler as never)
       await once(server.listen(0, '127.0.0.1'), 'listening')

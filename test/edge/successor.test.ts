@@ -1,15 +1,19 @@
 // Gateways as processes, replaced by SIGUSR2 or stopped while they have something that a new process cannot get.
 import { once } from 'node:events'
 import { copyFileSync } from 'node:fs'
+import { createServer as createHttpServer } from 'node:http'
 import { connect, createServer, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
+import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { Mint } from '../support/mint.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 import { exchange, registerWeb } from '../support/two-clusters.ts'
 import { startZoneServer } from '../support/zone-server.ts'
+import { ask1 } from './scene.ts'
 
 t.setTimeout(300_000)
 const cluster = await ClusterProcess.start('dc1')
@@ -97,4 +101,36 @@ t.test('a successor of a terminating gateway waits for DNS, and a query outlasts
   await until('the query has arrived', async () => isAsked)
   process.kill(cluster.pid('exit'), 'SIGTERM')
   t.equal((await socket.toArray()).join(''), 'result')
+})
+
+t.test('successors wait for the keys of tokens, which their predecessors still have', async t => {
+  const key = signingKey('one')
+  const keys = await startKeyServer(t, keySet(key))
+  const app = createHttpServer((_, response) => response.end()).listen(0, '127.0.0.1')
+  t.teardown(() => app.close().closeAllConnections())
+  await once(app, 'listening')
+  const [port, health, Port] = (await freePorts(3)) as [number, number, number]
+  const JWT = { Providers: [{ Name: 'login' }] }
+  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'me', JSONWebKeySet: { Remote: { URI: keys.uri } } })
+  await write({ Kind: 'service-defaults', Name: 'shop', Protocol: 'http' })
+  await write({ Kind: 'service-intentions', Name: 'shop', JWT, Sources: [{ Name: 'door', Action: 'allow' }] })
+  await write({ Kind: 'api-gateway', Name: 'door', Listeners: [{ Name: 'l', Port: port, Protocol: 'http', Default: { JWT } }] })
+  await write({ Kind: 'http-route', Name: 'shop', Parents: [{ Name: 'door' }], Rules: [{ Services: [{ Name: 'shop' }] }] })
+  const shop = { Name: 'shop', Port: (app.address() as AddressInfo).port, Connect: { SidecarService: { Port } } }
+  await cluster.api('PUT', '/v1/agent/service/register', shop)
+  await cluster.proxy('shop', 'sidecar', '--for', 'shop')
+  await cluster.proxy('door', 'gateway', '--kind', 'api', '--name', 'door', '--address', `127.0.0.1:${health}`)
+  const status = async () => (await ask1(port, 'a', '/', { authorization: key.bearer() })).status
+  await until('it answers', async () => (await status()) === 200)
+  for (const name of ['door', 'shop']) {
+    keys.answer = response => void response.writeHead(503).end()
+    const before = cluster.pid(name)
+    await replace(name, /keys of a jwt-provider/, async () => {
+      await delay(500)
+      for (let i = 0; i < 20; i++) t.equal(await status(), 200)
+      t.equal(cluster.pid(name), before)
+      keys.answer = keySet(key)
+    })
+    t.equal(await status(), 200)
+  }
 })

@@ -11,6 +11,7 @@ import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../m
 import type { Compare, Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
+import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { VirtualIps } from './virtual-ips.ts'
@@ -103,6 +104,7 @@ export class ConfigEntries {
   /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */
   #checkTogether(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined): Compare[] {
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
+    if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
     const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }) : undefined
     if (problem !== undefined) throw new MeshError('invalid', problem)
@@ -130,14 +132,17 @@ export class ConfigEntries {
     return compare
   }
 
-  #checkIntentions(next: ServiceIntentions): Compare[] {
-    const names = providersOf(next)
+  #checkProviders(names: readonly string[]): Compare[] {
     const providers = names.map(each => [each, this.#tables.configEntry('jwt-provider', each).value] as const)
     const missing = providers.filter(([, provider]) => provider === undefined)
     if (missing.length > 0) {
       throw new MeshError('invalid', multiError(missing.map(([each]) => `Referenced JWT Provider does not exist. Provider Name: ${each}`)))
     }
-    const compare = providers.map(([each, provider]) => unchanged(keys.configEntry('jwt-provider', each), provider))
+    return providers.map(([each, provider]) => unchanged(keys.configEntry('jwt-provider', each), provider))
+  }
+
+  #checkIntentions(next: ServiceIntentions): Compare[] {
+    const compare = this.#checkProviders(providersOf(next))
     if (!hasPermissions(next)) return compare
     refuseOnBytes(next.name, this.#tables.protocol(next.name).value)
     return [
@@ -154,6 +159,10 @@ export class ConfigEntries {
         'invalid',
         `cannot delete jwt provider config entry referenced by an intention. Provider name: ${provider}, intention name: ${entry.name}`,
       )
+    }
+    for (const entry of [...this.#tables.configEntries('api-gateway').value, ...this.#tables.configEntries('http-route').value]) {
+      if (providersOfEntry(entry).some(each => each.toLowerCase() === provider.toLowerCase()))
+        throw new MeshError('invalid', `cannot delete the jwt-provider ${provider}: ${entry.kind}/${entry.name} asks for its tokens`)
     }
   }
 

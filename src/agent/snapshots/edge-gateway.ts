@@ -3,6 +3,7 @@ import { aggregateStatus } from '../../mesh/check.ts'
 import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { apiListeners } from '../../mesh/edge/api-gateway.ts'
+import { providersOfListeners } from '../../mesh/edge/edge-tokens.ts'
 import { ingressListeners, ingressNames } from '../../mesh/edge/ingress.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
 import { numberOf } from '../../mesh/proxy-settings.ts'
@@ -16,6 +17,7 @@ import { addChain } from './chains.ts'
 import { localityOf } from './endpoints.ts'
 import { recordingOf } from './recording.ts'
 import { localRoots } from './roots.ts'
+import { addProviders } from './sidecar.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -26,6 +28,7 @@ export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuil
   localRoots(builder, context)
   builder.add('self', proxy.id, selfOf(instance, listeners, builder, context))
   for (const listener of listeners) builder.add('listener', String(listener.port), listener)
+  addProviders(providersOfListeners(listeners), builder, context)
   const client = builder.read(tables.configEntry('service-defaults', proxy.service))
   const targets = listeners.flatMap(({ hosts }) => hosts.flatMap(({ rules }) => rules.flatMap(rule => rule.targets)))
   for (const service of [...new Set(targets.map(each => each.service))].slice(0, snapshotLimits.maxUpstreams)) {

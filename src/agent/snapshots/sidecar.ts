@@ -26,7 +26,7 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   builder.part(part => {
     const intentions = intentionsOf(service, part, context)
     part.add('intentions', service, intentions)
-    addProviders(intentions, part, context)
+    addProviders(providersAsked(intentions), part, context)
   })
   addUpstreams(instance, builder, context)
 }
@@ -116,9 +116,9 @@ function intentionsOf(service: string, builder: SnapshotBuilder, context: Snapsh
   return compileSources(name => builder.read(context.tables.configEntry('service-intentions', name)), service)
 }
 
-/** Adds the JWT providers that the intentions refer to. Tokens of a missing provider are not accepted. */
-function addProviders(intentions: Intentions, builder: SnapshotBuilder, context: SnapshotContext): void {
-  for (const name of providersAsked(intentions)) {
+/** Tokens of a missing provider are not accepted. */
+export function addProviders(names: Iterable<string>, builder: SnapshotBuilder, context: SnapshotContext): void {
+  for (const name of names) {
     const entry = builder.read(context.tables.configEntry('jwt-provider', name))
     if (entry !== undefined) builder.add('jwt-provider', name, providerResource(entry))
   }

@@ -26,6 +26,7 @@ const causes = new Map<string, Explained>([
   ['certificate-not-yet-valid', { cause: 'a certificate is not valid yet', advice: checkCertificates }],
   ['wrong-identity', { cause: 'the certificate of the other end is not accepted' }],
   ['no-route', { cause: 'no route matches' }],
+  ['token-needed', { cause: 'they lack the token that a rule of the gateway asks for' }],
   ['timeout', { cause: 'a time limit is reached', advice: 'Look at the called app, or raise the timeout.' }],
   [
     'overflow',

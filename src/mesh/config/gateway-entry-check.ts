@@ -12,6 +12,7 @@ import {
   type InlineCertificate,
   type TcpRoute,
 } from './gateway-entry.ts'
+import { retryProblem } from './routing-entry-check.ts'
 import { terminatingProblems, type TerminatingGateway } from './terminating-entry.ts'
 
 type Checked = IngressGateway | TerminatingGateway | ApiGateway | HttpRoute | TcpRoute | InlineCertificate | FileSystemCertificate
@@ -88,6 +89,8 @@ function* apiGatewayProblems({ listeners, meta }: ApiGateway): Iterable<string> 
     if (names.has(name)) yield `found multiple listeners with the name ${JSON.stringify(name)}`
     names.add(name)
     if (protocol !== '' && protocol !== 'http' && protocol !== 'tcp') yield `unsupported listener protocol: ${JSON.stringify(protocol)}`
+    if (protocol === 'tcp' && [listener.default, listener.override].some(each => each?.jwt?.providers.length))
+      yield `the listener ${JSON.stringify(name)} asks for a JWT, which needs the protocol http`
     if (port < 1 || port > 65535) yield `listener port ${port} not in the range 1-65535`
   }
 }
@@ -107,7 +110,14 @@ function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
     return
   }
   for (const host of route.hostnames ?? []) if (host.includes('*')) yield `host ${JSON.stringify(host)} must not be a wildcard`
-  for (const [i, { matches }] of (route.rules ?? []).entries()) {
+  for (const [i, { matches, filters, services }] of (route.rules ?? []).entries()) {
+    if (services.some(each => each.filters.jwt?.providers.length))
+      yield `Rule[${i}], JWT belongs in the Filters of the rule, not of a service`
+    for (const { retryFilter = {}, timeoutFilter = {} } of [filters, ...services.map(each => each.filters)]) {
+      const problem = retryProblem(retryFilter)
+      if (problem !== undefined) yield `Rule[${i}], RetryFilter ${problem}`
+      if (Object.values(timeoutFilter).some((ms = 0) => ms < 0)) yield `Rule[${i}], a timeout of TimeoutFilter is negative`
+    }
     for (const [j, given] of matches.entries()) {
       const at = `Rule[${i}], Match[${j}]`
       const match = matchOf(given)

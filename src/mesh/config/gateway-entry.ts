@@ -1,6 +1,9 @@
 /** The config entries of ingress and API gateways, their routes and their certificates. mesh/edge makes listeners of them. */
 import * as z from 'zod'
+import { duration } from '../../lib/shape.ts'
 import { HeaderModifiers, indexes, opaque, opaqueWithDurations, struct } from './entry-members.ts'
+import { JwtRequirement } from './intention-entry.ts'
+import { RouteDestination } from './routing-entry.ts'
 
 const gatewayTls = z.object({
   enabled: z.boolean().default(false),
@@ -53,6 +56,8 @@ export type IngressGateway = z.infer<typeof IngressGateway>
 const reference = z.object({ kind: z.string().default(''), name: z.string().default(''), sectionName: z.string().default('') })
 const status = z.object({ conditions: z.array(opaque).nullable().default(null) })
 
+const policy = z.object({ jwt: JwtRequirement.optional() })
+
 export const ApiGateway = z.object({
   kind: z.literal('api-gateway'),
   name: z.string().default(''),
@@ -71,6 +76,8 @@ export const ApiGateway = z.object({
             cipherSuites: z.array(z.string()).nullable().default(null),
           })
           .default({ certificates: null, maxVersion: '', minVersion: '', cipherSuites: null }),
+        default: policy.optional(),
+        override: policy.optional(),
       }),
     )
     .default([]),
@@ -80,15 +87,30 @@ export const ApiGateway = z.object({
 export type ApiGateway = z.infer<typeof ApiGateway>
 
 const valueMatch = struct({ Match: '', Name: '', Value: '' })
+const headers = z
+  .array(struct({ Add: null, Remove: null, Set: null }))
+  .nullable()
+  .default(null)
 const filters = z
   .object({
-    headers: z
-      .array(struct({ Add: null, Remove: null, Set: null }))
-      .nullable()
-      .default(null),
+    headers,
     urlRewrite: opaque.nullable().default(null),
+    retryFilter: RouteDestination.pick({
+      numRetries: true,
+      retryOn: true,
+      retryOnStatusCodes: true,
+      retryOnConnectFailure: true,
+    }).optional(),
+    timeoutFilter: z
+      .object({
+        requestTimeoutMs: duration('RequestTimeout', 'nanoseconds').optional(),
+        idleTimeoutMs: duration('IdleTimeout', 'nanoseconds').optional(),
+      })
+      .optional(),
+    jwt: JwtRequirement.optional(),
   })
   .default({ headers: null, urlRewrite: null })
+const responseFilters = z.object({ headers }).optional()
 
 export const HttpRoute = z.object({
   kind: z.literal('http-route'),
@@ -98,6 +120,7 @@ export const HttpRoute = z.object({
     .array(
       z.object({
         filters,
+        responseFilters,
         matches: z
           .array(
             z.object({
@@ -110,7 +133,9 @@ export const HttpRoute = z.object({
             }),
           )
           .default([]),
-        services: z.array(z.object({ name: z.string().default(''), weight: z.number().int().default(1), filters })).default([]),
+        services: z
+          .array(z.object({ name: z.string().default(''), weight: z.number().int().default(1), filters, responseFilters }))
+          .default([]),
       }),
     )
     .nullable()

@@ -235,7 +235,7 @@ export const retryConditions: ReadonlySet<string> = new Set([
 ])
 
 function destinationProblem(destination: RouteDestination, rewritable: boolean): string | undefined {
-  const { prefixRewrite = '', retryOn = [], peer, serviceSubset, numRetries = 0 } = destination
+  const { prefixRewrite = '', peer, serviceSubset } = destination
   const enterprise = enterpriseProblem(destination)
   if (enterprise !== undefined) return `Destination: ${enterprise}`
   if (peer && serviceSubset) return 'Destination: Peer cannot be set with ServiceSubset'
@@ -244,6 +244,10 @@ function destinationProblem(destination: RouteDestination, rewritable: boolean):
   if (!/^[!-~]*$/.test(byteString(prefixRewrite)) || /[?#]/.test(prefixRewrite)) {
     return `PrefixRewrite is not a path: ${JSON.stringify(prefixRewrite)}`
   }
+  return retryProblem(destination)
+}
+
+export function retryProblem({ retryOn = [], numRetries = 0 }: RouteDestination): string | undefined {
   if (numRetries < 0) return `NumRetries ${numRetries} must be >= 0`
   const unknown = retryOn.find(condition => !retryConditions.has(condition))
   return unknown === undefined ? undefined : `contains an invalid retry condition: ${JSON.stringify(unknown)}`

@@ -3,7 +3,8 @@ import { isObject } from '../../lib/shape.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import { redirectMeta, type ApiGateway, type HttpRoute } from '../config/gateway-entry.ts'
 import { hostsOf, protocolOf, routesOf, type ApiListener, type Route } from './binding.ts'
-import { EdgeMatch, type EdgeListener, type EdgeRule, type EdgeTls } from './listener.ts'
+import { requirementsOf } from './edge-tokens.ts'
+import { EdgeMatch, type EdgeHost, type EdgeListener, type EdgeRule, type EdgeTls } from './listener.ts'
 import { anyRequest, type EdgeSources } from './sources.ts'
 
 type Rule = NonNullable<HttpRoute['rules']>[number]
@@ -18,13 +19,27 @@ export function apiListeners(gateway: ApiGateway, routes: readonly Route[], sour
     const protocol = protocolOf(all[0]!)
     const tls = tlsOf(listeners, sources)
     if (protocol === 'http' && !tls && redirectPort > 0) return { port, protocol, hosts: [], redirectPort }
-    const byHost = new Map<string, EdgeRule[]>()
-    for (const listener of listeners) {
-      for (const route of routesOf(listener, gateway, routes))
-        for (const host of hostsOf(route, listener)) byHost.set(host, [...(byHost.get(host) ?? []), ...rulesOf(route)])
-    }
-    return { port, protocol, ...(tls && { tls }), hosts: [...byHost].map(([name, rules]) => ({ name, rules: rules.sort(byPrecedence) })) }
+    return { port, protocol, ...(tls && { tls }), hosts: hostsAt(listeners, gateway, routes) }
   })
+}
+
+/** A host of several listeners has the token policies of all, so that none is a way around another. */
+function hostsAt(listeners: readonly ApiListener[], gateway: ApiGateway, routes: readonly Route[]): EdgeHost[] {
+  const byHost = new Map<string, { listeners: Set<ApiListener>; routes: Set<Route> }>()
+  for (const listener of listeners) {
+    for (const route of routesOf(listener, gateway, routes)) {
+      for (const name of hostsOf(route, listener)) {
+        const host = byHost.get(name) ?? { listeners: new Set(), routes: new Set() }
+        host.listeners.add(listener)
+        host.routes.add(route)
+        byHost.set(name, host)
+      }
+    }
+  }
+  return [...byHost].map(([name, host]) => ({
+    name,
+    rules: [...host.routes].flatMap(route => rulesOf(route, [...host.listeners])).sort(byPrecedence),
+  }))
 }
 
 const hasTls = ({ tls }: ApiListener) => Boolean(tls.certificates?.length)
@@ -52,20 +67,24 @@ function byPrecedence({ match: a }: EdgeRule, { match: b }: EdgeRule): number {
   )
 }
 
-export function rulesOf(route: Route): EdgeRule[] {
+export function rulesOf(route: Route, listeners: readonly ApiListener[] = []): EdgeRule[] {
   const entry = `${route.kind}/${route.name}`
   if (route.kind === 'tcp-route')
     return [
       { entry, match: anyRequest, targets: [{ service: route.services![0]!.name, weight: 1, requestHeaders: [], responseHeaders: [] }] },
     ]
-  return (route.rules ?? []).flatMap(({ matches, filters, services }, i) => {
-    const targets = services.map(({ name, weight, filters: own }) => {
+  return (route.rules ?? []).flatMap(({ matches, filters, responseFilters, services }, i) => {
+    const targets = services.map(({ name, weight, filters: own, responseFilters: ownResponse }) => {
       const rewrite = rewriteOf(own.urlRewrite ?? filters.urlRewrite)
       const requestHeaders = [...editsOf(filters), ...editsOf(own)]
-      return { service: name, weight: Math.max(1, weight), requestHeaders, responseHeaders: [], ...(rewrite && { rewrite }) }
+      const responseHeaders = [...editsOf(ownResponse), ...editsOf(responseFilters)]
+      const limits = { ...(own.retryFilter ?? filters.retryFilter), ...(own.timeoutFilter ?? filters.timeoutFilter) }
+      const optional = { ...(rewrite && { rewrite }), ...(Object.keys(limits).length > 0 && { limits }) }
+      return { service: name, weight: Math.max(1, weight), requestHeaders, responseHeaders, ...optional }
     })
+    const jwt = requirementsOf(filters.jwt, listeners)
     const all = matches.length === 0 ? [everything] : matches.flatMap(each => matchOf(each) ?? [])
-    return all.map(match => ({ entry: `${entry}[${i}]`, match, targets }))
+    return all.map(match => ({ entry: `${entry}[${i}]`, match, targets, ...(jwt.length > 0 && { jwt }) }))
   })
 }
 
@@ -88,11 +107,15 @@ function rewriteOf(rewrite: Filters['urlRewrite']): string {
   return typeof path === 'string' ? path : ''
 }
 
-function editsOf({ headers }: Filters): HeaderModifiers[] {
+function editsOf(filters: Pick<Filters, 'headers'> | undefined): HeaderModifiers[] {
   // HCL writes a block as a list of one map.
   const map = (given: unknown) => {
     const pairs = [given ?? {}].flat().flatMap(each => (isObject(each) ? Object.entries(each) : []))
     return Object.fromEntries(pairs.map(([name, value]) => [name, String(value)]))
   }
-  return (headers ?? []).map(each => ({ add: map(each['Add']), set: map(each['Set']), remove: [each['Remove'] ?? []].flat().map(String) }))
+  return (filters?.headers ?? []).map(each => ({
+    add: map(each['Add']),
+    set: map(each['Set']),
+    remove: [each['Remove'] ?? []].flat().map(String),
+  }))
 }

@@ -2,9 +2,10 @@
 import { compileHeaderEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString, judgePath } from '../match/path.ts'
 import { pathText } from '../match/text.ts'
+import type { JwtRequirement } from '../config/intention-entry.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
 import { noRoute, RouteTable, type RouteFacts } from '../routing/route-table.ts'
-import type { Rewrite } from '../routing/routing.ts'
+import { limitsOf, type RequestLimits, type Rewrite } from '../routing/routing.ts'
 import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule } from './listener.ts'
 
 export interface TargetPlan {
@@ -14,11 +15,15 @@ export interface TargetPlan {
   requestHeaders: readonly HeaderEdit[]
   responseHeaders: readonly HeaderEdit[]
   rewrite: Rewrite | undefined
+  limits: RequestLimits | undefined
 }
 
 export interface RulePlan {
   targets: readonly TargetPlan[]
   weight: number
+  jwt: readonly JwtRequirement[]
+  /** This rule or another one of its host asks for a token. */
+  isGuarded: boolean
 }
 
 interface HostPlan {
@@ -50,6 +55,20 @@ export class EdgeRoutes {
     const host = this.#host(authority.toLowerCase())
     const at = host ? host.table.match(facts) : noRoute
     return at === noRoute ? undefined : host!.rules[at]
+  }
+
+  /**
+   * The tokens that a request needs: those of its rule, and of the rules for the other ways in which apps read its path, such as `//admin` and
+   * `/%61dmin`. Undefined for a path that cannot be read.
+   */
+  requirements(rule: RulePlan, authority: string, facts: RouteFacts): readonly JwtRequirement[] | undefined {
+    if (!rule.isGuarded) return rule.jwt
+    const judged = judgePath(facts.path)
+    if (judged === undefined) return undefined
+    const { method, headers, target } = facts
+    const others = [...new Set([judged.normalised, judged.decoded])].filter(path => path !== facts.path)
+    if (others.length === 0) return rule.jwt
+    return [...rule.jwt, ...others.flatMap(path => this.rule(authority, { method, headers, target, path, authority })?.jwt ?? [])]
   }
 
   #host(authority: string): HostPlan | undefined {
@@ -88,7 +107,8 @@ export function withoutDotSegments(path: string): string | undefined {
 function compileHost({ name, rules }: EdgeHost, problems: string[]): HostPlan {
   const found: string[] = []
   const matches = rules.map(({ match }) => routeMatchOf(match))
-  const host = { table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, found)) }
+  const isGuarded = rules.some(({ jwt }) => jwt !== undefined)
+  const host = { table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, isGuarded, found)) }
   for (const problem of found) problems.push(`host ${name}: ${problem}`)
   return host
 }
@@ -99,12 +119,15 @@ export function routeMatchOf({ path, method, headers, query }: EdgeMatch): Route
   return { [key]: path.value, methods: method === '' ? [] : [method], header: headers.map(condition), queryParam: query.map(condition) }
 }
 
-function compileRule({ entry, match: { path }, targets }: EdgeRule, problems: string[]): RulePlan {
+function compileRule({ entry, match: { path }, targets, jwt = [] }: EdgeRule, isGuarded: boolean, problems: string[]): RulePlan {
   const length = path.match === 'prefix' ? pathText(byteString(path.value)).length : Infinity
   return {
+    jwt,
+    isGuarded,
     weight: targets.reduce((sum, { weight }) => sum + weight, 0),
-    targets: targets.map(({ service, weight, requestHeaders, responseHeaders, rewrite }) => ({
+    targets: targets.map(({ service, weight, requestHeaders, responseHeaders, rewrite, limits }) => ({
       entry,
+      limits: limits && limitsOf(limits),
       service,
       weight,
       requestHeaders: requestHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),

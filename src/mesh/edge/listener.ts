@@ -1,6 +1,8 @@
 /** A port of an edge gateway, which is an ingress or an API gateway: the form in which both kinds of entries reach a proxy. It contains no private key. */
 import * as z from 'zod'
 import { HeaderModifiers } from '../config/entry-members.ts'
+import { JwtRequirement } from '../config/intention-entry.ts'
+import { RouteDestination } from '../config/routing-entry.ts'
 
 export const edgeKinds = ['ingress-gateway', 'api-gateway'] as const
 
@@ -28,6 +30,8 @@ export const EdgeTarget = z.object({
   responseHeaders: z.array(HeaderModifiers),
   /** Replaces the matched prefix, or the whole path. */
   rewrite: z.string().optional(),
+  /** Its timeouts and retries replace those of the service's router and resolver. */
+  limits: RouteDestination.optional(),
 })
 export type EdgeTarget = z.infer<typeof EdgeTarget>
 
@@ -36,6 +40,8 @@ export const EdgeRule = z.object({
   entry: z.string(),
   match: EdgeMatch,
   targets: z.array(EdgeTarget),
+  /** All have to hold. */
+  jwt: z.array(JwtRequirement).optional(),
 })
 export type EdgeRule = z.infer<typeof EdgeRule>
 

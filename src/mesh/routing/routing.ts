@@ -126,11 +126,16 @@ function compileRoute(entry: string, { definition, via }: Definition, next: Spli
     rewrite: rewriteOf(match?.http ?? {}, destination.prefixRewrite ?? ''),
     requestHeaders: compileHeaderEdit(destination.requestHeaders, problems),
     responseHeaders: compileHeaderEdit(destination.responseHeaders, problems),
-    timeoutMs: destination.requestTimeoutMs || undefined,
-    idleTimeoutMs: destination.idleTimeoutMs || undefined,
-    retry: retryOf(destination),
+    ...limitsOf(destination),
     retriesAsked: destination.numRetries ?? 0,
   }
+}
+
+export type RequestLimits = Pick<RoutePlan, 'timeoutMs' | 'idleTimeoutMs' | 'retry'>
+
+export function limitsOf(destination: RouteDestination): RequestLimits {
+  const { requestTimeoutMs, idleTimeoutMs } = destination
+  return { timeoutMs: requestTimeoutMs || undefined, idleTimeoutMs: idleTimeoutMs || undefined, retry: retryOf(destination) }
 }
 
 /** A route that changes nothing. */

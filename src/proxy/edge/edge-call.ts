@@ -3,17 +3,21 @@
  * sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection has one object for all its requests, and HTTP/2 one for each.
  */
 import type { Logger } from '../../lib/log.ts'
+import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'
 import {
   chooseTarget,
   hasDotSegment,
   withoutDotSegments,
   withoutPort,
   type EdgeRoutes,
+  type RulePlan,
   type TargetPlan,
 } from '../../mesh/edge/edge-routes.ts'
+import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
-import { rewritten } from '../../mesh/routing/routing.ts'
+import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
+import type { Carried, Tokens } from '../../wire/tokens.ts'
 import type { FailureLog } from '../failure-log.ts'
 import { noWebSockets, type Refused } from '../http1/request-handler.ts'
 import { fitsHttp1 } from '../http2/http1-carrier.ts'
@@ -38,6 +42,8 @@ export interface EdgePort {
   readonly failures: FailureLog
   readonly logger: Logger
   service(name: string): EdgeService
+  /** Undefined if no rule of the gateway asks for a token. */
+  tokens(): Tokens | undefined
 }
 
 /** The other end of a connection. */
@@ -49,8 +55,12 @@ export interface EdgeClient {
 /** Apps that ran behind Envoy may trust the last three. */
 const notFromClients = ['x-forwarded-for', 'x-forwarded-proto', 'x-envoy-internal', 'x-envoy-original-path', 'x-envoy-external-address']
 
-const badPath: Refused = { ok: false, status: 400, body: 'the path has an ambiguous dot segment', reason: 'malformed-request' }
+const badPath: Refused = { ok: false, status: 400, body: 'apps read this path in different ways', reason: 'malformed-request' }
 const badField: Refused = { ok: false, status: 400, body: 'the name of a header is no token', reason: 'malformed-request' }
+const withoutToken: Record<401 | 403, Refused> = {
+  401: { ok: false, status: 401, body: 'a valid token is needed', reason: 'token-needed', headers: ['www-authenticate', 'Bearer'] },
+  403: { ok: false, status: 403, body: 'the token lacks a claim that is needed', reason: 'token-needed' },
+}
 
 export class EdgeCall implements OutboundOptions, Admission {
   name = ''
@@ -63,6 +73,8 @@ export class EdgeCall implements OutboundOptions, Admission {
   readonly #client: EdgeClient
   #target: TargetPlan | undefined
   #router = noRouter
+  /** What the request needed and showed. */
+  #proof: { needed: readonly JwtRequirement[]; carried: Carried } | undefined
 
   constructor(port: EdgePort, client: EdgeClient) {
     this.#port = port
@@ -76,11 +88,16 @@ export class EdgeCall implements OutboundOptions, Admission {
     return this.#router
   }
 
+  get limits(): RequestLimits | undefined {
+    return this.#target?.limits
+  }
+
   admit(head: AdmittedHead): Refused | undefined {
     const port = this.#port
     const authority = head.host ?? head.authority ?? ''
     this.name = this.entry = ''
     this.requests = port.unrouted
+    this.#proof = undefined
     if (port.redirectPort !== undefined) return redirect(authority, port.redirectPort, head.target)
     if (head.host === undefined && !fitsHttp1(head.headers)) return badField
     if (hasDotSegment(head.path)) {
@@ -92,9 +109,11 @@ export class EdgeCall implements OutboundOptions, Admission {
     const rule = port.routes.rule(authority, head)
     const target = (this.#target = rule && chooseTarget(rule, Math.random()))
     if (target === undefined) return unrouted
+    this.entry = target.entry
+    const refused = this.#checkTokens(rule!, authority, head)
+    if (refused !== undefined) return refused
     const service = port.service(target.service)
     this.name = target.service
-    this.entry = target.entry
     this.requests = service.requests
     this.#router = isHttpLike(service.protocol) ? service.router : noRouter
     if (isHttp2(service.protocol) && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
@@ -109,6 +128,32 @@ export class EdgeCall implements OutboundOptions, Admission {
 
   editResponse(head: EditableHead): void {
     for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head)
+  }
+
+  stillAdmits(): boolean {
+    return this.#proof === undefined || tokenRefusal(this.#proof.needed, this.#proof.carried) === undefined
+  }
+
+  admitsUntilMs(): number {
+    return this.#proof?.carried.endsMs ?? Infinity
+  }
+
+  #checkTokens(rule: RulePlan, authority: string, head: AdmittedHead): Refused | undefined {
+    const port = this.#port
+    const needed = port.routes.requirements(rule, authority, head)
+    if (needed === undefined) return badPath
+    const tokens = port.tokens()
+    if (needed.length === 0) {
+      tokens?.removeClaims(head)
+      return undefined
+    }
+    if (tokens === undefined) return withoutToken[401]
+    const carried = tokens.read(head, () => port.tokens())
+    const status = tokenRefusal(needed, carried)
+    if (status !== undefined) return withoutToken[status]
+    tokens.pass(carried, head)
+    this.#proof = { needed, carried }
+    return undefined
   }
 
   /** The last address in X-Forwarded-For is the one that this gateway saw; those before it are the client's word. */

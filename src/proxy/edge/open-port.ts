@@ -7,6 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
+import type { Tokens } from '../../wire/tokens.ts'
 import type { FailureLog } from '../failure-log.ts'
 import { keepAlive } from '../io/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
@@ -33,6 +34,7 @@ export interface PortOwner {
   certificates: Certificates
   limits: EdgeLimits & { handshakeMs: number }
   service(name: string): EdgeService
+  tokens(): Tokens | undefined
   /** Counts a connection until it closes. False if there are too many. */
   admit(socket: Socket): boolean
   isDraining(): boolean
@@ -72,6 +74,10 @@ export class OpenPort implements EdgePort {
     return this.#owner.service(name)
   }
 
+  tokens(): Tokens | undefined {
+    return this.#owner.tokens()
+  }
+
   update(plan: EdgeListener): void {
     const before = this.#plan
     this.#plan = plan
@@ -83,6 +89,10 @@ export class OpenPort implements EdgePort {
     }
     this.updateCertificates(JSON.stringify(plan.tls) !== JSON.stringify(before?.tls) || plan.protocol !== before?.protocol)
     if (before && kindOf(before) !== kindOf(plan)) this.#end()
+    this.reauthorize()
+  }
+
+  reauthorize(): void {
     for (const served of this.#connections.values()) served?.reauthorize()
   }
 

@@ -40,7 +40,11 @@ export class OutboundHttp1 implements RequestHandler {
   /** A tunnel may stay open while the identity of its server is still accepted. */
   stillAllowed(): boolean {
     const { upstream, stream } = this.#request
-    return stream === undefined || upstream === undefined || upstream.accepts(stream.stream)
+    return this.#request.stillAllowed() && (stream === undefined || upstream === undefined || upstream.accepts(stream.stream))
+  }
+
+  allowedUntilMs(): number {
+    return this.#request.allowedUntilMs()
   }
 
   malformed(status: number, reason: string): void {

@@ -86,9 +86,4 @@ export class RoutedRequest extends OutboundRequest<Carrier> implements HandledRe
     super(options, acquire, client)
     this.refused = this.open(fields, startedMs)
   }
-
-  /** Always true: when the identity of the server is no longer accepted, its connection is closed, and the stream with it. */
-  stillAllowed(): boolean {
-    return true
-  }
 }

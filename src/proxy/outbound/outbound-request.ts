@@ -8,7 +8,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
-import { rewritten } from '../../mesh/routing/routing.ts'
+import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
@@ -31,6 +31,11 @@ const settings: TimeSettings = {
   attempt: 'perTryMs of its retry limits',
   idle: 'IdleTimeout of its service-router',
 }
+const edgeSettings: TimeSettings = {
+  ...settings,
+  request: `TimeoutFilter of its http-route, or ${settings.request}`,
+  idle: `TimeoutFilter of its http-route, or ${settings.idle}`,
+}
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
 
@@ -50,9 +55,14 @@ export interface AdmittedHead extends OutboundHead {
 export interface Admission {
   /** Where the rule of the request is written. */
   readonly entry: string
+  /** Of that rule. They replace those of the service's route. */
+  readonly limits: RequestLimits | undefined
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
   editResponse(head: EditableHead): void
+  /** Whether the tokens that let the request in still count, and until when by the wall clock. */
+  stillAdmits(): boolean
+  admitsUntilMs(): number
 }
 
 export interface OutboundOptions {
@@ -119,7 +129,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const { xfcc } = this.client
     if (xfcc !== undefined) head.append(xfccHeader, xfcc)
     this.routed = this.upstream = undefined
-    const refused = this.options.admission?.admit(head)
+    const { admission } = this.options
+    const refused = admission?.admit(head)
     if (refused !== undefined) return refused
     const router = this.options.router()
     const routed = router.route(head)
@@ -128,11 +139,12 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const { route, split } = routed
     this.router = router
     this.head = head
-    this.attempts.begin(route.retry)
+    const limits = admission?.limits
+    this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
     if (upstream !== undefined && !this.reserveAt(upstream)) return tooMany
-    this.attempts.timeoutMs = route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
-    this.attempts.idleTimeoutMs = route.idleTimeoutMs
+    this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
+    this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs
     if (route.rewrite !== undefined) head.retarget(rewritten(route.rewrite, head.target, head.path))
     if (route.requestHeaders !== undefined) applyHeaderEdit(route.requestHeaders, head)
     if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head)
@@ -149,6 +161,15 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return new Promise(resolve => {
       setTimeout(() => resolve(attemptId === attempts.attemptId ? this.retry() : overflow), retryAfterMs)
     })
+  }
+
+  /** The identity of the server is not asked here: when it is no longer accepted, its connection is closed. */
+  stillAllowed(): boolean {
+    return this.options.admission?.stillAdmits() !== false
+  }
+
+  allowedUntilMs(): number {
+    return this.options.admission?.admitsUntilMs() ?? Infinity
   }
 
   editResponse(head: EditableHead & ReadableHead): void {
@@ -168,10 +189,10 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if (outcome.source === 'upstream' && isUnreached(outcome.reason))
       record.cause = this.wasAppUnreached ? appUnreachable : upstream?.unreachedCause
     record.end(outcome)
-    const { name, failures } = this.options
+    const { name, failures, admission } = this.options
     // A request that an edge gateway has no rule for is no failure of the mesh.
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
-      failures.report('info', name, failureText(name, outcome, this.attempts, settings), record)
+      failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
     this.stream = this.tried = this.routed = this.head = undefined
     this.attempts.end(outcome)

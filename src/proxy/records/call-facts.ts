@@ -136,6 +136,7 @@ const reasons: Readonly<Record<string, Reason>> = {
   denied: 'denied',
   'malformed-request': 'malformed-request',
   'no-route': 'no-route',
+  'token-needed': 'token-needed',
   timeout: 'timeout',
   'request-timeout': 'timeout',
   'head timeout': 'timeout',

@@ -1,0 +1,41 @@
+/** The tokens that a request needs at an API gateway: which entries ask for them, and whether a request has them. */
+import type { ApiGateway, HttpRoute } from '../config/gateway-entry.ts'
+import type { JwtRequirement } from '../config/intention-entry.ts'
+import { requirementHolds, type TokenReader } from '../jwt.ts'
+import type { EdgeListener } from './listener.ts'
+
+type Policies = Pick<ApiGateway['listeners'][number], 'default' | 'override'>
+
+/** One without providers is not set. */
+const given = (jwt: JwtRequirement | undefined): JwtRequirement[] => (jwt?.providers.length ? [jwt] : [])
+
+/** `Override` of each listener, and what the rule asks for or else their `Default`. */
+export function requirementsOf(own: JwtRequirement | undefined, listeners: readonly Policies[]): JwtRequirement[] {
+  const ofRule = given(own)
+  return [
+    ...listeners.flatMap(each => given(each.override?.jwt)),
+    ...(ofRule.length > 0 ? ofRule : listeners.flatMap(each => given(each.default?.jwt))),
+  ]
+}
+
+export function providersOfEntry(entry: ApiGateway | HttpRoute): string[] {
+  const asked =
+    entry.kind === 'api-gateway'
+      ? entry.listeners.flatMap(each => [each.default?.jwt, each.override?.jwt])
+      : (entry.rules ?? []).map(({ filters }) => filters.jwt)
+  return namesOf(asked.flatMap(given))
+}
+
+export function providersOfListeners(listeners: readonly EdgeListener[]): string[] {
+  return namesOf(listeners.flatMap(({ hosts }) => hosts.flatMap(({ rules }) => rules.flatMap(({ jwt }) => jwt ?? []))))
+}
+
+function namesOf(requirements: readonly JwtRequirement[]): string[] {
+  return [...new Set(requirements.flatMap(({ providers }) => providers.map(({ name }) => name)))]
+}
+
+/** 401 without a valid token, 403 if its claims differ; undefined if all requirements hold. */
+export function tokenRefusal(requirements: readonly JwtRequirement[], tokens: TokenReader | undefined): 401 | 403 | undefined {
+  const unmet = requirements.find(each => !requirementHolds(each, tokens))
+  return unmet && (unmet.providers.some(({ name }) => tokens?.claims(name) !== undefined) ? 403 : 401)
+}

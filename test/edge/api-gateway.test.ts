@@ -5,6 +5,7 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
+import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { call, until } from '../support/processes.ts'
@@ -184,6 +185,10 @@ t.test('TLS by name, with certificates from entries and from files that change',
   ]
   const texts = await Promise.all(reads.map(async each => (await scene.api('GET', `/v1/config/${each}`)).text))
   t.same([texts.map(text => text.includes(secret)), texts[3]], [[false, false, false, false], '[]'])
+  for (const view of ['entries', 'entry?kind=inline-certificate&name=shop']) {
+    const { text } = await scene.api('GET', `${viewsPath}?view=${encodeURIComponent(`:${view}`)}`)
+    t.same([text.includes('BEGIN CERTIFICATE'), text.includes('PRIVATE KEY')], [true, false], view)
+  }
   t.notMatch(JSON.stringify(scene.agent.parts.snapshots.snapshot('edge')!.value), 'PRIVATE KEY')
   const keyOf = async (proxy: string, Name: string) => (await scene.api('PUT', `/v1/internal/isthmus/edge-key/${proxy}`, { Name })).status
   t.same([await keyOf('edge', 'shop'), await keyOf('edge', 'unused'), await keyOf('api-sidecar-proxy', 'shop')], [200, 404, 404])

@@ -1,6 +1,6 @@
 /**
  * Config entries as Consul encodes them. Unset members are omitted, except for those that Consul's Go client reads without checking: these
- * are always present, with the zero value of their type.
+ * are always present, with the zero value of their type. The private key of an inline-certificate is left out for all readers.
  */
 import { encode, isObject } from '../../../lib/shape.ts'
 import { type ConfigEntry, configEntryKinds } from '../../../mesh/config/config-entry.ts'
@@ -10,6 +10,7 @@ type Json = Record<string, unknown>
 export function encodeConfigEntry(entry: ConfigEntry): unknown {
   const wire = encode(configEntryKinds[entry.kind] as typeof configEntryKinds.mesh, entry as never) as Json
   if (entry.kind === 'service-defaults') return { Kind: entry.kind, Name: entry.name, Protocol: '', ...wire }
+  if (entry.kind === 'inline-certificate') return { ...wire, PrivateKey: '' }
   if (entry.kind === 'service-router') return { Routes: null, ...wire }
   if (entry.kind === 'mesh') fill(wire, 'TransparentProxy', { MeshDestinationsOnly: false })
   if (entry.kind === 'ingress-gateway') {

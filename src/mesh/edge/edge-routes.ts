@@ -35,6 +35,8 @@ export class EdgeRoutes {
   readonly #exact = new Map<string, HostPlan>()
   /** Those that begin with `*`, then those that end with it; the longest first. */
   readonly #wildcards: { text: string; isSuffix: boolean; host: HostPlan }[] = []
+  /** Most requests have the host of the one before. */
+  #last: { authority?: string; host?: HostPlan | undefined } = {}
 
   /** `problems` receives what cannot be compiled. */
   constructor({ hosts }: Pick<EdgeListener, 'hosts'>, problems: string[]) {
@@ -52,7 +54,8 @@ export class EdgeRoutes {
   }
 
   rule(authority: string, facts: RouteFacts): RulePlan | undefined {
-    const host = this.#host(authority.toLowerCase())
+    if (authority !== this.#last.authority) this.#last = { authority, host: this.#host(authority.toLowerCase()) }
+    const { host } = this.#last
     const at = host ? host.table.match(facts) : noRoute
     return at === noRoute ? undefined : host!.rules[at]
   }
@@ -96,7 +99,7 @@ export function withoutPort(authority: string): string {
 const dotSegment = /(?:[/\\]|%2f|%5c)(?:\.|%2e){1,2}(?:[/\\;?]|%2f|%5c|$)/i
 
 export function hasDotSegment(path: string): boolean {
-  return dotSegment.test(path)
+  return (path.includes('.') || path.includes('%')) && dotSegment.test(path)
 }
 
 /** `/public/../admin` must not pass as a path under `/public`. Undefined for a path whose dot segments apps resolve in different ways. */

@@ -186,10 +186,9 @@ export class RequestFields {
 const idempotent = new Set(['GET', 'HEAD', 'PUT', 'DELETE', 'OPTIONS', 'TRACE'])
 
 function removeField(headers: string[], name: string): void {
-  const wanted = name.replaceAll('_', '-')
   for (let i = headers.length - 2; i >= 0; i -= 2) {
     const other = headers[i]!
-    if (other.length === name.length && (other === wanted || other.replaceAll('_', '-') === wanted)) headers.splice(i, 2)
+    if (other.length === name.length && (other === name || other.replaceAll('_', '-') === name.replaceAll('_', '-'))) headers.splice(i, 2)
   }
 }
 

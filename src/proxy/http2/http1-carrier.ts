@@ -22,6 +22,9 @@ const expectsBody = new Set(['POST', 'PUT', 'PATCH'])
 const connectionLogin = /^(?:ntlm|negotiate)\b/i
 const fieldName = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 const nothing = Buffer.alloc(0)
+/** Of connections that were released after a complete response. */
+const freeParsers: { head: ResponseHead; body: BodyReader }[] = []
+const maxFreeParsers = 128
 
 /** False if a field has a name that HTTP/2 allows and HTTP/1.1 does not. Line breaks were refused with the header block. */
 export function fitsHttp1(headers: readonly string[]): boolean {
@@ -36,8 +39,8 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
   readonly isClosing = false
   private readonly upstream: UpstreamStream
   private readonly listeners: StreamListeners
-  private readonly head = new ResponseHead(defaultHttp1Limits)
-  private readonly body = new BodyReader(defaultHttp1Limits, true)
+  private readonly head: ResponseHead
+  private readonly body: BodyReader
   /** The response head while it is incomplete. */
   private partial: GrowingBuffer | undefined
   private owner: StreamOwner | undefined
@@ -53,6 +56,9 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
   private unread = 0
 
   constructor(upstream: UpstreamStream) {
+    const free = freeParsers.pop()
+    this.head = free?.head ?? new ResponseHead(defaultHttp1Limits)
+    this.body = free?.body ?? new BodyReader(defaultHttp1Limits, true)
     this.upstream = upstream
     this.stream = upstream.stream
     this.own = upstream.appUnreached !== undefined
@@ -84,7 +90,9 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
     this.listeners.owner = undefined
     if (!this.isReusable) return this.upstream.destroy()
     if (this.stream.isPaused()) this.stream.resume()
-    const { keepAliveSeconds } = this.head
+    const { head, body } = this
+    const { keepAliveSeconds } = head
+    if (freeParsers.length < maxFreeParsers) freeParsers.push({ head, body })
     this.upstream.release(keepAliveSeconds < 0 ? undefined : keepAliveSeconds)
   }
 

@@ -62,10 +62,11 @@ export class FrameBatcher {
 
   /** Returns a batch with room for so many contiguous bytes, or an empty one. */
   protected batchFor(bytes: number): Batch {
-    const { batch } = this
-    if (batch !== undefined && (batch.room >= bytes || batch.length === 0)) return batch
-    if (batch !== undefined) this.full.push(batch)
-    return (this.batch = Batch.take())
+    const batch = (this.batch ??= new Batch())
+    if (batch.reserve(bytes) || batch.length === 0) return batch
+    this.full.push(batch)
+    this.batch = undefined
+    return this.batchFor(bytes)
   }
 
   /** Called after writing into the batch. `messages` counts the messages, or last parts of them, that were added. */

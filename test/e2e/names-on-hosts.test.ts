@@ -66,6 +66,31 @@ t.test('dig is answered with the settings of the host, and a change of health ar
   t.match(await ask('+nocookie', '+bufsize=1400', '+dnssec', 'db.service.consul'), /EDNS: version: 0, flags:; udp: 1400/)
 })
 
+t.test('an ingress name follows the entry and the health of the gateway', async t => {
+  const expose = (Name: string) =>
+    server.api('PUT', '/v1/config', { Kind: 'ingress-gateway', Name: 'edge', Listeners: [{ Port: 80, Services: [{ Name }] }] })
+  const gateway = (Status: string) =>
+    server.api('PUT', '/v1/catalog/register', {
+      Node: 'g',
+      Address: '10.0.0.2',
+      Service: { Kind: 'ingress-gateway', Service: 'edge', Port: 8443 },
+      Check: { Name: 'g', Status },
+    })
+  const served = 'NOERROR shop.ingress.consul. 7 A 10.0.0.2'
+  t.equal(await answered('shop.ingress.consul'), 'NXDOMAIN')
+  await gateway('passing')
+  const steps = [
+    [() => expose('shop'), served],
+    [() => gateway('critical'), 'NXDOMAIN'],
+    [() => gateway('passing'), served],
+    [() => expose('other'), 'NXDOMAIN'],
+  ] as const
+  for (const [change, wanted] of steps) {
+    await change()
+    await until(`the answer is ${wanted}`, async () => (await answered('shop.ingress.consul')) === wanted)
+  }
+})
+
 t.test('while the server is away, names and cached reads are answered, and the rest fails after 7 seconds', async t => {
   const read = () => call(http, '/v1/health/service/db?cached')
   await read()

@@ -15,6 +15,7 @@ import { ImportedTable } from './imported-table.ts'
 import { InstancesTable } from './instances-table.ts'
 import { keys } from './keys.ts'
 import { KvTable } from './kv-table.ts'
+import { ingressInstances } from './ingress-gateways.ts'
 import { withGateways } from './linked-services.ts'
 import { lockDelays } from './lock-delays.ts'
 import { RecordTable } from './record-table.ts'
@@ -178,6 +179,11 @@ export class Tables {
     return peer === ''
       ? withGateways(this.#catalog.connectInstances(service), service, this)
       : this.#imported.connectInstances(service, peer)
+  }
+
+  /** Instances of the ingress gateways that expose a service. */
+  ingressInstances(service: string): Reading<CheckServiceNode[]> {
+    return ingressInstances(this, service)
   }
 
   gateways(): Reading<CheckServiceNode[]> {

@@ -26,6 +26,7 @@ export type ReadTables = Pick<
   | 'services'
   | 'instances'
   | 'connectInstances'
+  | 'ingressInstances'
   | 'gateways'
   | 'nodeServices'
   | 'checksOfNode'
@@ -146,10 +147,11 @@ export class VisibleTables implements ReadTables {
   /** Without permission to read the service, its proxies are hidden, too, whatever their names. */
   connectInstances(service: string, peer = ''): Reading<CheckServiceNode[]> {
     const reading = this.#tables.connectInstances(service, peer)
-    const sees = (by: Authorizer) => seesService(by, service)
-    if (peer !== '' || sees(this.#authorizer)) return this.#instances(reading, peer)
-    this.#viewer.onHidden(missingPermissions(this.#authorizer, sees), false)
-    return this.#viewer.overlooks ? this.#instances(reading, peer) : { ...reading, value: [] }
+    return peer === '' ? this.#serving(service, reading) : this.#instances(reading, peer)
+  }
+
+  ingressInstances(service: string): Reading<CheckServiceNode[]> {
+    return this.#serving(service, this.#tables.ingressInstances(service))
   }
 
   gateways(): Reading<CheckServiceNode[]> {
@@ -232,6 +234,14 @@ export class VisibleTables implements ReadTables {
 
   get #authorizer(): Authorizer {
     return this.#viewer.authorizer
+  }
+
+  /** Proxies or gateways of a local service. */
+  #serving(service: string, reading: Reading<CheckServiceNode[]>): Reading<CheckServiceNode[]> {
+    const sees = (by: Authorizer) => seesService(by, service)
+    if (sees(this.#authorizer)) return this.#instances(reading, '')
+    this.#viewer.onHidden(missingPermissions(this.#authorizer, sees), false)
+    return this.#viewer.overlooks ? this.#instances(reading, '') : { ...reading, value: [] }
   }
 
   #instances(reading: Reading<CheckServiceNode[]>, peer: string): Reading<CheckServiceNode[]> {

@@ -8,6 +8,7 @@ import { unknownFreshness, type Freshness } from '../../mesh/freshness.ts'
 import {
   nameKeyOf,
   volatileKinds,
+  type InstanceKind,
   type NameAnswer,
   type NamedInstance,
   type NamedNode,
@@ -74,7 +75,7 @@ class View implements Names {
     this.#random = random
   }
 
-  instances(kind: 'service' | 'connect', name: string, peer: string): Found<readonly NamedInstance[]> {
+  instances(kind: InstanceKind, name: string, peer: string): Found<readonly NamedInstance[]> {
     const { value, topics } = this.#read<'service'>({ kind, name, peer })
     return { value: this.#onlyPassing ? value.filter(({ isPassing }) => isPassing) : value, topics }
   }

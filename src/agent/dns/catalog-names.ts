@@ -7,7 +7,8 @@ import { aggregateStatus } from '../../mesh/check.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Node } from '../../mesh/node.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { InstanceKind, NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { Reading } from '../catalog/topics.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'
 import type { Found, Names } from './names.ts'
 import { canonicalAddress, type WholeCatalog } from './whole-catalog.ts'
@@ -48,7 +49,7 @@ export class CatalogNames implements Names {
     this.#options = options
   }
 
-  instances(kind: 'service' | 'connect', service: string, peer: string): Usable {
+  instances(kind: InstanceKind, service: string, peer: string): Usable {
     const { tables, onlyPassing } = this.#options
     const key = `${kind}/${peer}/${service}`
     const { revision } = tables
@@ -57,7 +58,7 @@ export class CatalogNames implements Names {
       known.checkedAtRevision = revision
       return known
     }
-    const { value, topics, index } = kind === 'service' ? tables.instances(service, peer) : tables.connectInstances(service, peer)
+    const { value, topics, index } = readInstances(tables, kind, service, peer)
     const instances: NamedInstance[] = []
     for (const instance of value) {
       const status = aggregateStatus(instance.checks)
@@ -109,6 +110,11 @@ export class CatalogNames implements Names {
   freshness(peer: string, service: string): Freshness {
     return this.#options.freshness(peer, service)
   }
+}
+
+export function readInstances(tables: ReadTables, kind: InstanceKind, service: string, peer: string): Reading<CheckServiceNode[]> {
+  if (kind === 'ingress') return tables.ingressInstances(service)
+  return kind === 'service' ? tables.instances(service, peer) : tables.connectInstances(service, peer)
 }
 
 /** Only checks of the node and of this service count. */

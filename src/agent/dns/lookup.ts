@@ -1,6 +1,6 @@
 /** Finds what a parsed name asks for: names of other datacenters do not exist here, tags select instances, and their order is random. */
 import type { Freshness } from '../../mesh/freshness.ts'
-import type { NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Found, Names } from './names.ts'
 import type { Form } from './question.ts'
 
@@ -22,7 +22,7 @@ export class Lookup {
   }
 
   /** Usable instances, by node name, then service id. */
-  instances(form: Extract<Form, { form: 'service' | 'connect' }>): Found<readonly NamedInstance[]> {
+  instances(form: Extract<Form, { form: InstanceKind }>): Found<readonly NamedInstance[]> {
     if (!this.#isOurs(form.datacenter)) return { value: [], topics: [] }
     const { value, topics } = this.#names.instances(form.form, form.service, form.form === 'service' ? form.peer : '')
     const tag = form.form === 'service' ? form.tag : ''

@@ -1,6 +1,6 @@
 /** Where the DNS server finds out what a name stands for: in the catalog on a server (`catalog-names.ts`), from a server on other hosts. */
 import type { Freshness } from '../../mesh/freshness.ts'
-import type { NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
 /** `topics` is what the value depends on; undefined if topics cannot express it, so that the value must not be cached. */
 export interface Found<T> {
@@ -11,7 +11,7 @@ export interface Found<T> {
 /** All may throw a `NameAwaited`. Names are lower case; an empty `peer` is the local cluster. */
 export interface Names {
   /** Usable instances, by node name, then service id. */
-  instances(kind: 'service' | 'connect', service: string, peer: string): Found<readonly NamedInstance[]>
+  instances(kind: InstanceKind, service: string, peer: string): Found<readonly NamedInstance[]>
   node(node: string, peer: string): Found<NamedNode | undefined>
   virtualAddress(service: string, peer: string): Found<string | undefined>
   /** Executes the prepared query of this name or id; undefined when there is none. */

@@ -17,6 +17,8 @@ export interface Locality {
 export type Form =
   | ({ form: 'service'; service: string; tag: string } & Locality)
   | { form: 'connect'; service: string; datacenter: string }
+  /** The ingress gateways that expose a service. */
+  | { form: 'ingress'; service: string; datacenter: string }
   | ({ form: 'virtual'; service: string } & Locality)
   | ({ form: 'node'; node: string } & Locality)
   /** A prepared query, by name or id. */
@@ -97,11 +99,12 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
   switch (keyword) {
     case 'service':
       return serviceForm(parts, suffix)
-    case 'connect': {
+    case 'connect':
+    case 'ingress': {
       const locality = parseLocality(suffix, 'datacenter')
       // Not supported for peers. Without this check a local service of that name would be returned.
       if (!locality || locality.peer !== '' || parts.length === 0) return unknown
-      return { form: 'connect', service: parts.at(-1)!, datacenter: locality.datacenter }
+      return { form: keyword, service: parts.at(-1)!, datacenter: locality.datacenter }
     }
     case 'virtual': {
       const locality = parseLocality(suffix, 'peer')
@@ -119,7 +122,6 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
       return { form: 'query', query: queryName(parts), datacenter: locality.datacenter }
     }
     default:
-      // `ingress` is not served.
       return unknown
   }
 }

@@ -6,7 +6,7 @@ import { hash } from 'node:crypto'
 import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'
-import type { CatalogNames } from './catalog-names.ts'
+import { readInstances, type CatalogNames } from './catalog-names.ts'
 
 export interface WrittenAnswer {
   /** Digest of `text`: the same on each server. */
@@ -88,8 +88,7 @@ export function seesAll(all: ReadTables, visible: ReadTables, subject: NameSubje
 }
 
 function rawOf(tables: ReadTables, { kind, peer, name }: NameSubject): unknown {
-  if (kind === 'service') return tables.instances(name, peer).value
-  if (kind === 'connect') return tables.connectInstances(name, peer).value
+  if (kind === 'service' || kind === 'connect' || kind === 'ingress') return readInstances(tables, kind, name, peer).value
   return kind === 'virtual' ? tables.virtualIp(name, peer).value : tables.node(name).value
 }
 
@@ -104,7 +103,8 @@ export function write(value: NameAnswer<NameKind>): WrittenAnswer {
 export function read(names: CatalogNames, { kind, peer, name }: NameSubject): { value: NameAnswer<NameKind>; topics: readonly string[] } {
   switch (kind) {
     case 'service':
-    case 'connect': {
+    case 'connect':
+    case 'ingress': {
       const { value, topics } = names.instances(kind, name, peer)
       return { value: value.map(instanceOf), topics }
     }

@@ -7,7 +7,7 @@ import { parseDuration } from '../../lib/duration.ts'
 import { describeFreshness } from '../../mesh/freshness.ts'
 import type { DnsRecord, Edns, SoaRecord } from '../../wire/dns/records.ts'
 import { rcodes, rrTypes, type Rcode } from '../../wire/dns/records.ts'
-import type { NamedInstance } from '../../wire/dns/remote-names.ts'
+import type { InstanceKind, NamedInstance } from '../../wire/dns/remote-names.ts'
 import { addressBytes } from '../../lib/address-bytes.ts'
 import type { DnsConfig } from '../config/schema.ts'
 import { addressRecord, fqdn, hostOf, addressPoolOf, type AddressPool } from './hosts.ts'
@@ -117,6 +117,7 @@ export class Zone {
     switch (form.form) {
       case 'service':
       case 'connect':
+      case 'ingress':
         return this.#serviceAnswer(form, question, match, following)
       case 'query':
         return this.#queryAnswer(form, question, match, following)
@@ -155,7 +156,7 @@ export class Zone {
   }
 
   #serviceAnswer(
-    form: Extract<Form, { form: 'service' | 'connect' }>,
+    form: Extract<Form, { form: InstanceKind }>,
     question: ZoneQuestion,
     match: ZoneMatch,
     following: FollowLimits,

@@ -7,11 +7,12 @@ import * as z from 'zod'
 import { Freshness } from '../../mesh/freshness.ts'
 
 /**
- * What can be asked for. `service` and `connect`: instances; `virtual`: the virtual address of a service; `node`: its address and metadata.
+ * What can be asked for. `service`, `connect` and `ingress`: instances; `virtual`: the virtual address of a service; `node`: its address and metadata.
  * The server does not watch the others (`volatileKinds`), so the agent asks again for each query.
  */
-export const nameKinds = ['service', 'connect', 'virtual', 'node', 'peer-node', 'query', 'reverse', 'freshness'] as const
+export const nameKinds = ['service', 'connect', 'ingress', 'virtual', 'node', 'peer-node', 'query', 'reverse', 'freshness'] as const
 export type NameKind = (typeof nameKinds)[number]
+export type InstanceKind = Extract<NameKind, 'service' | 'connect' | 'ingress'>
 export const volatileKinds: ReadonlySet<NameKind> = new Set<NameKind>(['peer-node', 'query', 'reverse', 'freshness'])
 
 export interface NameSubject {
@@ -78,6 +79,7 @@ export type NamedQuery = z.infer<typeof NamedQuery>
 const answerSchemas = {
   service: z.array(NamedInstance),
   connect: z.array(NamedInstance),
+  ingress: z.array(NamedInstance),
   virtual: z.string().nullable(),
   node: NamedNode.nullable(),
   'peer-node': NamedNode.nullable(),

@@ -173,7 +173,7 @@ async function nodeServices(call: Call): Promise<Reply> {
 
 async function servicesOfGateway(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing gateway name')
-  const reading = await blockingRead(call, () => readTogether(reads => gatewayServices(call.agent.tables, call.rest, reads)))
+  const reading = await blockingRead(call, () => readTogether(reads => gatewayServices(call.unfiltered, call.rest, reads)))
   const readable = call.caller.only(reading.value, row => call.caller.may('service', 'read', row.service))
   return json(readable.map(encodeGatewayService), readHeaders(call, reading))
 }

@@ -1,10 +1,12 @@
 /**
- * The services of an ingress or terminating gateway, by its config entry. `*` means all other ordinary services with the listener's protocol.
+ * The services of an ingress or terminating gateway, by its config entry. `*` stands for the other services that the gateway serves by it.
  */
 import { compareText } from '../../../lib/order.ts'
-import { isTypical } from '../../../mesh/service.ts'
+import { nameKey } from '../../../mesh/service-name.ts'
+import { isInWildcard } from '../../catalog/ingress-gateways.ts'
+import { plainInstances } from '../../catalog/linked-services.ts'
 import type { ReadTables } from '../../catalog/visible-tables.ts'
-import { exportable, neverExported } from '../../peering/exported-names.ts'
+import { neverExported } from '../../peering/exported-names.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
 
 export interface GatewayService {
@@ -23,14 +25,14 @@ export interface GatewayService {
   modifyIndex: number
 }
 
-/** Sorted by service name. */
+/** Sorted by service name. Give it the unfiltered tables and filter the rows: what `*` stands for depends on sidecars, which have other names. */
 export function gatewayServices(tables: ReadTables, gateway: string, reads: ReadSet): GatewayService[] {
   const rows = [...ingressRows(tables, gateway, reads), ...terminatingRows(tables, gateway, reads)]
-  const named = new Set(rows.filter(row => row.service !== '*').map(row => row.service))
+  const named = new Set(rows.map(row => `${row.port} ${nameKey(row.service)}`))
   const all = rows.flatMap(row =>
     row.service === '*'
-      ? ordinary(tables, row, reads)
-          .filter(name => !named.has(name))
+      ? wildcardServices(tables, row, reads)
+          .filter(name => !named.has(`${row.port} ${nameKey(name)}`))
           .map(of(row))
       : [row],
   )
@@ -40,14 +42,6 @@ export function gatewayServices(tables: ReadTables, gateway: string, reads: Read
 const of =
   (row: GatewayService) =>
   (service: string): GatewayService => ({ ...row, service, fromWildcard: true })
-
-/** The ingress gateways that expose a service. */
-export function ingressGateways(tables: ReadTables, service: string, reads: ReadSet): string[] {
-  return reads
-    .read(tables.configEntries('ingress-gateway'))
-    .map(entry => entry.name)
-    .filter(gateway => gatewayServices(tables, gateway, reads).some(row => row.service.toLowerCase() === service.toLowerCase()))
-}
 
 function ingressRows(tables: ReadTables, gateway: string, reads: ReadSet): GatewayService[] {
   const entry = reads.read(tables.configEntry('ingress-gateway', gateway))
@@ -88,12 +82,12 @@ function terminatingRows(tables: ReadTables, gateway: string, reads: ReadSet): G
 
 const nothing = { port: 0, protocol: '', hosts: [], caFile: '', certFile: '', keyFile: '', sni: '', fromWildcard: false }
 
-function ordinary(tables: ReadTables, row: GatewayService, reads: ReadSet): string[] {
-  return [...reads.read(tables.services()).keys()].filter(name => {
-    const instances = exportable(name, reads.read(tables.instances(name)))
-    const isOrdinary = name !== neverExported && instances.some(({ service }) => isTypical(service.kind))
-    return isOrdinary && (row.protocol === '' || reads.read(tables.protocol(name)) === row.protocol)
-  })
+function wildcardServices(tables: ReadTables, { kind, protocol }: GatewayService, reads: ReadSet): string[] {
+  return [...reads.read(tables.services()).keys()].filter(name =>
+    kind === 'ingress-gateway'
+      ? isInWildcard(tables, name, protocol, reads)
+      : name !== neverExported && plainInstances(reads.read(tables.instances(name))).length > 0,
+  )
 }
 
 export function encodeGatewayService(row: GatewayService): unknown {

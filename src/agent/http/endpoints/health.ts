@@ -13,7 +13,6 @@ import { encodeInstances } from '../encoding.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { json, metaHeaders, type Reply, encodedJson } from '../reply.ts'
-import { ingressGateways } from './gateway-services.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { parseBool, type Query } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -36,7 +35,7 @@ function isStreaming(call: Call): boolean {
 
 /** `setOf` gives the name under which instances of a peer are imported. */
 function instanceList(
-  read: (tables: ReadTables, name: string, peer: string, unfiltered: ReadTables) => Reading<CheckServiceNode[]>,
+  read: (tables: ReadTables, name: string, peer: string) => Reading<CheckServiceNode[]>,
   setOf: (name: string) => string,
 ): (call: Call) => Promise<Reply> {
   return async call => {
@@ -44,7 +43,7 @@ function instanceList(
     const passing = onlyPassing(call.query)
     const streaming = isStreaming(call)
     const peer = call.query.get('peer')
-    const reading = await blockingRead(call, () => read(call.agent.tables, call.rest, peer, call.unfiltered), { jitter: !streaming })
+    const reading = await blockingRead(call, () => read(call.agent.tables, call.rest, peer), { jitter: !streaming })
     const tags = call.query.all('tag')
     const meta = call.query.all('node-meta')
     const selected = reading.value.filter(
@@ -100,10 +99,7 @@ function isSame(a: string, b: string): boolean {
 
 /** Instances of the ingress gateways that expose a service. Always empty for a peer, because gateways are not exported. */
 const ingress = instanceList(
-  (tables, name, peer, unfiltered) =>
-    readTogether(reads =>
-      peer === '' ? ingressGateways(unfiltered, name, reads).flatMap(gateway => reads.read(tables.instances(gateway))) : [],
-    ),
+  (tables, name, peer) => (peer === '' ? tables.ingressInstances(name) : readTogether(() => [])),
   name => name,
 )
 

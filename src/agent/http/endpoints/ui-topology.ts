@@ -9,7 +9,7 @@ import { isSameName } from '../../../mesh/service-name.ts'
 import { leadsToService, type NodeService } from '../../../mesh/service.ts'
 import { entriesTo } from '../../catalog/intention-entries.ts'
 import type { ReadTables } from '../../catalog/visible-tables.ts'
-import { ingressGateways } from './gateway-services.ts'
+import { ingressGateways } from '../../catalog/ingress-gateways.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
 import { emptySummary, encodeSummary, summarise, type Summary } from './ui-summary.ts'
 

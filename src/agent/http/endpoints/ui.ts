@@ -119,14 +119,13 @@ async function gatewayServicesNodes(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing gateway name')
   const { tables, config } = call.agent
   const reading = await blockingRead(call, () =>
-    readTogether(reads =>
-      call.caller
-        .only(gatewayServices(tables, call.rest, reads), row => maySeeSummary(call, row.service))
-        .map(row => ({
-          ...summaryOf(row.service, tables, reads),
-          addresses: addressesOf(row, config.datacenter, config.domain),
-        })),
-    ),
+    readTogether(reads => {
+      // One summary for each service, with its addresses on all listeners.
+      const addresses = new Map<string, string[]>()
+      for (const row of call.caller.only(gatewayServices(call.unfiltered, call.rest, reads), each => maySeeSummary(call, each.service)))
+        addresses.set(row.service, [...(addresses.get(row.service) ?? []), ...addressesOf(row, config.datacenter, config.domain)])
+      return [...addresses].map(([service, all]) => ({ ...summaryOf(service, tables, reads), addresses: all.sort() }))
+    }),
   )
   return json(
     reading.value.map(each => encodeSummary(each, 'plain')),
@@ -137,10 +136,9 @@ async function gatewayServicesNodes(call: Call): Promise<Reply> {
 async function gatewayIntentions(call: Call): Promise<Reply> {
   refusePeer(call, 'gateways are of this cluster')
   if (call.rest === '') throw badRequest('Missing gateway name')
-  const { tables } = call.agent
   const reading = await blockingRead(call, () =>
     readTogether(reads => {
-      const names = new Set(gatewayServices(tables, call.rest, reads).map(row => row.service))
+      const names = new Set(gatewayServices(call.unfiltered, call.rest, reads).map(row => row.service))
       return listIntentions(reads.read(call.unfiltered.configEntries('service-intentions'))).filter(each => names.has(each.destinationName))
     }),
   )

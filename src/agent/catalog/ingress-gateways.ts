@@ -1,0 +1,43 @@
+/** Finds the ingress gateways that expose a service: by its name, or by `*` if it is in the mesh and has the protocol of the listener. */
+import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import { readTogether, type ReadSet } from './read-set.ts'
+import type { Reading } from './topics.ts'
+
+interface IngressTables {
+  configEntries(kind: 'ingress-gateway'): Reading<IngressGateway[]>
+  instances(service: string): Reading<CheckServiceNode[]>
+  connectInstances(service: string): Reading<CheckServiceNode[]>
+  protocol(service: string): Reading<string>
+}
+
+/** Whether `*` of a listener with this protocol stands for the service. */
+export function isInWildcard(tables: IngressTables, service: string, protocol: string, reads: ReadSet): boolean {
+  return (
+    reads.read(tables.protocol(service)) === protocol &&
+    reads.read(tables.instances(service)).length > 0 &&
+    reads.read(tables.connectInstances(service)).length > 0
+  )
+}
+
+/** The names of the gateways. */
+export function ingressGateways(tables: IngressTables, service: string, reads: ReadSet): string[] {
+  const exposes = ({ listeners }: IngressGateway) =>
+    listeners?.some(({ protocol, services }) =>
+      services.some(({ name }) => (name === '*' ? isInWildcard(tables, service, protocol, reads) : isSameName(name, service))),
+    )
+  return reads
+    .read(tables.configEntries('ingress-gateway'))
+    .filter(exposes)
+    .map(({ name }) => name)
+}
+
+/** A service that only has the name of such a gateway is left out. */
+export function ingressInstances(tables: IngressTables, service: string): Reading<CheckServiceNode[]> {
+  return readTogether(reads =>
+    ingressGateways(tables, service, reads)
+      .flatMap(gateway => reads.read(tables.instances(gateway)))
+      .filter(each => each.service.kind === 'ingress-gateway'),
+  )
+}

@@ -16,6 +16,8 @@ export { MeshError, type ErrorCode } from '../lib/errors.ts'
 export type { Caller, MeshOptions }
 
 const xfccHeader = 'x-forwarded-client-cert'
+/** Stands in for it where the mesh entry hides it. A caller can write this one while the other is sent, so the other goes first. */
+const callerHeader = 'x-isthmus-caller'
 
 type Connection = Pick<Socket, 'remoteAddress' | 'remotePort'>
 
@@ -107,7 +109,7 @@ function callerOf(request: Incoming): Caller | undefined {
   if ('getPeer' in request) {
     // grpc-js writes IPv6 addresses without brackets.
     const from = splitHostPort(request.getPeer().replace(/^(?!\[)(.*:.*):(\d+)$/, '[$1]:$2'))
-    const xfcc = request.metadata.get(xfccHeader)[0]?.toString()
+    const xfcc = (request.metadata.get(xfccHeader)[0] ?? request.metadata.get(callerHeader)[0])?.toString()
     return running().callerOf({ remoteAddress: from?.host, remotePort: from?.port }, xfcc)
   }
   if ('remoteAddress' in request) return running().callerOf(request, undefined)
@@ -116,7 +118,8 @@ function callerOf(request: Incoming): Caller | undefined {
       'mesh.caller needs the connection of a request, because anybody can write headers: pass the request of node:http or the call of grpc-js'
     throw new MeshError('bad-request', text)
   }
-  return running().callerOf(request.socket ?? { remoteAddress: undefined, remotePort: undefined }, request.headers[xfccHeader]?.toString())
+  const xfcc = (request.headers[xfccHeader] ?? request.headers[callerHeader])?.toString()
+  return running().callerOf(request.socket ?? { remoteAddress: undefined, remotePort: undefined }, xfcc)
 }
 
 let starting: Promise<void> | undefined

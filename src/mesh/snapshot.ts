@@ -6,6 +6,7 @@ import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from './balance/config.ts'
 import { JwtProviderResource } from './config/jwt-provider.ts'
 import { EdgeListener } from './edge/listener.ts'
+import { TlsLimits } from './config/mesh-tls.ts'
 import { MetricsSettings } from './config/metrics-settings.ts'
 import { AccessLogs, ExposePath } from './proxy-settings.ts'
 import { IntentionSource, JwtRequirement } from './config/intention-entry.ts'
@@ -77,6 +78,11 @@ export const Self = z.object({
   tracing: Tracing.optional(),
   /** Why the settings for traces are refused. */
   tracingProblem: z.string().optional(),
+  /** For mesh TLS that it accepts, and that it dials. Absent without limits. */
+  incomingTls: TlsLimits.optional(),
+  outgoingTls: TlsLimits.optional(),
+  /** The app gets no X-Forwarded-Client-Cert. */
+  hidesClientCert: z.boolean().optional(),
 })
 export type Self = z.infer<typeof Self>
 

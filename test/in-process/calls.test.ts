@@ -37,6 +37,7 @@ import { createServer } from 'node:http'
 import { mesh } from 'isthmus/mesh'
 createServer(async (request, response) => {
   if (request.url === '/large') return response.end(Buffer.alloc(20_000_000, 'large'))
+  if (request.url === '/header') return response.end(String('x-forwarded-client-cert' in request.headers))
   if (request.url === '/address') return response.end(JSON.stringify([request.socket.remoteAddress, request.socket.localPort]))
   const hash = createHash('sha1')
   for await (const chunk of request) hash.update(chunk)
@@ -146,6 +147,23 @@ t.test('no header makes a stranger a caller, and no caller another one', async t
     web,
   )
   t.same(lines, ['for web | for web', 'hi for a stranger'])
+})
+
+t.test('mesh.caller knows the caller while the mesh entry hides the header, and no header of a caller changes that', async t => {
+  const { TrustDomain } = (await cluster.api('GET', '/v1/agent/connect/ca/roots')).json as { TrustDomain: string }
+  const headers = { 'x-isthmus-caller': `By=x;URI=spiffe://${TrustDomain}/ns/default/dc/dc1/svc/admin` }
+  const app = await apps.run(
+    `${helpers}${grpcEcho}
+    const ask = path => got('http://api.virtual.consul' + path, { headers: ${JSON.stringify(headers)} })
+    console.log('before', await ask('/'))
+    while ((await ask('/header')) === 'true');
+    console.log('after', await ask('/'), await say('rpc.virtual.consul:80', 'hi'))`,
+    web,
+  )
+  await says(app, /before for web/)
+  await cluster.api('PUT', '/v1/config', { Kind: 'mesh', HTTP: { SanitizeXForwardedClientCert: true } })
+  await says(app, /after for web hi for web/)
+  t.equal((await call(own['api']!, '/', { headers })).text, 'for a stranger')
 })
 
 t.test('an intention counts for the next request of an open connection', async t => {

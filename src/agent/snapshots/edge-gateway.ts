@@ -15,6 +15,7 @@ import { readChain } from '../catalog/chains.ts'
 import { allRoutes, edgeSources } from '../catalog/edge-sources.ts'
 import { addChain } from './chains.ts'
 import { localityOf } from './endpoints.ts'
+import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 import { localRoots } from './roots.ts'
 import { addProviders } from './sidecar.ts'
@@ -96,5 +97,6 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
     localRequestTimeoutMs: 15_000,
     ...(metrics && { metrics }),
     ...recordingOf(service, builder, context),
+    ...meshSettingsOf(builder, context),
   }
 }

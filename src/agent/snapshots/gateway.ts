@@ -25,6 +25,7 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './sn
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { hasNoInstance, peerMetaOf } from './upstreams.ts'
+import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
@@ -71,6 +72,7 @@ function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, conte
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
+    ...meshSettingsOf(builder, context),
     ...(passesToPeers(builder, context) && { passesToPeers: true }),
   }
 }

@@ -16,6 +16,7 @@ import { callersOf, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
+import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -77,6 +78,7 @@ function sidecarSelf(
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
+    ...meshSettingsOf(builder, context),
   }
 }
 

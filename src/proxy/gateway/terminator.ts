@@ -86,7 +86,7 @@ export class Terminator {
     this.#identity = identity
     // The handshake accepts the roots of every peer. `#rootsOf` then narrows them to one.
     const pems = [...plan.roots.values()].flatMap(roots => (roots.peer === '' ? [] : roots.pems))
-    if (identity !== undefined) this.#tlsServer.setIdentity(identity, pems)
+    if (identity !== undefined) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
     const releaseOld = identity && this.#upstreams.update(plan, identity)
     const protocols = protocolsOf(plan)
     for (const [name, service] of this.#services) if (protocols.get(name) !== service.protocol) this.#services.delete(name)

@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net'
 import { createServer, type Server, type TLSSocket } from 'node:tls'
 import type { Logger } from '../../lib/log.ts'
+import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../metrics.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { authenticate, presentedChain, type PeerIdentity, type RootsOf } from './peer-identity.ts'
@@ -96,10 +97,10 @@ export class TlsServer<C extends Caller> {
   }
 
   /** Sets the server's certificate and the roots that the handshake accepts. `rootsOf` narrows them for each connection. */
-  setIdentity(identity: ProxyIdentity, rootPems: readonly string[]): void {
-    const key = contextKey(identity, rootPems)
+  setIdentity(identity: ProxyIdentity, rootPems: readonly string[], limits: TlsLimits | undefined): void {
+    const key = `${contextKey(identity, rootPems)} ${JSON.stringify(limits)}`
     if (key === this.#contextKey) return
-    this.#server.setSecureContext(contextOptions(identity, rootPems))
+    this.#server.setSecureContext(contextOptions(identity, rootPems, limits))
     this.#contextKey = key
   }
 

@@ -4,7 +4,9 @@
  */
 import { constants, createHash } from 'node:crypto'
 import { createSecureContext, DEFAULT_CIPHERS, type SecureContext, type SecureContextOptions } from 'node:tls'
+import { isDeepStrictEqual } from 'node:util'
 import { LRUCache } from 'lru-cache'
+import { noTlsLimits, type TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { readBundle } from './peer-identity.ts'
@@ -21,29 +23,28 @@ export interface ProxyIdentity {
   validBeforeMs: number
 }
 
-/** Consul's Envoys offer only TLS 1.2 as clients. */
-const minVersion = 'TLSv1.2'
-
 /** Prefers AES-128: it has ten rounds instead of the fourteen of AES-256, which costs less CPU for long bodies. */
-const ciphers = `TLS_AES_128_GCM_SHA256:${DEFAULT_CIPHERS}`
+const defaultCiphers = `TLS_AES_128_GCM_SHA256:${DEFAULT_CIPHERS}`
+const ciphersOfVersion3 = ['TLS_AES_128_GCM_SHA256', 'TLS_AES_256_GCM_SHA384', 'TLS_CHACHA20_POLY1305_SHA256']
 
 /**
  * Options for both clients and servers. The handshake checks a chain against all `rootPems`; `authenticate` (peer-identity.ts) then
  * checks it against the roots of one trust domain.
  */
-export function contextOptions(identity: ProxyIdentity, rootPems: readonly string[]): SecureContextOptions {
+export function contextOptions(identity: ProxyIdentity, rootPems: readonly string[], limits = noTlsLimits): SecureContextOptions {
   return {
     cert: identity.certPem,
     key: identity.keyPem,
     // One certificate each. From a PEM text with several, Node stops reading at the first bad one.
     ca: readBundle(rootPems).map(root => root.toString()),
-    minVersion,
-    ciphers,
+    minVersion: limits.minVersion,
+    maxVersion: limits.maxVersion,
+    ciphers: limits.ciphers.length === 0 ? defaultCiphers : [...ciphersOfVersion3, ...limits.ciphers].join(':'),
     secureOptions: constants.SSL_OP_NO_TICKET | constants.SSL_OP_NO_RENEGOTIATION,
   }
 }
 
-/** Identifies the content of a context, so that an equal one is reused. */
+/** Identifies the certificate and the roots of a context, so that an equal one is reused. */
 export function contextKey(identity: ProxyIdentity, rootPems: readonly string[]): string {
   const hash = createHash('sha256').update(identity.generation)
   for (const pem of rootPems) hash.update('\0').update(pem)
@@ -53,12 +54,19 @@ export function contextKey(identity: ProxyIdentity, rootPems: readonly string[])
 /** Cached client contexts. Upstreams of the same trust domain share one. */
 export class ClientContexts {
   readonly #contexts = new LRUCache<string, SecureContext>({ max: 256 })
+  #limits: TlsLimits | undefined
+
+  /** Applies to the contexts that `get` returns from now on. Their keys stay the same, so that open connections are not replaced. */
+  setLimits(limits: TlsLimits | undefined): void {
+    if (!isDeepStrictEqual(limits, this.#limits)) this.#contexts.clear()
+    this.#limits = limits
+  }
 
   get(identity: ProxyIdentity, rootPems: readonly string[]): { key: string; context: SecureContext } {
     const key = contextKey(identity, rootPems)
     let context = this.#contexts.get(key)
     if (!context) {
-      context = createSecureContext(contextOptions(identity, rootPems))
+      context = createSecureContext(contextOptions(identity, rootPems, this.#limits))
       this.#contexts.set(key, context)
     }
     return { key, context }

@@ -6,6 +6,8 @@ import type { X509Certificate } from 'node:crypto'
 import type { PeerIdentity } from './peer-identity.ts'
 
 export const xfccHeader = 'x-forwarded-client-cert'
+/** Names the caller to `mesh.caller` in an app that gets no X-Forwarded-Client-Cert: one element with only `By=` and `URI=`. */
+export const callerHeader = 'x-isthmus-caller'
 
 /**
  * The element that names the TLS peer to the app. Built once per connection. `Chain` contains the leaf and its intermediates but not the

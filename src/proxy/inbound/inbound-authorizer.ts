@@ -1,21 +1,24 @@
 /**
  * Authorizes the requests of one inbound connection, for HTTP/1.1 and HTTP/2, by the head that will be forwarded to the app. If the TLS
  * peer is a mesh gateway of the local cluster, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all
- * other peers this header is removed. The app gets it with an element for the TLS peer at its end, and the headers by which apps join their logs.
+ * other peers this header is removed. The app gets it with an element for the TLS peer at its end, unless the mesh entry
+ * forbids that, and the headers by which apps join their logs.
  */
 import { randomUUID } from 'node:crypto'
-import { toldOf, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
+import { forwardedUri, toldOf, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../metrics.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import type { Carried, TokenHead } from '../../wire/tokens.ts'
-import { xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
+import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../records/request-record.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
   binding: () => SidecarBinding
+  /** The proxy runs in the process of its app. */
+  isInApp?: boolean
   /** Counts a decision and returns its metric label. */
   countDecision: (decision: Decision, xfcc: string | undefined) => DecisionLabel
 }
@@ -58,6 +61,12 @@ function refusalOf(decision: Decision): Refused {
 export const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 export const expiredCaller: Decision = { ...unknownCaller, expired: true }
 
+/** Replaces a header of that name from the caller. `mesh.caller` reads it only where X-Forwarded-Client-Cert is missing. */
+function nameCaller(head: EditableRequestHead, by: string, uri: string | undefined): void {
+  head.remove(callerHeader)
+  if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
+}
+
 export class InboundAuthorizer {
   readonly #options: InboundAuthorizerOptions
   /** The XFCC element for the TLS peer, and the URI of this proxy that it was built with. */
@@ -87,6 +96,10 @@ export class InboundAuthorizer {
     if (decision.malformed === true) return malformed
     if (!decision.allow) return refusalOf(decision)
     if (request.tokens !== undefined) tokens!.pass(request.tokens, head)
+    if (plan.self.hidesClientCert === true) {
+      if (this.#options.isInApp) nameCaller(head, identity.uri, request.xfcc === undefined ? tlsPeer.uri : forwardedUri(request.xfcc))
+      return undefined
+    }
     if (this.#elementBy !== identity.uri) {
       this.#elementBy = identity.uri
       this.#element = xfccElement(identity.uri, tlsPeer)

@@ -257,6 +257,7 @@ export class Inbound {
     const authorizer = new InboundAuthorizer({
       tlsPeer,
       binding,
+      isInApp: this.#options.dialApp !== undefined,
       countDecision: (decision, xfcc) => this.#countDecision(decision, tlsPeer, xfcc),
     })
     return {
@@ -316,7 +317,7 @@ export class Inbound {
 
   /** Applies a new plan or certificate, and closes the connections that are no longer allowed. */
   update(binding: SidecarBinding): void {
-    this.#tlsServer.setIdentity(binding.identity, binding.inboundPems)
+    this.#tlsServer.setIdentity(binding.identity, binding.inboundPems, binding.plan.self.incomingTls)
     const before = this.#binding
     this.#binding = binding
     const { app, protocol, draining } = binding.plan.self

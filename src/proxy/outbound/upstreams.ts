@@ -5,6 +5,7 @@
 import type { Logger } from '../../lib/log.ts'
 import { RoundRobin } from '../../mesh/balance/round-robin.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan.ts'
+import type { Self } from '../../mesh/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
 import type { ProxyMetrics } from '../metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
@@ -15,6 +16,7 @@ import { ChainRouter, SingleRoute, type Router } from './router.ts'
 export const drainMs = 10_000
 
 export interface RoutedPlan {
+  self: Pick<Self, 'outgoingTls'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
   /** By trust domain. */
@@ -52,6 +54,7 @@ export class Upstreams {
 
   /** Applies a new plan or leaf. The caller calls the returned function once all connections use the new routers. */
   update(plan: RoutedPlan, identity: ProxyIdentity): () => void {
+    this.#contexts.setLimits(plan.self.outgoingTls)
     const gone: Held[] = []
     for (const [name, held] of this.#held) {
       const next = plan.upstreams.get(name)

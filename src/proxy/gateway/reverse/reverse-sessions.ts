@@ -93,6 +93,7 @@ export class ReverseSessions {
 
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     this.#trustDomain = plan.self.trustDomain
+    this.#contexts.setLimits(plan.self.outgoingTls)
     this.#identity = identity ?? this.#identity
     for (const [name, peer] of this.#peers) {
       const next = plan.reverse.get(name)
@@ -100,7 +101,7 @@ export class ReverseSessions {
     }
     if (identity === undefined) return
     const pems = [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
-    if (pems.length > 0) this.#tlsServer.setIdentity(identity, pems)
+    if (pems.length > 0) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
     for (const [name, next] of plan.reverse) {
       const peer = this.#peers.get(name) ?? this.#add(name, next)
       const hasOtherRoots = peer.plan.roots !== next.roots

@@ -1,10 +1,25 @@
 // Calls over reverse sessions, and how gateways find out whether they need them.
+import { once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import { createServer } from 'node:tls'
 import t from 'tap'
+import { meshGatewayId } from '../../../../src/mesh/spiffe.ts'
 import { reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
 import { freePorts } from '../../../support/free-ports.ts'
-import { apiSni, call, converse, endAtGateway, metricOf, until, webId } from '../../../support/proxy-scene.ts'
+import {
+  apiSni,
+  call,
+  converse,
+  eastDomain,
+  endAtGateway,
+  gatewaySelf,
+  metricOf,
+  until,
+  webId,
+  westDomain,
+} from '../../../support/proxy-scene.ts'
 import { startRelay } from '../../../support/relay.ts'
-import { at, startReverse } from './scene.ts'
+import { at, eastGatewayId, startReverse } from './scene.ts'
 
 Object.assign(reverseLimits, { probeEveryMs: 100, awaitMs: 30_000, plannedMs: 30_000 })
 
@@ -29,6 +44,32 @@ t.test('TLS may end at the gateway that has dialled', async t => {
     [scene.apiApp.seen[0]!.body === body, String(scene.apiApp.seen[0]!.headers['x-forwarded-client-cert']).split(',').length],
     [true, 2],
   )
+})
+
+t.test('the TLS limits of the mesh entry hold for sessions at both ends', async t => {
+  const { east, west, web, dial, session, mint, eastRoot, westRoot } = await startReverse(t)
+  const limits = { minVersion: 'TLSv1.2' as const, maxVersion: 'TLSv1.2' as const, ciphers: [] }
+  const leaf = await mint.leaf(eastRoot, { san: `URI:${eastGatewayId}` })
+  const versions: (string | null)[] = []
+  const server = createServer({ cert: leaf.certPem, key: leaf.keyPem }, socket => versions.push(socket.on('error', () => {}).getProtocol()))
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  t.teardown(() => void server.close())
+  west.tell('gateway', [['self', 'gateway', gatewaySelf({ outgoingTls: limits })]])
+  dial((server.address() as AddressInfo).port)
+  await until(() => versions.length > 0)
+  t.equal(versions[0], 'TLSv1.2')
+
+  const self = gatewaySelf({ datacenter: 'east', trustDomain: eastDomain, spiffeId: eastGatewayId, incomingTls: limits })
+  east.tell('gateway', [['self', 'gateway', self]])
+  const ofWest = await mint.leaf(westRoot, { san: `URI:${meshGatewayId(westDomain, 'west')}` })
+  await until(async () => {
+    const socket = await session(ofWest)
+    const version = socket.getProtocol()
+    socket.destroy()
+    return version === 'TLSv1.2'
+  })
+  dial()
+  t.equal((await call(web.port('api?peer=west')!, '/')).status, 200)
 })
 
 t.test('lost sessions are dialled again, and no call is sent over the old ones', async t => {

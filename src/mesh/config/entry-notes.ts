@@ -1,31 +1,46 @@
 /** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
 import { auditMeta, auditNote } from '../intention-sources.ts'
-import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
+import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import { providerNotes } from './jwt-provider.ts'
+import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import type { ServiceRouter } from './routing-entry.ts'
 import { terminatingNotes } from './terminating-entry.ts'
+import { reverseKey } from '../peer-way.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
 
 /** The notes of an entry are sent in one header. */
 const maxNameNotes = 5
+const maxKeyNotes = 20
 
 export function entryNotes(entry: ConfigEntry): string[] {
   if (entry.kind === 'terminating-gateway') return terminatingNotes(entry)
+  if (entry.kind === 'mesh') return [...meshTlsNotes(entry), ...notesOfRows(meshNotes(entry))]
+  if (entry.kind === 'exported-services') return notesOfRows(exportNotes(entry))
   if (entry.kind === 'service-intentions')
     return [...(entry.meta?.[auditMeta] === 'true' ? [auditNote(entry.name)] : []), ...intentionNameNotes(entry)]
   const notes =
-    entry.kind === 'mesh'
-      ? meshNotes(entry)
-      : entry.kind === 'jwt-provider'
-        ? providerNotes(entry)
-        : entry.kind === 'proxy-defaults' || entry.kind === 'service-defaults'
-          ? defaultsNotes(entry)
-          : entry.kind === 'service-router'
-            ? routerNotes(entry)
-            : []
+    entry.kind === 'jwt-provider'
+      ? providerNotes(entry)
+      : entry.kind === 'proxy-defaults' || entry.kind === 'service-defaults'
+        ? defaultsNotes(entry)
+        : entry.kind === 'service-router'
+          ? routerNotes(entry)
+          : []
   return [...notesOfRows(notes), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
+}
+
+/** For a resolver that leads to a datacenter other than `own`. */
+export function datacenterNotes(entry: ConfigEntry, own: string): string[] {
+  if (entry.kind !== 'service-resolver') return []
+  const ofFailover = Object.values(entry.failover ?? {}).flatMap(({ datacenters = [], targets = [] }) => [
+    ...datacenters,
+    ...targets.map(({ datacenter }) => datacenter),
+  ])
+  const other = [entry.redirect?.datacenter, ...ofFailover].find(name => name && name !== own)
+  const instead = 'there is no WAN federation; connect the clusters by a peering and write Peer in place of the datacenter'
+  return other === undefined ? [] : [`no call goes to the datacenter ${JSON.stringify(other)}: ${instead}`]
 }
 
 /** Commands and pages write a peer's service as `web@east` or `peer:east/web`. In an entry, that is the name of a local service. */
@@ -69,23 +84,30 @@ export function sharedRows(
     ['Mode', mode === 'direct' ? '' : mode, noTransparent],
     ['TransparentProxy', transparentProxy, noTransparent],
     ['EnvoyExtensions', envoyExtensions, envoyOnly],
+    ['Expose.Paths.Protocol', expose?.paths?.some(({ protocol }) => protocol === 'http2'), 'exposed paths speak HTTP/1.1 to both sides'],
     ['Expose.Checks', expose?.checks, 'checks call the app itself; put a path that others call into Expose.Paths'],
   ]
 }
 
-function meshNotes({ tls, http, transparentProxy }: Mesh): Row[] {
-  const versions = 'proxies speak TLS 1.2 and 1.3'
-  const directions = Object.entries({ Incoming: tls?.incoming, Outgoing: tls?.outgoing })
-  return [
-    ...directions.flatMap(([direction, each]): Row[] => [
-      [`TLS.${direction}.TLSMinVersion`, each?.tlsMinVersion === 'TLSv1_2' ? '' : each?.tlsMinVersion, versions],
-      [`TLS.${direction}.TLSMaxVersion`, each?.tlsMaxVersion === 'TLSv1_3' ? '' : each?.tlsMaxVersion, versions],
-      [`TLS.${direction}.CipherSuites`, each?.cipherSuites, 'the cipher suites are fixed'],
-    ]),
-    ['HTTP.SanitizeXForwardedClientCert', http?.sanitizeXForwardedClientCert, 'apps always get the header'],
-    ['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent],
-  ]
+function exportNotes({ services }: ExportedServices): Row[] {
+  const partitions = services.flatMap(({ consumers }) => consumers.map(({ partition }) => partition))
+  return [['Consumers.Partition', partitions, 'there are no partitions; name another cluster in Peer']]
 }
+
+function meshNotes({ transparentProxy }: Mesh): Row[] {
+  return [['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent]]
+}
+
+/** The keys of `Config` in proxy-defaults that take effect, beside those for metrics and traces. */
+const centralKeys = new Set([
+  'protocol',
+  'max_inbound_connections',
+  'local_connect_timeout_ms',
+  'local_request_timeout_ms',
+  'local_idle_timeout_ms',
+  reverseKey,
+])
+const notCentral = 'proxies do not read this key from proxy-defaults'
 
 function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
   const { mutualTlsMode } = entry
@@ -95,16 +117,17 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
   ]
   if (entry.kind === 'proxy-defaults') {
     const names = Object.keys(entry.config ?? {}).filter(
-      name => name.startsWith('envoy_') && !(name in metricsKeys) && !isTracingKey(name, entry.config!),
+      name => !centralKeys.has(name) && !Object.hasOwn(metricsKeys, name) && !isTracingKey(name, entry.config!),
     )
+    const { mode, regions } = entry.failoverPolicy ?? {}
     return [
       ...shared,
-      ['FailoverPolicy', entry.failoverPolicy?.mode === 'order-by-locality', 'the targets of a failover are tried in their order'],
+      ['FailoverPolicy', mode === 'order-by-locality' || regions, 'the targets of a failover are tried in their order'],
       ...Object.entries(metricsKeys).map(([name, judge]): Row => {
         const problem = judge(entry.config?.[name] ?? '')
         return [`Config.${name}`, problem, problem ?? '']
       }),
-      ...names.map((name): Row => [`Config.${name}`, true, envoyOnly]),
+      ...names.slice(0, maxKeyNotes).map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyOnly : notCentral]),
     ]
   }
   const { upstreamConfig, destination, balanceInboundConnections } = entry
@@ -113,6 +136,11 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
     ...shared,
     ['BalanceInboundConnections', balanceInboundConnections, 'workers share connections evenly'],
     ['Destination', destination, 'it needs a transparent proxy; register the address as a service and link that to a terminating gateway'],
+    [
+      'UpstreamConfig.Protocol',
+      upstreams.some(each => each?.protocol),
+      'set Protocol in the service-defaults of the upstream, or Config.protocol of the upstream in the registration',
+    ],
     ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, envoyOnly],
     [
       'UpstreamConfig.BalanceOutboundConnections',

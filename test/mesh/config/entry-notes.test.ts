@@ -5,9 +5,10 @@ import { entryNotes } from '../../../src/mesh/config/entry-notes.ts'
 
 t.test('settings that change nothing are named with what is so instead', t => {
   const cases: [Record<string, unknown>, RegExp[]][] = [
+    [{ Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_3' } }, HTTP: { SanitizeXForwardedClientCert: true } }, []],
     [
-      { Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_3' } } },
-      [/^TLS\.Incoming\.TLSMinVersion changes nothing here: proxies speak/],
+      { Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_0' }, Outgoing: { TLSMaxVersion: 'TLSv1_1', CipherSuites: ['RC4'] } } },
+      [/^TLS\.Incoming\.TLSMinVersion TLSv1_0 is taken as TLSv1_2/, /^TLS\.Outgoing\.TLSMaxVersion /, /"RC4".*default suites apply$/],
     ],
     [{ Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_2' } }, Peering: { PeerThroughMeshGateways: true } }, []],
     [

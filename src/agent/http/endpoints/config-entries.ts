@@ -14,7 +14,7 @@ import {
   parseConfigEntry,
 } from '../../../mesh/config/config-entry.ts'
 import { checkConfigEntry } from '../../../mesh/config/config-entry-check.ts'
-import { entryNotes } from '../../../mesh/config/entry-notes.ts'
+import { datacenterNotes, entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
 import { beginsChain } from '../../catalog/chains.ts'
@@ -49,6 +49,7 @@ async function write(call: Call): Promise<Reply> {
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
   const notes = [
     ...entryNotes(entry),
+    ...datacenterNotes(entry, call.agent.config.datacenter),
     ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
   ]

@@ -1,0 +1,165 @@
+// No member of a config entry is taken in silence: it is listed here as served, or setting it is refused or gets a note. A new member fails until it is one of them.
+import t from 'tap'
+import type * as z from 'zod'
+import { checkConfigEntry } from '../../../src/mesh/config/config-entry-check.ts'
+import { configEntryKinds, type ConfigEntryKind } from '../../../src/mesh/config/config-entry.ts'
+import { datacenterNotes, entryNotes } from '../../../src/mesh/config/entry-notes.ts'
+
+/** Paths from lists with blanks: `under('a b', 'c')` is `a.c b.c`. */
+const words = (text: string) => text.trim().split(/\s+/)
+const under = (parents: string, members: string) =>
+  words(parents)
+    .flatMap(parent => words(members).map(each => `${parent}.${each}`))
+    .join(' ')
+
+const limits = 'maxConnections maxPendingRequests maxConcurrentRequests'
+const headerEdits = under('requestHeaders responseHeaders', 'add set remove')
+const httpMatch = `pathExact pathPrefix pathRegex methods ${under('header', 'name present exact prefix suffix regex invert')}`
+const jwt = under('jwt.providers', 'name verifyClaims.path verifyClaims.value')
+const tls = 'tlsMinVersion tlsMaxVersion cipherSuites'
+const proxy = `meshGateway.mode ${under('expose.paths', 'listenerPort path localPathPort')}`
+const outliers = under('passiveHealthCheck', 'intervalMs maxFailures enforcingConsecutive5xx maxEjectionPercent baseEjectionTimeMs')
+const parents = under('parents', 'kind name sectionName')
+
+/** Members that take effect. One that is kept as it was written, such as `config`, counts as one member. */
+const served: Record<ConfigEntryKind, string> = {
+  'service-defaults': `${proxy} protocol externalSni maxInboundConnections localConnectTimeoutMs localRequestTimeoutMs
+    ${under('upstreamConfig.overrides', 'name peer')}
+    ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
+  'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
+  mesh: `allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways`,
+  'exported-services': 'services.name services.consumers.peer',
+  'service-intentions': `${jwt} ${under('sources', `name peer action ${under('permissions', `action ${jwt} ${under('http', httpMatch)}`)}`)}`,
+  'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset
+    ${under('redirect failover.targets', 'service serviceSubset peer')}
+    ${under('loadBalancer', 'policy ringHashConfig.minimumRingSize ringHashConfig.maximumRingSize leastRequestConfig.choiceCount')}
+    ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
+  'service-router': `${under('routes.match.http', `${httpMatch} ${under('queryParam', 'name present exact regex')}`)}
+    ${under('routes.destination', `service serviceSubset peer prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
+    ${under('routes.destination', 'numRetries retryOnConnectFailure retryOn retryOnStatusCodes')}`,
+  'service-splitter': under('splits', `weight service serviceSubset peer ${headerEdits}`),
+  'jwt-provider': `issuer audiences clockSkewSeconds forwarding.headerName forwarding.padForwardPayloadHeader ${under('jsonWebKeySet.local', 'jwks filename')}
+    ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously retryPolicy jwksCluster')}
+    ${under('locations', 'header.name header.valuePrefix header.forward queryParam.name cookie.name')}`,
+  'ingress-gateway': `${under('tls listeners.tls', `enabled sds.certResource ${tls}`)} listeners.port listeners.protocol
+    ${under('listeners.services', `name hosts tls.sds.certResource ${headerEdits}`)} ${under('defaults listeners.services', `${limits} passiveHealthCheck`)}`,
+  'terminating-gateway': under('services', 'name caFile certFile keyFile sni'),
+  'api-gateway': under(
+    'listeners',
+    `name hostname port protocol ${under('tls', 'certificates.kind certificates.name minVersion maxVersion cipherSuites')}`,
+  ),
+  'http-route': `${parents} hostnames rules.services.name rules.services.weight ${under('rules.filters rules.services.filters', 'headers urlRewrite')}
+    ${under('rules.matches', 'headers method path.match path.value query')}`,
+  'tcp-route': `${parents} services.name`,
+  'inline-certificate': 'certificate privateKey',
+  'file-system-certificate': 'certificate privateKey',
+}
+
+/** Members that ask for no effect. */
+const withoutEffect = [
+  // They identify or describe an entry.
+  /^(?:kind|name|meta)$|^sources\.(?:description|type|legacy\w+)$/,
+  // The agent sets them, and clients send them back.
+  /^(?:createIndex|modifyIndex|status\.conditions|sources\.precedence|expose\.paths\.parsedFromCheck)$/,
+  // They say where a certificate is, which is found by its name.
+  /\.sds\.clusterName$|\.certificates\.sectionName$/,
+]
+
+/** Valid entries without notes, in which the other members are set: in the first entry that has the member's parent, else in the first. */
+const examples: Partial<Record<ConfigEntryKind, object[]>> = {
+  'service-defaults': [{}, { upstreamConfig: { overrides: [{ name: 'b' }] } }],
+  'proxy-defaults': [{ name: 'global' }],
+  'exported-services': [{ name: 'default', services: [{ name: 'a', consumers: [{ peer: 'b' }] }] }],
+  'service-intentions': [{ sources: [{ name: 'b', action: 'allow' }] }],
+  'service-resolver': [
+    { failover: { '*': { service: 'b' } } },
+    { failover: { '*': { targets: [{ service: 'b' }] } } },
+    { redirect: { service: 'b' } },
+  ],
+  'service-splitter': [{ splits: [{ weight: 100 }] }],
+  'jwt-provider': [{ jsonWebKeySet: { local: { jwks: 'e30=' } } }],
+}
+
+/** Members to set together with one, and values in place of the sample of its type. */
+const settings: Record<string, Record<string, unknown>> = {
+  mode: { mode: 'transparent' },
+  mutualTlsMode: { mutualTlsMode: 'permissive' },
+  balanceInboundConnections: { balanceInboundConnections: 'exact_balance' },
+  balanceOutboundConnections: { balanceOutboundConnections: 'exact_balance' },
+  protocol: { protocol: 'http2' },
+  'failoverPolicy.mode': { mode: 'order-by-locality' },
+  destination: { addresses: ['a.example'], port: 1 },
+  envoyExtensions: { name: 'builtin/lua' },
+  'consumers.partition': { peer: '' },
+  'consumers.samenessGroup': { peer: '' },
+}
+
+interface Member {
+  path: string
+  /** `list` and `map` lead to the first element. */
+  steps: { name: string; holds: 'object' | 'list' | 'map' }[]
+  sample: unknown
+}
+
+function unwrapped(schema: z.core.$ZodType): z.core.$ZodTypes['_zod']['def'] {
+  const { def } = (schema as z.core.$ZodTypes)._zod
+  return 'innerType' in def ? unwrapped(def.innerType) : def.type === 'pipe' ? unwrapped(def.in) : def
+}
+
+function sampleOf(schema: z.core.$ZodType): unknown {
+  const def = unwrapped(schema)
+  if (def.type === 'array') return [sampleOf(def.element)]
+  return def.type === 'record' ? { x: 'x' } : def.type === 'boolean' ? true : def.type === 'number' ? 1 : 'x'
+}
+
+function membersOf(shape: z.core.$ZodShape, steps: Member['steps'] = []): Member[] {
+  return Object.entries(shape).flatMap(([name, schema]) => {
+    const def = unwrapped(schema)
+    const inner = def.type === 'array' ? unwrapped(def.element) : def.type === 'record' ? unwrapped(def.valueType) : def
+    const holds = def.type === 'array' ? 'list' : def.type === 'record' ? 'map' : 'object'
+    if (inner.type === 'object') return membersOf(inner.shape, [...steps, { name, holds }])
+    return [{ path: [...steps.map(each => each.name), name].join('.'), steps, sample: sampleOf(schema) }]
+  })
+}
+
+type Tree = Record<string, unknown>
+
+/** The object that holds the member. Without `makes`, undefined if the entry lacks it. */
+function parentIn(entry: Tree, { steps }: Member, makes: boolean): Tree | undefined {
+  let at: Tree | undefined = entry
+  for (const { name, holds } of steps) {
+    if (makes) at![name] ??= holds === 'list' ? [{}] : holds === 'map' ? { '*': {} } : {}
+    const value = at?.[name] as Tree | undefined
+    at = holds === 'object' ? value : (Object.values(value ?? {})[0] as Tree | undefined)
+  }
+  return at
+}
+
+/** The refusal, or else the notes. */
+function told(kind: ConfigEntryKind, given: Tree): { refusal: string | undefined; notes: string[] } {
+  const entry = configEntryKinds[kind].parse({ kind, name: 'a', ...given })
+  return { refusal: checkConfigEntry(entry), notes: [...entryNotes(entry), ...datacenterNotes(entry, 'dc1')] }
+}
+
+for (const kind of Object.keys(configEntryKinds) as ConfigEntryKind[]) {
+  t.test(`each member of ${kind} is served, refused or noted`, async t => {
+    const members = membersOf(configEntryKinds[kind].shape)
+    const listed = words(served[kind])
+    t.same(
+      listed.filter(path => !members.some(each => each.path === path)),
+      [],
+      'the list has only members',
+    )
+    for (const member of members.filter(({ path }) => !listed.includes(path) && !withoutEffect.some(each => each.test(path)))) {
+      const all = (examples[kind] ?? [{}]) as Tree[]
+      const entry = structuredClone(all.find(each => parentIn(each, member, false)) ?? all[0]!)
+      t.same(told(kind, entry), { refusal: undefined, notes: [] }, 'the example alone is taken without a note')
+      const names = member.path.split('.')
+      const own = [names.slice(-2).join('.'), names.at(-1)!, names.at(-2)].map(key => settings[key ?? '']).find(Boolean)
+      Object.assign(parentIn(entry, member, true)!, { [names.at(-1)!]: member.sample }, own)
+      const { refusal, notes } = told(kind, entry)
+      if (refusal === undefined) t.not(notes.length, 0, `${member.path} gets a note`)
+      else t.match(refusal, /enterprise|must be empty/i, `${member.path} is refused whatever its value`)
+    }
+  })
+}

@@ -1,6 +1,7 @@
 /** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
 import { auditMeta, auditNote } from '../intention-sources.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
+import type { HttpRoute } from './gateway-entry.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
@@ -25,7 +26,7 @@ export function entryNotes(entry: ConfigEntry): string[] {
       ? providerNotes(entry)
       : entry.kind === 'proxy-defaults' || entry.kind === 'service-defaults'
         ? defaultsNotes(entry)
-        : entry.kind === 'service-router'
+        : entry.kind === 'service-router' || entry.kind === 'http-route'
           ? routerNotes(entry)
           : []
   return [...notesOfRows(notes), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
@@ -151,8 +152,12 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
   ]
 }
 
-function routerNotes({ routes = [] }: ServiceRouter): Row[] {
-  const conditions = routes.flatMap(({ destination }) => destination?.retryOn ?? [])
+function routerNotes(entry: ServiceRouter | HttpRoute): Row[] {
+  const retries =
+    entry.kind === 'service-router'
+      ? entry.routes?.map(({ destination }) => destination)
+      : entry.rules?.flatMap(rule => [rule, ...rule.services].map(({ filters }) => filters.retryFilter))
+  const conditions = (retries ?? []).flatMap(each => each?.retryOn ?? [])
   return [
     [
       'RetryOn envoy-ratelimited',

@@ -47,6 +47,8 @@ t.test('settings that change nothing are named with what is so instead', t => {
     ],
     [{ Kind: 'service-intentions', Name: 'a@west', Sources: [{ Name: 'b', Peer: 'east', Action: 'deny' }] }, [/^"a@west" is taken as/]],
     [{ Kind: 'ingress-gateway', Name: 'a' }, []],
+    [{ Kind: 'http-route', Name: 'a', Rules: [{ Filters: { RetryFilter: { RetryOn: ['envoy-ratelimited'] } } }] }, [/^RetryOn envoy-/]],
+    [{ Kind: 'proxy-defaults', Config: { local_idle_timeout_ms: 1, bind_port: 1 } }, [/^Config\.bind_port changes nothing here/]],
     [{ Kind: 'service-intentions', Name: 'a', Sources: [{ Name: 'b', Action: 'allow' }] }, []],
   ]
   for (const [input, notes] of cases) {

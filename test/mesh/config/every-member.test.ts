@@ -19,6 +19,8 @@ const jwt = under('jwt.providers', 'name verifyClaims.path verifyClaims.value')
 const tls = 'tlsMinVersion tlsMaxVersion cipherSuites'
 const proxy = `meshGateway.mode ${under('expose.paths', 'listenerPort path localPathPort')}`
 const outliers = under('passiveHealthCheck', 'intervalMs maxFailures enforcingConsecutive5xx maxEjectionPercent baseEjectionTimeMs')
+const retries = 'numRetries retryOnConnectFailure retryOn retryOnStatusCodes'
+const filters = `headers urlRewrite ${under('retryFilter', retries)} ${under('timeoutFilter', 'requestTimeoutMs idleTimeoutMs')}`
 const parents = under('parents', 'kind name sectionName')
 
 /** Members that take effect. One that is kept as it was written, such as `config`, counts as one member. */
@@ -36,7 +38,7 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
   'service-router': `${under('routes.match.http', `${httpMatch} ${under('queryParam', 'name present exact regex')}`)}
     ${under('routes.destination', `service serviceSubset peer prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
-    ${under('routes.destination', 'numRetries retryOnConnectFailure retryOn retryOnStatusCodes')}`,
+    ${under('routes.destination', retries)}`,
   'service-splitter': under('splits', `weight service serviceSubset peer ${headerEdits}`),
   'jwt-provider': `issuer audiences clockSkewSeconds forwarding.headerName forwarding.padForwardPayloadHeader ${under('jsonWebKeySet.local', 'jwks filename')}
     ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously retryPolicy jwksCluster')}
@@ -46,9 +48,10 @@ const served: Record<ConfigEntryKind, string> = {
   'terminating-gateway': under('services', 'name caFile certFile keyFile sni'),
   'api-gateway': under(
     'listeners',
-    `name hostname port protocol ${under('tls', 'certificates.kind certificates.name minVersion maxVersion cipherSuites')}`,
+    `name hostname port protocol ${under('default override', jwt)} ${under('tls', 'certificates.kind certificates.name minVersion maxVersion cipherSuites')}`,
   ),
-  'http-route': `${parents} hostnames rules.services.name rules.services.weight ${under('rules.filters rules.services.filters', 'headers urlRewrite')}
+  'http-route': `${parents} hostnames rules.services.name rules.services.weight ${under('rules.filters rules.services.filters', filters)}
+    ${under('rules.filters', jwt)} rules.responseFilters.headers rules.services.responseFilters.headers
     ${under('rules.matches', 'headers method path.match path.value query')}`,
   'tcp-route': `${parents} services.name`,
   'inline-certificate': 'certificate privateKey',
@@ -76,6 +79,7 @@ const examples: Partial<Record<ConfigEntryKind, object[]>> = {
     { failover: { '*': { targets: [{ service: 'b' }] } } },
     { redirect: { service: 'b' } },
   ],
+  'http-route': [{ rules: [{ services: [{ name: 'b' }] }] }],
   'service-splitter': [{ splits: [{ weight: 100 }] }],
   'jwt-provider': [{ jsonWebKeySet: { local: { jwks: 'e30=' } } }],
 }
@@ -90,6 +94,7 @@ const settings: Record<string, Record<string, unknown>> = {
   'failoverPolicy.mode': { mode: 'order-by-locality' },
   destination: { addresses: ['a.example'], port: 1 },
   envoyExtensions: { name: 'builtin/lua' },
+  verifyClaims: { path: ['a'], value: 'b' },
   'consumers.partition': { peer: '' },
   'consumers.samenessGroup': { peer: '' },
 }
@@ -159,7 +164,7 @@ for (const kind of Object.keys(configEntryKinds) as ConfigEntryKind[]) {
       Object.assign(parentIn(entry, member, true)!, { [names.at(-1)!]: member.sample }, own)
       const { refusal, notes } = told(kind, entry)
       if (refusal === undefined) t.not(notes.length, 0, `${member.path} gets a note`)
-      else t.match(refusal, /enterprise|must be empty/i, `${member.path} is refused whatever its value`)
+      else t.match(refusal, /enterprise|must be empty|belongs in/i, `${member.path} is refused whatever its value`)
     }
   })
 }

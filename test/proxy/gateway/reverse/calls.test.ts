@@ -47,7 +47,8 @@ t.test('TLS may end at the gateway that has dialled', async t => {
 })
 
 t.test('the TLS limits of the mesh entry hold for sessions at both ends', async t => {
-  const { east, west, web, dial, session, mint, eastRoot, westRoot } = await startReverse(t)
+  const scene = await startReverse(t)
+  const { east, west, web, dial, mint, eastRoot, westRoot } = scene
   const limits = { minVersion: 'TLSv1.2' as const, maxVersion: 'TLSv1.2' as const, ciphers: [] }
   const leaf = await mint.leaf(eastRoot, { san: `URI:${eastGatewayId}` })
   const versions: (string | null)[] = []
@@ -63,7 +64,7 @@ t.test('the TLS limits of the mesh entry hold for sessions at both ends', async 
   east.tell('gateway', [['self', 'gateway', self]])
   const ofWest = await mint.leaf(westRoot, { san: `URI:${meshGatewayId(westDomain, 'west')}` })
   await until(async () => {
-    const socket = await session(ofWest)
+    const socket = await scene.session(ofWest)
     const version = socket.getProtocol()
     socket.destroy()
     return version === 'TLSv1.2'

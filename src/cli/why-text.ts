@@ -7,9 +7,9 @@ const maxListed = 20
 
 /** `sameAgent` has the flags to add to commands for this agent. Commands for the operator of a peer stay without them. */
 export function reportText(report: WhyReport, sameAgent = ''): string {
-  const { source, destination, request, verdict, text, next } = report
+  const { source, destination, origin, request, verdict, text, next } = report
   const lines = [
-    `${source} -> ${destination} ${request.method} ${request.path}`,
+    origin ? `${request.method} ${origin}${request.path} at ${source}` : `${source} -> ${destination} ${request.method} ${request.path}`,
     '',
     ...report.steps.flatMap(stepLines),
     '',

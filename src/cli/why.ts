@@ -20,7 +20,9 @@ export function registerWhy(program: Command, context: CliContext): void {
   const command = agentCommand<Flags>(program, 'why', 'Explain step by step what happens to a call', context, async call => {
     const { flags, client } = call
     const format = checkFormat(flags.format)
-    const query = { ...questionOf(call.args), peer: flags.peer, header: flags.header }
+    const url = urlQuestionOf(call.args)
+    if (url && flags.live) throw new CliError('--live sends through a sidecar only: send the request to the gateway with curl')
+    const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
     const answer = await doing('asking why', client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query }))
     const decoded = decode(WhyReport, answer)
     if (!decoded.ok) throw new CliError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
@@ -36,10 +38,19 @@ export function registerWhy(program: Command, context: CliContext): void {
   })
   // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
   withFormat(command.allowUnknownOption())
-    .argument('[call...]', 'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer')
+    .argument('[call...]', 'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; or GATEWAY [METHOD] URL')
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
     .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")
+}
+
+/** Parses `edge https://shop/x`, with a method before or after the URL. Undefined without a URL. */
+function urlQuestionOf([source, ...rest]: readonly string[]): { source: string; url: string; method: string } | undefined {
+  const url = rest.find(each => /^[a-z]+:\/\//i.test(each))
+  if (source === undefined || url === undefined) return undefined
+  const [method = 'GET', ...more] = rest.filter(each => each !== url && each !== '->')
+  if (more.length > 0 || !/^[a-z]+$/i.test(method)) throw new CliError('With a URL, write: isthmus why GATEWAY [METHOD] URL')
+  return { source, url, method: method.toUpperCase() }
 }
 
 /** Parses `web -> api GET /x`, in one or several arguments, with or without the arrow. */

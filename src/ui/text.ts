@@ -38,6 +38,9 @@ export const words = (text: string) => text.split(/[\s,]+/).filter(Boolean)
 /** `gateway-down` and `ACTIVE` as labels. */
 export const label = (code: string) => code.charAt(0).toUpperCase() + code.slice(1).toLowerCase().replaceAll('-', ' ')
 
+export const isEdgeKind = (kind: string) => kind === 'api-gateway' || kind === 'ingress-gateway'
+export const gatewayLabel = (kind: string) => label(kind).replace('Api', 'API')
+
 export function duration(ms: number | null | undefined): string {
   if (ms === null || ms === undefined) return '–'
   const units = [

@@ -72,6 +72,7 @@ export const parameters = {
   'source-type': { what: 'the type of source; only consul exists', schema: text },
   stale: { what: 'allow any server to answer', schema: flag },
   tag: { what: 'a tag that the instances must have', schema: texts },
+  url: { what: 'a request to an ingress or API gateway, such as https://shop.example.com/items', schema: text },
   view: { what: 'a view of the web UI, as VERSION:NAME', schema: texts },
   wait: { what: 'maximum time to wait, such as 10s', schema: { type: 'string', pattern: '^[0-9]{1,4}(ms|s)$' } },
   wan: { what: 'list members of the WAN', schema: flag },

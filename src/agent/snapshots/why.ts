@@ -2,7 +2,6 @@
  * Collects what this agent knows about one call for mesh/explain: the snapshots of the proxies on its path, compiled as the proxies do,
  * with the registrations, entries and peers they came from. Read-only.
  */
-import { X509Certificate } from 'node:crypto'
 import { encode } from '../../lib/shape.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
@@ -17,7 +16,7 @@ import { type CheckServiceNode, leadsToService, type Upstream } from '../../mesh
 import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot.ts'
 import type { CalledSidecar } from '../../mesh/explain/why-intentions.ts'
 import type { LinkFacts } from '../../mesh/explain/why-linked.ts'
-import type { ServiceName, WhyCertificate } from '../../mesh/explain/why-report.ts'
+import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ImportedFacts } from '../../mesh/explain/why-target.ts'
 import type { CallerFacts, PeerFacts, Question, WhyScene } from '../../mesh/explain/why.ts'
 import { Tokens } from '../../wire/tokens.ts'
@@ -31,6 +30,7 @@ import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addSidecar } from './sidecar.ts'
 import { addTerminatingGateway } from './terminating-gateway.ts'
+import { certificatesOf, edgeFacts } from './why-edge.ts'
 
 /** Data that only the peerings have. */
 export interface PeeringFacts {
@@ -38,7 +38,7 @@ export interface PeeringFacts {
   freshness(peer: string, service: string): Freshness
 }
 
-export function whyScene({ source, destination }: Question, context: SnapshotContext, peerings: PeeringFacts): WhyScene {
+export function whyScene({ source, destination, origin }: Question, context: SnapshotContext, peerings: PeeringFacts): WhyScene {
   const { tables, datacenter, ca } = context
   const { trustDomain } = ca
   return {
@@ -48,7 +48,7 @@ export function whyScene({ source, destination }: Question, context: SnapshotCon
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
     chain: service => readChain(tables, { service, datacenter, trustDomain }).value,
-    caller: source.peer === '' ? callerOf(source.service, destination, context) : undefined,
+    caller: source.peer !== '' ? undefined : origin ? gatewayOf(source.service, context) : callerOf(source.service, destination, context),
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
@@ -65,7 +65,9 @@ export function whyScene({ source, destination }: Question, context: SnapshotCon
 }
 
 /** The question with names in their registered spelling, which identities and resources use. */
-export function asRegistered({ source, destination, request }: Question, context: SnapshotContext): Question {
+export function asRegistered(question: Question, context: SnapshotContext): Question {
+  if (question.origin) return question
+  const { source, destination, request } = question
   const registered = (name: string) => nameOwner(context.tables.connectInstances(name).value).spelling ?? name
   const caller = source.peer === '' ? { ...source, service: registered(source.service) } : source
   const upstreams = source.peer === '' ? sidecarsOf(source.service, context).flatMap(({ service }) => service.proxy.upstreams ?? []) : []
@@ -126,8 +128,26 @@ function callerOf(service: string, destination: Question['destination'], context
       .map(each => ({ service: each.destinationName, peer: each.destinationPeer ?? '' })),
   }
   if (sidecars.length > 0) return { ...facts, plan: plan as SidecarPlan }
-  const { listeners } = compiled(proxy, addEdgeGateway, context).plan as SidecarPlan
-  return { ...facts, plan: plan as SidecarPlan, edge: { entry: `${proxy.service.kind}/${service}`, listeners } }
+  return { ...facts, plan: plan as SidecarPlan, edge: edgeFacts(compiled(proxy, addEdgeGateway, context).plan as SidecarPlan, context) }
+}
+
+/** An ingress or API gateway with its own plan. */
+function gatewayOf(name: string, context: SnapshotContext): WhyScene['caller'] {
+  const gateways = edgeGatewaysOf(name, context)
+  const gateway = gateways.find(each => !isDown(servingStatus(each))) ?? gateways[0]
+  if (gateway === undefined) return { missing: 'gateway' }
+  const plan = compiled(gateway, addEdgeGateway, context).plan as SidecarPlan
+  return {
+    instances: gateways.length,
+    proxies: gateways.map(each => each.service.id),
+    proxyId: gateway.service.id,
+    isDown: isDown(servingStatus(gateway)),
+    index: gateway.service.modifyIndex,
+    upstream: undefined,
+    dialled: [],
+    plan,
+    edge: edgeFacts(plan, context),
+  }
 }
 
 /** Each as if it were the sidecar of a service with its name. */
@@ -230,18 +250,4 @@ const maxOutput = 120
 
 function firstLine(output: string): string {
   return output.split('\n')[0]!.slice(0, maxOutput)
-}
-
-function certificatesOf(pems: readonly string[]): WhyCertificate[] {
-  const now = Date.now()
-  return pems.flatMap(pem => {
-    try {
-      const { subject, validFrom, validTo } = new X509Certificate(pem)
-      const [notBefore, notAfter] = [new Date(validFrom), new Date(validTo)] as const
-      const dates = { notBefore: notBefore.toISOString(), notAfter: notAfter.toISOString() }
-      return [{ subject: subject ?? '', ...dates, expired: notAfter.getTime() <= now }]
-    } catch {
-      return []
-    }
-  })
 }

@@ -1,12 +1,27 @@
 /** The part of `why` about a caller that is an ingress or API gateway: which of its listeners lead to the service. */
-import type { EdgeListener } from '../edge/listener.ts'
+import type { EdgeCertificate, EdgeListener } from '../edge/listener.ts'
+import type { TokenExplainer, TokenReader } from '../jwt.ts'
+import type { RouteFacts } from '../routing/route-table.ts'
 import { isSameName, shown } from '../service-name.ts'
-import type { ServiceName, WhyStep } from './why-report.ts'
+import type { PassTokens } from './edge-admission.ts'
+import type { ServiceName, WhyCertificate, WhyStep } from './why-report.ts'
 
 export interface EdgeFacts {
   /** Its config entry, as in `api-gateway/edge`. */
   entry: string
   listeners: readonly EdgeListener[]
+  /** The names that a listener gives, and that no entry has. */
+  missingCertificates(port: number): string[]
+  inspect(certificate: EdgeCertificate, host: string): CertificateFit
+  /** `assumingSigned` also accepts those whose keys only the gateway has. */
+  tokens(request: RouteFacts): TokenExplainer & { assumingSigned: TokenReader }
+  passTokens: PassTokens
+}
+
+export interface CertificateFit {
+  /** How the certificate names the host. Only the gateway can read one in files. */
+  fit: 'exact' | 'wildcard' | 'unknown' | 'none'
+  facts?: WhyCertificate
 }
 
 const maxShown = 10
@@ -20,7 +35,7 @@ export function explainEdge({ entry, listeners }: EdgeFacts, destination: Servic
     ),
   )
   if (ways.length > 0) {
-    const text = `the gateway leads clients to ${shown(destination)}; the following steps take the request as it leaves the gateway's own rules`
+    const text = `the gateway leads clients to ${shown(destination)}; the following steps take the request as it leaves the gateway's own rules; ask with a URL to include them`
     return { step: 'upstream', state: 'ok', text, details: ways.slice(0, maxShown) }
   }
   const next =

@@ -7,6 +7,10 @@ import * as z from 'zod'
 
 export const whySteps = [
   'source',
+  'listener',
+  'handshake',
+  'rule',
+  'token',
   'upstream',
   'peering',
   'import',
@@ -28,6 +32,10 @@ export type WhyStepName = (typeof whySteps)[number]
 export const whyCodes = [
   'unknown-source',
   'sidecar-down',
+  'no-listener',
+  'certificate-missing',
+  'certificate-mismatch',
+  'redirected',
   'upstream-missing',
   'unknown-peer',
   'peering-down',
@@ -157,7 +165,10 @@ export type Verdict = (typeof verdicts)[number]
 
 export const WhyReport = z.object({
   source: z.string(),
+  /** For a URL: the service of its rule, or `origin` unless there is exactly one. */
   destination: z.string(),
+  /** Scheme, host and port of a URL at a gateway. */
+  origin: z.string().optional(),
   /** Only the names of the headers. */
   request: z.object({ method: z.string(), path: z.string(), headers: z.array(z.string()).optional() }),
   verdict: z.enum(verdicts),
@@ -191,13 +202,19 @@ function verdictOf(steps: readonly WhyStep[]): { verdict: Verdict; decisive: Why
   if (failed !== undefined) return { verdict: denials.has(failed.code!) ? 'deny' : 'unreachable', decisive: failed }
   const unknown = steps.find(({ state }) => state === 'unknown')
   // A fault that is known here comes before what only the other side knows.
-  const down = steps.find(({ code }) => code === 'sidecar-down' || code === 'peering-stale')
+  const down = steps.find(
+    ({ step, code }) => code === 'sidecar-down' || code === 'peering-stale' || (step === 'handshake' && code !== undefined),
+  )
   if (unknown !== undefined) return { verdict: 'unknown', decisive: down ?? unknown }
   return { verdict: 'allow', decisive: steps.find(({ state }) => state === 'warning') ?? steps.at(-1) }
 }
 
 /** The verdict on the steps: the first failed one decides. With several targets, each is judged separately. */
-export function settle(question: Pick<WhyReport, 'source' | 'destination' | 'request'>, steps: WhyStep[], probe?: WhyProbe): WhyReport {
+export function settle(
+  question: Pick<WhyReport, 'source' | 'destination' | 'origin' | 'request'>,
+  steps: WhyStep[],
+  probe?: WhyProbe,
+): WhyReport {
   const targets = new Set(steps.flatMap(({ target }) => target ?? []))
   const each = [...targets].map(target => verdictOf(steps.filter(step => step.target === undefined || step.target === target)))
   const found = each.length === 0 ? [verdictOf(steps)] : each

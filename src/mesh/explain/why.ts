@@ -14,11 +14,13 @@ import { isSameName, shown } from '../service-name.ts'
 import { externalSni } from '../sni.ts'
 import { names, type Endpoint } from '../snapshot.ts'
 import { serviceId } from '../spiffe.ts'
+import { originText, type Origin } from './edge-admission.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
 import { explainLink, type LinkFacts } from './why-linked.ts'
 import {
+  parseServiceName,
   settle,
   type Provenance,
   type ServiceName,
@@ -27,6 +29,7 @@ import {
   type WhyReport,
   type WhyStep,
 } from './why-report.ts'
+import { explainRequest } from './why-request.ts'
 import { explainRoute, type ReachedTarget } from './why-route.ts'
 import { endpointViews, explainTarget, trustStep, type ImportedFacts } from './why-target.ts'
 
@@ -35,6 +38,8 @@ export interface Question {
   destination: ServiceName
   /** Used only if the protocol has requests. */
   request: RouteFacts
+  /** Set for a client's request to the gateway `source`. Its rules choose the service, and `destination` is not used. */
+  origin?: Origin
 }
 
 /** The sidecar of a local caller. */
@@ -52,7 +57,7 @@ export interface CallerFacts {
   /** The services to which the registration has upstreams. */
   dialled: readonly ServiceName[]
   plan: SidecarPlan
-  /** Set if the caller is an ingress or API gateway. `plan` is then that of a sidecar in its place. */
+  /** Set if the caller is an ingress or API gateway. For a question without `origin`, `plan` is then that of a sidecar in its place. */
   edge?: EdgeFacts
 }
 
@@ -86,7 +91,7 @@ export interface WhyScene {
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
   chain(service: string): CompiledChain
-  caller: CallerFacts | { missing: 'service' | 'sidecar' } | undefined
+  caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined
   imported(service: string, peer: string): ImportedFacts | undefined
   /** Peers to which a name is exported. */
@@ -102,12 +107,14 @@ export interface WhyScene {
 }
 
 export function explain(question: Question, scene: WhyScene): WhyReport {
-  const { source, destination, request } = question
+  const { source, destination, request, origin } = question
   const asked = { source: shown(source), destination: shown(destination), request: requestView(request) }
   const walk = new Explanation(question, scene)
   if (source.peer === '') walk.explainLocalCaller()
   else walk.explainPeerCaller()
-  return settle(asked, walk.steps, walk.probe)
+  if (origin === undefined) return settle(asked, walk.steps, walk.probe)
+  const [only, ...more] = walk.services
+  return settle({ ...asked, origin: originText(origin), destination: only && more.length === 0 ? only : originText(origin) }, walk.steps)
 }
 
 function requestView({ method, target, headers }: RouteFacts) {
@@ -129,6 +136,8 @@ const flowing = new Set<PeeringState>(['ACTIVE'])
 class Explanation {
   readonly steps: WhyStep[] = []
   probe: WhyProbe | undefined
+  /** Those that the rule of a gateway leads to. */
+  services: string[] = []
   readonly #question: Question
   readonly #scene: WhyScene
 
@@ -139,7 +148,7 @@ class Explanation {
 
   /** Explains a call of a local caller. */
   explainLocalCaller(): void {
-    const { source, destination } = this.#question
+    const { source, destination, origin } = this.#question
     const { caller } = this.#scene
     if (caller === undefined || 'missing' in caller) return this.#noCaller(caller?.missing ?? 'service')
     const { plan, proxyId, isDown, proxies, index, instances, edge } = caller
@@ -153,6 +162,7 @@ class Explanation {
       const critical = `${text}, which is critical: it does not run, or its check does not reach it`
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
     } else this.#add({ step: 'source', state: 'ok', text, from })
+    if (edge && origin) return this.#fromClient(edge, origin, plan)
     if (edge) this.#add(explainEdge(edge, destination))
     else this.#upstream(caller)
     const { service, peer } = destination
@@ -189,8 +199,50 @@ class Explanation {
     this.#targets(targets, id.replace('/ns/', `${partition}/ns/`))
   }
 
-  #noCaller(missing: 'service' | 'sidecar'): void {
+  #fromClient(edge: EdgeFacts, origin: Origin, plan: SidecarPlan): void {
+    // Identities and intentions have the registered spelling.
+    const source = { service: plan.self.service, peer: '' }
+    const { steps, services } = explainRequest(edge, {
+      gateway: source.service,
+      origin,
+      request: this.#question.request,
+      from: entry => this.#from(entry),
+      protocolOf: service => {
+        const compiled = this.#scene.chain(service)
+        return compiled.ok ? compiled.chain.protocol : undefined
+      },
+      follow: (service, request) => new Explanation({ source, destination: { service, peer: '' }, request }, this.#scene).#pastRule(plan),
+    })
+    this.steps.push(...steps)
+    this.services = services
+  }
+
+  /** A gateway reaches a peer only by a chain. The steps about that peer come before a target that cannot be reached, because they have the cause. */
+  #pastRule(plan: SidecarPlan): WhyStep[] {
+    const { destination, request } = this.#question
+    const { service } = destination
+    const { steps, targets } = explainRoute(service, this.#scene.chain(service), plan, request, entry => this.#from(entry))
+    const isLost = ({ code }: WhyStep) => code === 'unreachable-target'
+    this.steps.push(...steps.filter(each => !isLost(each)))
+    for (const { name, plan: upstream } of targets) {
+      const remote = upstream?.resource ?? parseServiceName(name.replace(/ #\d+$/, ''))
+      const first = this.steps.length
+      if (remote?.peer && this.#peer(remote.peer)) this.#imported(remote, upstream)
+      if (targets.length > 1) for (const step of this.steps.slice(first)) step.target = name
+    }
+    this.steps.push(...steps.filter(isLost))
+    this.#targets(targets, plan.self.spiffeId)
+    return this.steps
+  }
+
+  #noCaller(missing: 'service' | 'sidecar' | 'gateway'): void {
     const { service } = this.#question.source
+    if (missing === 'gateway') {
+      const kind = this.#scene.indexOf('ingress-gateway', service) === undefined ? 'api' : 'ingress'
+      const next = `check the name, or start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
+      const text = `no ingress or API gateway ${service} is registered, and only these take a URL`
+      return this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, next })
+    }
     const text = missing === 'service' ? `no service ${service} is registered` : `${service} is registered, but has no sidecar`
     const next = `register ${service} with Connect.SidecarService and run: isthmus sidecar --for ${shellWord(service)}`
     this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, next })
@@ -374,7 +426,7 @@ class Explanation {
       this.steps.push(...explainTarget(plan, { target, health, imported, served: called?.plan.self.protocol, certificates, nowMs }))
     } else if (this.#question.source.peer === '') return
     this.steps.push(...links.filter(each => !isMissing(each)))
-    const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!)
+    const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
     if (step !== undefined) this.#add(target === undefined ? step : { ...step, target })
   }
 
@@ -398,8 +450,8 @@ class Explanation {
   }
 
   /** A peer's decision is not known here. */
-  #decidedByPeer(service: ServiceName, { resource: { sni } }: UpstreamPlan): WhyStep {
-    const { source, request } = this.#question
+  #decidedByPeer(service: ServiceName, { resource: { sni } }: UpstreamPlan, request: RouteFacts): WhyStep {
+    const { source } = this.#question
     // An external server name contains the owner's name for this cluster.
     const ours = sni.split('.')[3] ?? ''
     const text = `${service.peer} decides by its own intentions, which are not known here`

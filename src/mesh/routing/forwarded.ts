@@ -1,9 +1,9 @@
 /** The request after the proxy has applied rewrites and header changes of its route and split, in the proxy's order. */
-import { applyHeaderEdit, type EditableHead } from '../match/header-edit.ts'
-import { rewritten, type SplitPlan, type RoutePlan } from './routing.ts'
+import { applyHeaderEdit, type EditableHead, type HeaderEdit } from '../match/header-edit.ts'
+import { rewritten, type Rewrite, type SplitPlan, type RoutePlan } from './routing.ts'
 import type { RouteFacts } from './route-table.ts'
 
-class Head implements EditableHead {
+export class Head implements EditableHead {
   headers: string[]
 
   constructor(headers: readonly string[]) {
@@ -21,10 +21,13 @@ class Head implements EditableHead {
 
 export function forwarded(request: RouteFacts, { rewrite, requestHeaders }: RoutePlan, split: SplitPlan | undefined): RouteFacts {
   if (rewrite === undefined && requestHeaders === undefined && split?.requestHeaders === undefined) return request
+  return edited(request, rewrite, [requestHeaders, split?.requestHeaders])
+}
+
+export function edited(request: RouteFacts, rewrite: Rewrite | undefined, edits: readonly (HeaderEdit | undefined)[]): RouteFacts {
   const target = rewrite === undefined ? request.target : rewritten(rewrite, request.target, request.path)
   const head = new Head(request.headers)
-  if (requestHeaders !== undefined) applyHeaderEdit(requestHeaders, head)
-  if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head)
+  for (const edit of edits) if (edit !== undefined) applyHeaderEdit(edit, head)
   return { method: request.method, target, path: target.split('?', 1)[0]!, headers: head.headers }
 }
 

@@ -11,9 +11,11 @@ import { Card, Empty, Page, Show } from '../parts/page.tsx'
 import { Name, Tags, toneOf } from '../parts/status.tsx'
 import { Problems } from '../parts/traffic.tsx'
 import { go, type Route } from '../route.ts'
-import { date, isSame, label, parseName } from '../text.ts'
+import { date, isEdgeKind, isSame, label, parseName } from '../text.ts'
 
 type Question = Record<'source' | 'destination' | 'method' | 'path', string>
+
+const isUrl = (text: string) => /^[a-z]+:\/\//i.test(text)
 
 export function WhyPage({ get }: Route) {
   const question = { source: get('source'), destination: get('destination'), method: get('method'), path: get('path') }
@@ -33,7 +35,8 @@ export function WhyPage({ get }: Route) {
         </>
       ) : (
         <Empty title="Name a caller and a service">
-          Either may be of a peer: <code>web@east</code>, <code>api@west</code>
+          Either may be of a peer: <code>web@east</code>, <code>api@west</code>. For an API or ingress gateway, a URL may stand for the
+          service.
         </Empty>
       )}
     </Page>
@@ -42,10 +45,11 @@ export function WhyPage({ get }: Route) {
 
 /** The verdict follows from the configuration. Only the proxies know of a broken network or an expired certificate. */
 function PresentProblems({ source, destination }: Question) {
-  const ends = [source, destination].map(parseName)
+  const isRequest = isUrl(destination)
+  const ends = (isRequest ? [source] : [source, destination]).map(parseName)
   const name = ends.flatMap(({ service, peer }) => (peer === '' ? [service] : []))
   const problems = (useView('traffic', { name }).value?.Problems ?? []).filter(({ Service, Peer, Source, Destination }) => {
-    if (Destination) return isSame(Source, source) && isSame(Destination, destination)
+    if (Destination) return isSame(Source, source) && (isRequest || isSame(Destination, destination))
     return Service ? name.some(each => isSame(each, Service)) : Peer !== '' && ends.some(({ peer }) => isSame(peer, Peer))
   })
   return problems.length === 0 ? null : (
@@ -66,6 +70,7 @@ function QuestionForm({
 }) {
   const [draft, setDraft] = useState(question)
   const [lines, setLines] = useState(headers)
+  const isEdge = useView('services').value?.some(each => isEdgeKind(each.kind) && isSame(each.service, draft.source))
   const bind = (name: keyof Question) => ({ value: draft[name], onChange: (text: string) => setDraft({ ...draft, [name]: text }) })
   return (
     <form
@@ -76,10 +81,14 @@ function QuestionForm({
       }}
     >
       <div class="fields">
-        <ServiceField label="Caller" required {...bind('source')} />
-        <ServiceField label="Called service" required {...bind('destination')} />
+        <ServiceField label="Caller" required withEdges {...bind('source')} />
+        {isEdge ? (
+          <Field label="URL or called service" placeholder="https://host/path" required trims {...bind('destination')} />
+        ) : (
+          <ServiceField label="Called service" required {...bind('destination')} />
+        )}
         <Field label="Method" placeholder="GET" {...bind('method')} />
-        <Field label="Path" placeholder="/" {...bind('path')} />
+        {!isUrl(draft.destination) && <Field label="Path" placeholder="/" {...bind('path')} />}
         <button type="submit" class="primary">
           Explain
         </button>
@@ -102,15 +111,19 @@ const verdicts = {
 const stepLabel = (step: WhyStepName) => (step === 'tls' ? 'TLS' : label(step))
 
 function Answer({ question, headers }: { question: Question; headers: string }) {
+  const { source, destination, method } = question
+  const asked = isUrl(destination) ? { source, method, url: destination } : question
   return (
-    <Show view={useView('why', { ...question, header: headers.split('\n').map(line => line.trim()) })}>
+    <Show view={useView('why', { ...asked, header: headers.split('\n').map(line => line.trim()) })}>
       {report => (
         <>
           <section class="card" aria-label="Verdict">
             <div class={`verdict ${toneOf(report.verdict)}`}>
               <Icon name={toneOf(report.verdict)} />
               <div>
-                <h2 aria-live="polite">{verdicts[report.verdict]}</h2>
+                <h2 aria-live="polite">
+                  {report.code === 'token-needed' && report.verdict === 'unknown' ? 'The signature decides' : verdicts[report.verdict]}
+                </h2>
                 <p>{report.text}</p>
               </div>
               <Remedy {...report} />
@@ -137,7 +150,8 @@ function Answer({ question, headers }: { question: Question; headers: string }) 
 
 function Remedy({ code, verdict, ...report }: WhyReport) {
   const [source, { service, peer }] = [parseName(report.source), parseName(report.destination)]
-  if (peer !== '') return null
+  if (peer !== '' || report.destination === report.origin) return null
+  if (report.steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
   if (code === 'not-exported' && source.peer)
     return (
       <button type="button" onClick={() => addExport({ service, peer: source.peer })}>
@@ -153,6 +167,10 @@ function Remedy({ code, verdict, ...report }: WhyReport) {
 
 const stages: Record<WhyStepName, string> = {
   source: 'Caller',
+  listener: 'Gateway',
+  handshake: 'Gateway',
+  rule: 'Gateway',
+  token: 'Gateway',
   upstream: 'Caller',
   chain: 'Routing',
   route: 'Routing',
@@ -170,11 +188,15 @@ const stages: Record<WhyStepName, string> = {
 }
 
 /** A column for each stage, and in it a box for each target of a split. */
-function pathOf({ source, destination, steps }: WhyReport): { columns: GraphColumn[]; edges: Edge[] } {
+function pathOf({ source, destination, origin, steps }: WhyReport): { columns: GraphColumn[]; edges: Edge[] } {
   const targets = [...new Set(steps.flatMap(step => step.target ?? []))]
   // The targets of a split differ in whether they cross a peering. One column for both keeps their curves apart.
-  const stageOf = ({ step, target }: WhyStep) => (target !== undefined && step !== 'intentions' ? 'Connection' : stages[step])
-  const titles = [...new Set(['Caller', ...steps.map(stageOf).filter(each => each !== 'Called service'), 'Called service'])]
+  const stageOf = ({ step, target }: WhyStep) => {
+    if (target !== undefined && step !== 'intentions') return 'Connection'
+    return origin && stages[step] === 'Caller' ? 'Gateway' : stages[step]
+  }
+  const last = destination === origin && targets.length === 0 ? [] : ['Called service']
+  const titles = [...new Set([origin ? 'Client' : 'Caller', ...steps.map(stageOf).filter(each => each !== 'Called service'), ...last])]
   const edges: Edge[] = []
   let before: { id: string; lane: string | undefined; hasFailed: boolean }[] = []
   const columns = titles.map((title): GraphColumn => {
@@ -185,7 +207,8 @@ function pathOf({ source, destination, steps }: WhyReport): { columns: GraphColu
       const id = `${title} ${lane}`
       const from = before.filter(each => each.lane === undefined || lane === undefined || each.lane === lane)
       for (const each of from) edges.push({ from: each.id, to: id, tone: each.hasFailed ? 'neutral' : 'good', isDashed: each.hasFailed })
-      const name = lane ?? { Caller: source, 'Called service': destination }[title]
+      const name =
+        lane ?? { Caller: source, Client: origin?.replace(/^\w+:\/\/|:\d+$/g, ''), Gateway: source, 'Called service': destination }[title]
       const fails = inBox.some(step => step.state === 'failed')
       const content = (
         <>

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useId, useRef, useState } from 'preact/hooks'
 import { useView } from '../live/views.ts'
-import { nameText, visible } from '../text.ts'
+import { isEdgeKind, nameText, visible } from '../text.ts'
 import { Icon } from './icon.tsx'
 
 const maxSuggestions = 30
@@ -71,9 +71,10 @@ export function Field({ label, value = '', onChange, hint, rows, isSecret, trims
   )
 }
 
-/** Suggests the services of one peer, or of this cluster if `peer` is empty. Without `peer`, all as `SERVICE@PEER`. */
-export function ServiceField({ peer, ...props }: Props & { peer?: string }) {
-  const services = (useView('services').value ?? []).filter(each => !each.kind.endsWith('gateway') && each.service !== 'consul')
+/** Suggests the services of one peer, or of this cluster if `peer` is empty. Without `peer`, all as `SERVICE@PEER`. `withEdges` adds gateways that call services. */
+export function ServiceField({ peer, withEdges, ...props }: Props & { peer?: string; withEdges?: boolean }) {
+  const fits = (kind: string) => !kind.endsWith('gateway') || (withEdges && isEdgeKind(kind))
+  const services = (useView('services').value ?? []).filter(each => fits(each.kind) && each.service !== 'consul')
   const names = peer === undefined ? services.map(nameText) : services.filter(each => each.peer === peer).map(each => each.service)
   return <Field {...props} trims suggestions={names} />
 }

@@ -8,7 +8,8 @@ import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../mesh/match/path.ts'
 import type { RouteFacts } from '../../../mesh/routing/route-table.ts'
 import { parseServiceName, WhyReport, type ServiceName } from '../../../mesh/explain/why-report.ts'
-import { explain } from '../../../mesh/explain/why.ts'
+import { parseUrl } from '../../../mesh/explain/edge-admission.ts'
+import { explain, type Question } from '../../../mesh/explain/why.ts'
 import { badRequest } from '../errors.ts'
 import { json, type Reply } from '../reply.ts'
 import type { Call, Route } from '../route.ts'
@@ -21,8 +22,25 @@ function why(call: Call): Reply {
   return json(encode(WhyReport, whyReport(call)))
 }
 
-export function whyReport(call: Pick<Call, 'agent' | 'query'>): WhyReport {
+export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller'>): WhyReport {
+  const { agent, caller, query } = call
   const source = nameOf(call, 'source')
+  // The report has the routes of such a gateway.
+  if (source.peer === '' && agent.tables.configEntry('api-gateway', source.service).value) caller.demand('mesh', 'read')
+  const question = agent.snapshots.asRegistered(query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source))
+  return explain(question, agent.snapshots.why(question, agent.peerings))
+}
+
+function urlQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question {
+  if (['destination', 'peer', 'path'].some(name => call.query.get(name) !== ''))
+    throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
+  if (source.peer !== '') throw badRequest('Only the cluster of a gateway knows its rules: ask there, without @PEER')
+  const url = parseUrl(call.query.get('url'))
+  if (url === undefined) throw badRequest('url is not valid: write http://HOST[:PORT]/PATH, https://HOST[:PORT]/PATH or tcp://HOST:PORT')
+  return { source, destination: { service: '', peer: '' }, request: requestOf(call, url.target), origin: url.origin }
+}
+
+function callQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question {
   const destination = nameOf(call, 'destination')
   const peer = call.query.get('peer').toLowerCase()
   if (peer !== '' && destination.peer !== '' && destination.peer !== peer)
@@ -31,8 +49,7 @@ export function whyReport(call: Pick<Call, 'agent' | 'query'>): WhyReport {
   if (source.peer !== '' && asked.destination.peer !== '') {
     throw badRequest('A call from one peer to another does not pass through this cluster: name one side without @PEER')
   }
-  const question = call.agent.snapshots.asRegistered(asked)
-  return explain(question, call.agent.snapshots.why(question, call.agent.peerings))
+  return asked
 }
 
 function nameOf(call: Pick<Call, 'query'>, param: 'source' | 'destination'): ServiceName {
@@ -43,10 +60,10 @@ function nameOf(call: Pick<Call, 'query'>, param: 'source' | 'destination'): Ser
   return name
 }
 
-function requestOf({ query }: Pick<Call, 'query'>): RouteFacts {
+function requestOf({ query }: Pick<Call, 'query'>, path = query.get('path')): RouteFacts {
   const method = query.get('method') || 'GET'
   if (!/^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(method)) throw badRequest(`${JSON.stringify(method)} is not an HTTP method`)
-  const target = byteString(query.get('path') || '/')
+  const target = byteString(path || '/')
   if (target.length > limits.pathLength || /[\0-\x20\x7f]/.test(target))
     throw badRequest(`path contains characters that are not allowed in a request, or is longer than ${limits.pathLength}`)
   const lines = query.all('header')
@@ -75,9 +92,9 @@ export const whyRoutes: Route[] = [
     // It knows how fresh the data of peers is.
     atLeader: true,
     needs: permissions(everythingRead),
-    what: 'explains step by step what happens to a call; source and destination are SERVICE or SERVICE@PEER',
+    what: 'explains step by step what happens to a call; source and destination are SERVICE or SERVICE@PEER; for a gateway, url may stand for destination and path',
     handler: why,
-    takes: ['source', 'destination', 'peer', 'method', 'path', 'header'],
+    takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url'],
   },
   ...whatifRoutes,
 ]

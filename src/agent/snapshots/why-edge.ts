@@ -1,0 +1,77 @@
+/** Collects what `why` says about the listeners and certificates of an ingress or API gateway. It reads no private key. */
+import { X509Certificate } from 'node:crypto'
+import { missingCertificates } from '../../mesh/edge/binding.ts'
+import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
+import type { CertificateFit, EdgeFacts } from '../../mesh/explain/why-edge.ts'
+import type { WhyCertificate } from '../../mesh/explain/why-report.ts'
+import type { SidecarPlan } from '../../mesh/plan.ts'
+import { Head } from '../../mesh/routing/forwarded.ts'
+import { Tokens } from '../../wire/tokens.ts'
+import { edgeSources } from '../catalog/edge-sources.ts'
+import { ReadSet } from '../catalog/read-set.ts'
+import type { SnapshotContext } from './snapshot-builder.ts'
+
+export function edgeFacts({ self, listeners, jwtProviders }: SidecarPlan, { tables }: SnapshotContext): EdgeFacts {
+  const sources = edgeSources(tables, new ReadSet())
+  const tokens = new Tokens(jwtProviders)
+  const ofApi = (port: number) =>
+    (tables.configEntry('api-gateway', self.service).value?.listeners ?? [])
+      .filter(each => each.port === port)
+      .flatMap(each => missingCertificates(each, sources).map(({ name }) => name))
+  const ofIngress = (port: number) => {
+    const entry = tables.configEntry('ingress-gateway', self.service).value
+    const listener = entry?.listeners?.find(each => each.port === port)
+    const own = listener?.tls?.sds?.certResource || entry?.tls.sds?.certResource
+    const named = [own, ...(listener?.services ?? []).map(({ tls }) => tls?.sds?.certResource)].flatMap(name => name || [])
+    return named.filter(name => sources.certificate('', name) === undefined)
+  }
+  return {
+    entry: `${self.kind}/${self.service}`,
+    listeners,
+    missingCertificates: port => [...new Set(self.kind === 'api-gateway' ? ofApi(port) : ofIngress(port))],
+    inspect: (certificate, host) => inspect(certificate, host, self.dnsNames ?? []),
+    tokens: request => tokens.explain(request),
+    passTokens(request, areRead) {
+      const head = new Head(request.headers)
+      if (areRead)
+        tokens.pass(
+          tokens.read(request, () => tokens),
+          head,
+        )
+      else tokens.removeClaims(head)
+      return { ...request, headers: head.headers }
+    },
+  }
+}
+
+function inspect(certificate: EdgeCertificate, host: string, meshNames: readonly string[]): CertificateFit {
+  if (certificate.source === 'files') return { fit: 'unknown' }
+  if (certificate.source === 'mesh')
+    return { fit: meshNames.includes(host) ? 'exact' : meshNames.includes(host.replace(/^[^.]+/, '*')) ? 'wildcard' : 'none' }
+  const [facts] = certificatesOf([certificate.certPem])
+  if (facts === undefined) return { fit: 'none' }
+  const leaf = new X509Certificate(certificate.certPem)
+  const address = /^\[(.*)\]$/.exec(host)?.[1] ?? /^\d+(?:\.\d+){3}$/.exec(host)?.[0]
+  const has = (wildcards: boolean) => {
+    try {
+      return (address === undefined ? leaf.checkHost(host, { wildcards }) : leaf.checkIP(address)) !== undefined
+    } catch {
+      return false
+    }
+  }
+  return { fit: has(false) ? 'exact' : has(true) ? 'wildcard' : 'none', facts }
+}
+
+export function certificatesOf(pems: readonly string[]): WhyCertificate[] {
+  const now = Date.now()
+  return pems.flatMap(pem => {
+    try {
+      const { subject, validFrom, validTo } = new X509Certificate(pem)
+      const [notBefore, notAfter] = [new Date(validFrom), new Date(validTo)] as const
+      const dates = { notBefore: notBefore.toISOString(), notAfter: notAfter.toISOString() }
+      return [{ subject: subject ?? '', ...dates, expired: notAfter.getTime() <= now }]
+    } catch {
+      return []
+    }
+  })
+}

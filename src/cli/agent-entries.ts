@@ -1,7 +1,8 @@
 /** Reads the config entries of an agent, and the other data that decisions about calls depend on. */
 import { EntrySet, readEntry } from '../mesh/explain/entry-set.ts'
-import type { ConfigEntry } from '../mesh/config/config-entry.ts'
+import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.ts'
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
+import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from './client.ts'
 import { doing } from './command.ts'
 import { CliError } from './context.ts'
@@ -24,7 +25,7 @@ export interface AgentEntries {
   services: string[]
 }
 
-export async function agentEntries(client: AgentClient): Promise<AgentEntries> {
+export async function agentEntries(client: AgentClient, more: readonly ConfigEntry[] = []): Promise<AgentEntries> {
   const read = <T>(path: string) => doing('reading the entries of the agent', client.json<T>('GET', path))
   const self = await doing('reading the entries of the agent', client.call('GET', '/v1/agent/self'))
   const lists = await Promise.all(kinds.map(kind => read<Record<string, unknown>[]>(`/v1/config/${kind}`)))
@@ -34,7 +35,36 @@ export async function agentEntries(client: AgentClient): Promise<AgentEntries> {
   const services = Object.keys(await read<Record<string, string[]>>('/v1/catalog/services')).filter(
     each => !each.endsWith('-sidecar-proxy'),
   )
-  return { entries: new EntrySet(entries), context: { datacenter: Config.Datacenter, defaultAction }, services }
+  return { entries: new EntrySet([...entries, ...more]), context: { datacenter: Config.Datacenter, defaultAction }, services }
+}
+
+interface Listed {
+  Name: string
+  Kind?: string
+  PeerName?: string
+  ConnectedWithProxy?: boolean
+  ConnectNative?: boolean
+}
+
+/** The entries of gateways, unchecked: a certificate is read without its key. An agent answers 400 for a kind that it does not know. */
+export async function gatewayEntries(client: AgentClient): Promise<ConfigEntry[]> {
+  const read = async (kind: string) => {
+    const { status, body } = await doing('reading the entries of the agent', client.call('GET', `/v1/config/${kind}`, {}, [400]))
+    return status === 400 ? [] : (client.parse(body) as unknown[])
+  }
+  return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(read))).flat().map(each => {
+    const parsed = parseConfigEntry(each)
+    if (!parsed.ok) throw new CliError(`an entry of the agent: ${parsed.text.trim()}`)
+    return parsed.value
+  })
+}
+
+export async function registeredServices(client: AgentClient): Promise<WhatIfContext['registered']> {
+  const all = await doing('reading the services of the agent', client.json<Listed[]>('GET', '/v1/internal/ui/services'))
+  const own = all.filter(each => !each.Kind && !each.PeerName)
+  const names = (isInMesh: boolean) =>
+    own.filter(each => Boolean(each.ConnectedWithProxy || each.ConnectNative) === isInMesh).map(each => each.Name)
+  return { inMesh: names(true), outside: names(false) }
 }
 
 /** Parses an entry. `where` names its source in error messages. */

@@ -5,7 +5,7 @@ import type { EntryName } from '../mesh/explain/entry-set.ts'
 import { gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../mesh/explain/what-if.ts'
 import type { Outcome } from '../mesh/explain/outcome.ts'
 import { shown } from '../mesh/service-name.ts'
-import { agentEntries, entryOf } from './agent-entries.ts'
+import { agentEntries, entryOf, gatewayEntries, registeredServices } from './agent-entries.ts'
 import { agentCommand, checkFormat, readText, say, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
@@ -19,8 +19,11 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const [name, ...more] = args
     if (name === undefined || more.length > 0) throw new CliError('Missing the file with the change: isthmus whatif FILE')
     const { write, remove } = changeOf(parseDocument(await readText(name, context), name), name)
-    const { entries, context: cluster, services } = await agentEntries(client)
-    const found = whatIf(entries, entries.changed(write, remove), services, cluster)
+    const { entries, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
+    const after = entries.changed(write, remove)
+    const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
+    const found = whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined })
+    if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
     say(context, format === 'json' ? JSON.stringify(found.changed.map(changeView)) : changeText(found))
   })
   withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')

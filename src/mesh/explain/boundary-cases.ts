@@ -32,7 +32,7 @@ export interface BoundaryCases {
   cut: boolean
 }
 
-type Rule = Pick<RouteMatch, 'pathExact' | 'pathPrefix' | 'pathRegex' | 'header' | 'methods' | 'queryParam'> & {
+export type Rule = Pick<RouteMatch, 'pathExact' | 'pathPrefix' | 'pathRegex' | 'header' | 'methods' | 'queryParam'> & {
   jwt?: JwtRequirement | undefined
 }
 type Request = Omit<BoundaryCase, 'source' | 'destination'>
@@ -108,7 +108,7 @@ function sourcesOf(sets: readonly EntrySet[], services: readonly string[], desti
 }
 
 /** All rules that can apply to requests for a name: its routes, and the intentions of every possible target. */
-function rulesOf(sets: readonly EntrySet[], name: string): Rule[] {
+export function rulesOf(sets: readonly EntrySet[], name: string): Rule[] {
   return sets.flatMap(set => {
     const { names, rewrites } = reachedFrom(set, name)
     const routes = [...names].flatMap(each => set.router(each)?.routes ?? [])
@@ -133,7 +133,7 @@ interface Rewritten {
   to: string
 }
 
-function reachedFrom(set: EntrySet, name: string): { names: Set<string>; rewrites: Rewritten[] } {
+export function reachedFrom(set: EntrySet, name: string): { names: Set<string>; rewrites: Rewritten[] } {
   const names = new Set([name])
   const rewrites: Rewritten[] = []
   for (const each of names) {
@@ -149,14 +149,16 @@ function reachedFrom(set: EntrySet, name: string): { names: Set<string>; rewrite
   return { names, rewrites }
 }
 
-function unrewritten(rule: Rule, from: string, to: string): Rule[] {
+export function unrewritten(rule: Rule, from: string, to: string): Rule[] {
   const path = rule.pathExact || rule.pathPrefix
   if (!path?.startsWith(to)) return []
-  const original = from + path.slice(to.length)
+  const rest = path.slice(to.length)
+  // A rewrite to `/` joins the slash that follows the prefix.
+  const original = to.endsWith('/') && !from.endsWith('/') && rest !== '' ? `${from}/${rest}` : from + rest
   return [rule.pathExact ? { ...rule, pathExact: original } : { ...rule, pathPrefix: original }]
 }
 
-function requestsOf(rules: readonly Rule[], unsampled: Set<string>): Request[] {
+export function requestsOf(rules: readonly Rule[], unsampled: Set<string>): Request[] {
   const methods = methodsOf(rules)
   const found = new Map<string, Request>()
   const add = (request: Request) => found.set(JSON.stringify(request), request)
@@ -219,7 +221,7 @@ function headerFor(match: HeaderMatch, unsampled: Set<string>, miss: boolean): [
 function claimsFor({ providers }: JwtRequirement): Record<string, Claims> {
   const all = noClaims<Claims>()
   for (const { name, verifyClaims = [] } of providers) {
-    const claims = noClaims<unknown>()
+    const claims: Record<string, unknown> = all[name] ?? noClaims()
     for (const { path, value } of verifyClaims) {
       let at = claims
       for (const key of path.slice(0, -1)) at = at[key] = objectAt(at, key)

@@ -17,10 +17,16 @@ export class EntrySet implements ChainEntries {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
   }
 
-  /** Deletes first, then writes. */
+  /** Deletes first, then writes. As in the store, a new entry is the youngest: of routes that match alike, the oldest counts. */
   changed(write: readonly ConfigEntry[], remove: readonly EntryName[]): EntrySet {
     const gone = new Set(remove.map(({ kind, name }) => keyOf(kind, name)))
-    return new EntrySet([...[...this.#entries].filter(([key]) => !gone.has(key)).map(([, entry]) => entry), ...write])
+    const kept = new Map([...this.#entries].filter(([key]) => !gone.has(key)))
+    const youngest = [...kept.values()].reduce((most, { createIndex }) => Math.max(most, createIndex), 0)
+    const written = write.map((entry, i) => {
+      const createIndex = kept.get(keyOf(entry.kind, configEntryName(entry)))?.createIndex ?? youngest + 1 + i
+      return { ...entry, createIndex }
+    })
+    return new EntrySet([...kept.values(), ...written])
   }
 
   get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {

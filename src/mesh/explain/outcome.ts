@@ -22,6 +22,8 @@ import { targetName } from './why-route.ts'
 export interface OutcomeContext {
   datacenter: string
   defaultAction: 'allow' | 'deny'
+  /** True for a service that has no sidecar, and that no terminating gateway links. */
+  isUnlinked?: (service: string) => boolean
 }
 
 export interface OutcomeCall {
@@ -111,6 +113,8 @@ export class Outcomes {
     const { service, peer = '' } = target
     if (peer !== '') return this.#decidedByPeer({ service, peer })
     if (target.datacenter !== chain.datacenter) return { target: name, verdict: 'unreachable', rule: '', text: 'in another datacenter' }
+    if (this.#context.isUnlinked?.(service))
+      return { target: name, verdict: 'unreachable', rule: '', text: 'it has no sidecar, and no terminating gateway links it' }
     const { authorizer, httpLike } = this.#sidecar(service)
     const { source, request, tokens } = call
     const domain = source.peer === '' ? ownDomain : peerDomain(source.peer)
@@ -172,11 +176,11 @@ function outcomeOf(decision: Decision): Omit<TargetOutcome, 'target'> {
   return { verdict: allow ? 'allow' : 'deny', rule, ...(permission === undefined ? {} : { permission }), text: why }
 }
 
-function unreachable(text: string): Outcome {
+export function unreachable(text: string): Outcome {
   return { verdict: 'unreachable', text, route: '', targets: [] }
 }
 
-function settled(entry: string, targets: TargetOutcome[]): Outcome {
+export function settled(entry: string, targets: TargetOutcome[]): Outcome {
   const verdicts = new Set(targets.map(each => each.verdict))
   const verdict = verdicts.size === 1 ? targets[0]!.verdict : 'depends'
   const text = targets.map(each => `${each.target}: ${each.verdict} (${each.text})`).join('; ')

@@ -1,10 +1,14 @@
 /** Previews a change of config entries: the boundary cases whose outcome would change. */
-import { boundaryCases, type BoundaryCase, type CaseScope } from './boundary-cases.ts'
+import type { TerminatingGateway } from '../config/terminating-entry.ts'
+import { neverExported } from '../routing/exported.ts'
+import { edgeEntries } from './edge-gateways.ts'
+import { certificateGaps, edgeCases, EdgeOutcomes, isAffected } from './what-if-edge.ts'
+import { boundaryCases, boundaryLimits, type BoundaryCase, type CaseScope } from './boundary-cases.ts'
 import type { EntryName, EntrySet } from './entry-set.ts'
 import { nameKey } from '../service-name.ts'
 import { requestFacts } from '../routing/forwarded.ts'
 import type { Claims, TokenReader } from '../jwt.ts'
-import { Outcomes, type Outcome, type OutcomeContext } from './outcome.ts'
+import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext } from './outcome.ts'
 import { byteString } from '../match/path.ts'
 
 export interface ChangedCase {
@@ -19,21 +23,77 @@ export interface WhatIf {
   tried: number
   unsampled: string[]
   cut: boolean
+  /** What else was not tested. */
+  gaps: string[]
 }
 
-export function whatIf(before: EntrySet, after: EntrySet, services: readonly string[], context: OutcomeContext, scope?: CaseScope): WhatIf {
-  const { cases, unsampled, cut } = boundaryCases([before, after], services, scope)
-  const [then, now] = [new Outcomes(before, context), new Outcomes(after, context)]
-  const changed: ChangedCase[] = []
-  for (const call of cases) {
-    const { source, destination, method, target, headers, claims } = call
-    const request = requestFacts(method, byteString(target), headers)
-    const asked = { source, destination, request, tokens: claimsReader(claims) }
-    const [was, is] = [then.of(asked), now.of(asked)]
-    if (visibleOutcome(was) !== visibleOutcome(is)) changed.push({ call, before: was, after: is })
-  }
-  return { changed, tried: cases.length, unsampled, cut }
+export interface WhatIfContext extends OutcomeContext {
+  /** The registered services with a sidecar or native support, and the others. Without it, links of terminating gateways are ignored. */
+  registered?: { inMesh: readonly string[]; outside: readonly string[] } | undefined
 }
+
+export function whatIf(before: EntrySet, after: EntrySet, services: readonly string[], context: WhatIfContext, scope?: CaseScope): WhatIf {
+  const sets = [before, after] as const
+  const linked = sets.map(set => linkedIn(set, context))
+  const [then, now] = sets.map((set, i) => {
+    const isUnlinked = (service: string) => !linked[i]!.has(nameKey(service)) && linked[1 - i]!.has(nameKey(service))
+    return new Outcomes(set, { ...context, isUnlinked })
+  }) as [Outcomes, Outcomes]
+  const found: WhatIf = { changed: [], tried: 0, unsampled: [], cut: false, gaps: [] }
+  const unsampled = new Set<string>()
+  const reached = (i: number) => () => [...(context.registered?.inMesh ?? services), ...linked[i]!.values()]
+  const gateways = new Map(sets.flatMap(edgeEntries).map(entry => [`${entry.kind}/${nameKey(entry.name)}`, entry]))
+  for (const entry of gateways.values()) {
+    const versions = [new EdgeOutcomes(entry, before, then, reached(0)), new EdgeOutcomes(entry, after, now, reached(1))] as const
+    if (scope?.names && !isAffected(versions, scope.names)) continue
+    found.gaps.push(...certificateGaps(entry.name, versions))
+    const seen = new Set<string>()
+    for (const call of edgeCases(entry.name, versions, unsampled)) {
+      if ((found.cut = found.tried >= (scope?.maxCases ?? boundaryLimits.cases))) break
+      if (seen.size < seen.add(JSON.stringify(call)).size)
+        compare(
+          call,
+          found,
+          versions.map(each => asked => each.of(call.origin, asked)),
+        )
+    }
+    if (found.cut) break
+  }
+  const inMesh = boundaryCases(sets, [...new Set([...services, ...linked.flatMap(each => [...each.values()])])], scope)
+  for (const call of inMesh.cases) compare(call, found, [asked => then.of(asked), asked => now.of(asked)])
+  return { ...found, unsampled: [...new Set([...unsampled, ...inMesh.unsampled])], cut: found.cut || inMesh.cut }
+}
+
+function compare(call: BoundaryCase, found: WhatIf, judges: readonly ((call: OutcomeCall) => Outcome)[]): void {
+  const { source, destination, method, target, headers, claims } = call
+  const asked = { source, destination, request: requestFacts(method, byteString(target), headers), tokens: claimsReader(claims) }
+  const [before, after] = judges.map(judge => judge(asked)) as [Outcome, Outcome]
+  found.tried += 1
+  if (visibleOutcome(before) !== visibleOutcome(after)) found.changed.push({ call, before, after })
+}
+
+/** The services that only a terminating gateway leads to, by `nameKey`. */
+function linkedIn(set: EntrySet, { registered }: WhatIfContext): Map<string, string> {
+  const names = linkNames(set.all('terminating-gateway'))
+  if (registered === undefined || names.length === 0) return new Map()
+  const inMesh = new Set(registered.inMesh.map(nameKey))
+  const all = names.includes('*') ? [...names, ...registered.outside.filter(name => name !== neverExported)] : names
+  return new Map(all.filter(name => name !== '*' && !inMesh.has(nameKey(name))).map(name => [nameKey(name), name]))
+}
+
+function linkNames(entries: readonly (TerminatingGateway | undefined)[]): string[] {
+  return entries.flatMap(entry => entry?.services ?? []).map(({ name }) => name)
+}
+
+/** These decide only about the clients of ingress and API gateways. */
+export const edgeEntryKinds = [
+  'ingress-gateway',
+  'api-gateway',
+  'http-route',
+  'tcp-route',
+  'inline-certificate',
+  'file-system-certificate',
+] as const
 
 /** The services whose calls these entries decide about, by `nameKey`; undefined if that may be any. */
 export function affectedNames(before: EntrySet, after: EntrySet, changed: readonly EntryName[]): Set<string> | undefined {
@@ -41,7 +101,11 @@ export function affectedNames(before: EntrySet, after: EntrySet, changed: readon
     new Map((set.get('exported-services', 'default')?.services ?? []).map(row => [JSON.stringify(row), row.name]))
   const [then, now] = [rowsOf(before), rowsOf(after)]
   const exported = [...then, ...now].flatMap(([row, name]) => (then.has(row) && now.has(row) ? [] : name))
-  const names = changed.flatMap(({ kind, name }) => (kind === 'exported-services' ? exported : kind.startsWith('service-') ? name : '*'))
+  const names = changed.flatMap(({ kind, name }) => {
+    if (kind === 'terminating-gateway') return linkNames([before.get(kind, name), after.get(kind, name)])
+    if (edgeEntryKinds.some(each => each === kind)) return []
+    return kind === 'exported-services' ? exported : kind.startsWith('service-') ? name : '*'
+  })
   return names.includes('*') ? undefined : new Set(names.map(nameKey))
 }
 
@@ -51,8 +115,8 @@ export function requestText({ call: { method, target, headers, claims } }: Chang
 }
 
 /** What was not tested, a line for each reason. */
-export function gapsOf({ unsampled, cut }: WhatIf): string[] {
-  const lines = unsampled.map(pattern => `not tested: found no text that matches the regex ${pattern}`)
+export function gapsOf({ unsampled, cut, gaps }: WhatIf): string[] {
+  const lines = [...unsampled.map(pattern => `not tested: found no text that matches the regex ${pattern}`), ...gaps]
   return cut ? [...lines, 'incomplete: the rules need more test calls than the maximum'] : lines
 }
 

@@ -104,7 +104,8 @@ export function Review({ changes, answer: { Changed, ChangedCount, Tried, Notes 
           {Changed.map(({ Source, Destination, Request, Before, After }) => (
             <li>
               <span class="line">
-                <Name {...parseName(Source)} /> calls <Name {...parseName(Destination)} /> <code>{Request}</code>
+                <Name {...parseName(Source)} /> {Destination.includes('://') ? 'at' : 'calls'} <Name {...parseName(Destination)} />{' '}
+                <code>{Request}</code>
               </span>
               <span class="line">
                 <Status of={Before.Verdict} />

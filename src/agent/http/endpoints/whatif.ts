@@ -37,6 +37,9 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
   const services = readable([...registrations.services.values()].filter(each => each.isInMesh).map(each => each.name))
+  const others = [...registrations.services].filter(([key, { isInMesh }]) => !isInMesh && !registrations.gateways.has(key))
+  const isLinking = after.all('terminating-gateway').length + before.all('terminating-gateway').length > 0
+  const registered = { inMesh: services, outside: isLinking ? readable(others.map(([, { name }]) => name)) : [] }
   const scope = {
     names: affectedNames(before, after, [...write.map(each => ({ kind: each.kind, name: configEntryName(each) })), ...remove]),
     callersOf: (service: string) => readable(registrations.callersOf({ service, peer: '' })),
@@ -46,7 +49,7 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
     before,
     after,
     services,
-    { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy },
+    { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy, registered },
     scope,
   )
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []

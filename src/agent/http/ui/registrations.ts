@@ -12,6 +12,8 @@ class Registrations {
   readonly byNode = new Map<string, string[]>()
   /** The service behind each sidecar, by the `nameKey` of the sidecar. */
   readonly servedBy = new Map<string, string>()
+  /** Gateways of all kinds, by `nameKey`. */
+  readonly gateways = new Map<string, { name: string; kind: string }>()
   readonly #callers = new Map<string, Set<string>>()
 
   constructor(nodes: readonly (readonly [node: string, services: NodeService[]])[]) {
@@ -21,6 +23,7 @@ class Registrations {
       for (const each of services) {
         if (each.kind === 'connect-proxy') inMesh.add(nameKey(this.#addSidecar(each)))
         else names.push(each.service)
+        if (each.kind?.endsWith('-gateway')) this.gateways.set(nameKey(each.service), { name: each.service, kind: each.kind })
         if (each.connect.native) inMesh.add(nameKey(each.service))
       }
       this.byNode.set(node, names)

@@ -1,0 +1,137 @@
+/** The part of `whatif` about clients of ingress and API gateways: requests at the boundaries of hosts and rules, and their outcome by a set of entries. */
+import type { JwtRequirement } from '../config/intention-entry.ts'
+import { routeMatchOf } from '../edge/edge-routes.ts'
+import { providersOfListeners, tokenRefusal } from '../edge/edge-tokens.ts'
+import type { TokenReader } from '../jwt.ts'
+import type { EdgeListener, EdgeRule } from '../edge/listener.ts'
+import { isHttpLike } from '../protocol.ts'
+import { nameKey } from '../service-name.ts'
+import { reachedFrom, requestsOf, rulesOf, unrewritten, type BoundaryCase, type Rule } from './boundary-cases.ts'
+import { EdgeAdmission, originText, schemeOf, speaks, type AdmittedTarget, type Origin } from './edge-admission.ts'
+import { listenersIn, servicesBehind, sourcesIn, type EdgeEntry } from './edge-gateways.ts'
+import { listenerText, tokensText } from './edge-text.ts'
+import type { EntrySet } from './entry-set.ts'
+import { settled, unreachable, type Outcome, type OutcomeCall, type Outcomes, type TargetOutcome } from './outcome.ts'
+
+/** Its destination is the text of `origin`. */
+export type EdgeCase = BoundaryCase & { origin: Origin }
+
+/** One gateway by one set of entries. Without its entry it has no listener. */
+export class EdgeOutcomes {
+  readonly entries: EntrySet
+  readonly listeners: readonly EdgeListener[]
+  readonly #outcomes: Outcomes
+  readonly #admissions = new Map<number | undefined, EdgeAdmission>()
+
+  constructor({ kind, name }: EdgeEntry, entries: EntrySet, outcomes: Outcomes, services: () => readonly string[]) {
+    const entry = entries.get(kind, name)
+    this.entries = entries
+    this.listeners = entry ? listenersIn(entries, entry, services) : []
+    this.#outcomes = outcomes
+    for (const each of this.listeners) this.#admissions.set(each.port, new EdgeAdmission(each))
+  }
+
+  of(origin: Origin, call: OutcomeCall): Outcome {
+    const admission = this.#admissions.get(origin.port)
+    if (admission === undefined) return unreachable(`the gateway has no listener on port ${origin.port}`)
+    const { listener } = admission
+    if (!speaks(listener, origin.scheme)) return unreachable(`${listenerText(listener)} does not speak ${origin.scheme}`)
+    if (listener.tls?.certificates.length === 0) return unreachable(`${listenerText(listener)} has no certificate`)
+    const admitted = admission.admit(origin, call.request)
+    if (admitted.result === 'redirect') return unreachable('the listener redirects to HTTPS')
+    if (admitted.result === 'bad-path') return unreachable('the path is malformed')
+    if (admitted.result !== 'routed' || admitted.targets.length === 0) return unreachable('no rule of the gateway leads it to a service')
+    const status = tokenRefusal(admitted.needed, call.tokens)
+    if (status !== undefined) return { ...unreachable(`the gateway asks for ${tokensText(admitted.needed)}`), verdict: 'deny' }
+    const tokens = admitted.needed.length === 0 ? call.tokens : this.#passed(call.tokens)
+    return settled(
+      admitted.rule.entry,
+      admitted.targets.flatMap(each => this.#targets(each, listener, { ...call, tokens })),
+    )
+  }
+
+  /** The gateway removes a token that it has read, unless its provider says to forward it. */
+  #passed(tokens: TokenReader | undefined): TokenReader {
+    const isRemoved = (name: string) => {
+      const entry = providersOfListeners(this.listeners).includes(name) ? this.entries.get('jwt-provider', name) : undefined
+      const locations = entry?.locations ?? []
+      return locations.length > 0 && locations.every(({ header }) => header !== undefined && header.forward !== true)
+    }
+    return { claims: name => (isRemoved(name) ? undefined : tokens?.claims(name)) }
+  }
+
+  #targets({ service, request }: AdmittedTarget, listener: EdgeListener, call: OutcomeCall): TargetOutcome[] {
+    const fails = (text: string): TargetOutcome[] => [{ target: service, verdict: 'unreachable', rule: '', text }]
+    if (request === undefined) return fails('the rewritten path is malformed')
+    const protocol = sourcesIn(this.entries).protocolOf(service)
+    if (isHttpLike(protocol) !== (listener.protocol === 'http')) return fails(`its protocol ${protocol} does not fit the listener`)
+    const { targets, text } = this.#outcomes.of({ ...call, destination: { service, peer: '' }, request })
+    return targets.length > 0 ? targets : fails(text)
+  }
+}
+
+/** Whether its listeners differ, or lead to one of the services with these `nameKey`s. */
+export function isAffected(versions: readonly [EdgeOutcomes, EdgeOutcomes], names: ReadonlySet<string>): boolean {
+  const reaches = ({ entries, listeners }: EdgeOutcomes) =>
+    servicesBehind(listeners).some(service => [...reachedFrom(entries, service).names].some(name => names.has(nameKey(name))))
+  return JSON.stringify(versions[0].listeners) !== JSON.stringify(versions[1].listeners) || versions.some(reaches)
+}
+
+/** May repeat a case. */
+export function* edgeCases(gateway: string, versions: readonly EdgeOutcomes[], unsampled: Set<string>): Iterable<EdgeCase> {
+  const sets = versions.map(each => each.entries)
+  const all = versions.flatMap(each => each.listeners)
+  for (const listener of all) {
+    const [scheme, port] = [schemeOf(listener), listener.port]
+    // A listener that redirects has no hosts, and a wildcard takes over the requests of a host that is removed.
+    const hosts = all.filter(each => each.port === port).flatMap(each => each.hosts)
+    for (const { name, rules } of hosts) {
+      const origin = { scheme, port, host: exampleOf(name) }
+      const call = { source: { service: gateway, peer: '' }, destination: { service: originText(origin), peer: '' }, origin }
+      const ruleSets = scheme === 'tcp' ? [[]] : rules.map(rule => boundariesOf(rule, sets))
+      for (const each of ruleSets) for (const request of requestsOf(each, unsampled)) yield { ...call, ...request }
+    }
+  }
+}
+
+function exampleOf(host: string): string {
+  return host === '*' ? 'any-host' : host.replace(/:\d+$/, '').replace(/^\*/, 'any').replace(/\*$/, 'consul')
+}
+
+/** The rule itself, and within it each route and permission of its services, with the path as a client sends it. */
+function boundariesOf({ match, targets, jwt = [] }: EdgeRule, sets: readonly EntrySet[]): Rule[] {
+  const withTokens = (more?: JwtRequirement) => {
+    const providers = [...jwt, more].flatMap(each => each?.providers ?? [])
+    return providers.length > 0 ? { providers } : undefined
+  }
+  const own: Rule = { ...routeMatchOf(match), jwt: withTokens() }
+  const within = targets.flatMap(({ service, rewrite }) =>
+    rulesOf(sets, service).flatMap((rule): Rule[] => {
+      const hasPath = Boolean(rule.pathExact || rule.pathPrefix || rule.pathRegex)
+      const from = match.path.value
+      const paths = !hasPath ? [own] : rewrite === undefined ? [rule] : [own, ...unrewritten(rule, from, rewrite)]
+      return paths.map(({ pathExact, pathPrefix, pathRegex }) => ({
+        ...rule,
+        pathExact,
+        pathPrefix,
+        pathRegex,
+        jwt: withTokens(rule.jwt),
+        header: [...(own.header ?? []), ...(rule.header ?? [])],
+        queryParam: [...(own.queryParam ?? []), ...(rule.queryParam ?? [])],
+      }))
+    }),
+  )
+  return [own, ...within]
+}
+
+/** Config entries do not tell for which hosts a certificate is. */
+export function certificateGaps(gateway: string, [before, after]: readonly [EdgeOutcomes, EdgeOutcomes]): string[] {
+  return after.listeners.flatMap(({ port, tls }) => {
+    const former = before.listeners.find(each => each.port === port)?.tls?.certificates ?? []
+    const kept = new Set(tls?.certificates.map(each => JSON.stringify(each)))
+    const isOther = kept.size > 0 && former.some(each => !kept.has(JSON.stringify(each)))
+    return isOther
+      ? [`not tested: port ${port} of ${gateway} loses or replaces a certificate; clients refuse one that is not for their host`]
+      : []
+  })
+}

@@ -139,11 +139,13 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   }
 }
 
-function* ofApp({ traffic, failures }: ServiceRows): Generator<Found> {
+function* ofApp({ traffic: all, failures, isEdge }: ServiceRows): Generator<Found> {
+  // The errors and delays of the services behind a gateway are reported for these.
+  const traffic = isEdge ? { ...all, errors: 0 } : all
   const { service, kind } = traffic
   if (kind !== 'sidecar') return
   const advice = 'Its own sidecar measures this: look at the app and at what it calls.'
-  if (isSlow(traffic)) yield { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
+  if (!isEdge && isSlow(traffic)) yield { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
   // The sidecar has accepted the connections that it cannot pass on.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   if (share > problemLimits.errorShare) {
@@ -175,10 +177,11 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
   }
 }
 
-function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures }: ServiceRows): Generator<Found> {
+function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows): Generator<Found> {
   for (const each of upstreams) {
     const destination = qualifiedName(each)
-    const { peer, requests, connections } = each
+    const { requests, connections } = each
+    const peer = each.peer || (redirects.get(each.service) ?? '')
     const known = failures.upstreams.get(destination)!
     const calls =
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }

@@ -1,5 +1,6 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
+import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
@@ -10,7 +11,14 @@ import {
   type ProxyCondition,
   type ServiceTraffic,
 } from '../../mesh/traffic-summary.ts'
-import { proxyKey, reportLimits, type HeardProxies, type RefusedProxy, type TrafficReport } from '../../wire/traffic-report.ts'
+import {
+  proxyKey,
+  reportLimits,
+  type CallCounts,
+  type HeardProxies,
+  type RefusedProxy,
+  type TrafficReport,
+} from '../../wire/traffic-report.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
@@ -37,6 +45,10 @@ export interface ServiceRows {
   closed: ClosedUpstream[]
   /** Qualified names of the denied callers for which an intention has permissions. */
   withPermissions: Set<string>
+  /** An ingress or API gateway. Its own figures include those of its upstreams. */
+  isEdge: boolean
+  /** By local upstream: the peer to which its resolver sends all calls. */
+  redirects: Map<string, string>
 }
 
 export interface TrafficRows {
@@ -58,6 +70,7 @@ interface Group {
   proxies: ProxyCondition[]
   reports: TrafficReport[]
   closed: ClosedUpstream[]
+  isEdge?: boolean
 }
 
 export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
@@ -72,6 +85,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
     const group = entryOf(groups, `${names.kind} ${nameKey(names.service)}`, () => ({ proxies: [], reports: [], closed: [] }))
     group.proxies.push(proxyRow(names, instance, heard, scene))
     for (const { report } of heard?.reports.values() ?? []) group.reports.push(report)
+    if (isEdgeKind(instance?.service.kind)) group.isEdge = true
     if (instance) group.closed.push(...closedUpstreams(instance, tables, peerings))
   }
   for (const instance of registeredProxies(tables)) add(proxyNames(instance.node.node, instance.service), instance)
@@ -126,17 +140,25 @@ function proxyRow(
 }
 
 /** Also adds the calls to peers to `toPeers`. */
-function serviceRows({ proxies, reports, closed }: Group, tables: Tables, by: Authorizer, toPeers: Map<string, RateSum>): ServiceRows {
+function serviceRows(
+  { proxies, reports, closed, isEdge = false }: Group,
+  tables: Tables,
+  by: Authorizer,
+  toPeers: Map<string, RateSum>,
+): ServiceRows {
   const { service, kind } = proxies[0]!
   const inbound = new RateSum()
   const upstreams = new Map<string, { service: string; peer: string; sum: RateSum }>()
+  const redirects = new Map<string, string>()
   for (const report of reports) {
     inbound.add(report.inbound, report)
     for (const each of report.upstreams) {
+      if (isEdge) inbound.add(asReceived(each), report)
       if (!mayRead(by, each)) continue
       entryOf(upstreams, qualifiedName(each), () => ({ service: each.service, peer: each.peer, sum: new RateSum() })).sum.add(each, report)
       // A gateway passes on what a sidecar has counted.
-      if (each.peer !== '' && kind === 'sidecar') entryOf(toPeers, each.peer, () => new RateSum()).add(each, report)
+      const peer = kind === 'sidecar' ? each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables)) : ''
+      if (peer !== '') entryOf(toPeers, peer, () => new RateSum()).add(each, report)
     }
   }
   const traffic: ServiceTraffic = {
@@ -164,7 +186,19 @@ function serviceRows({ proxies, reports, closed }: Group, tables: Tables, by: Au
     failures: { inbound: failuresOf(inbound), upstreams: new Map([...upstreams].map(([name, { sum }]) => [name, failuresOf(sum)])) },
     closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [qualifiedName(each), each])).values()],
     withPermissions: new Set(traffic.deniedCallers.filter(each => hasPermissions(each, service, tables)).map(qualifiedName)),
+    isEdge,
+    redirects,
   }
+}
+
+/** A dial stands for a connection of a client only if the protocol has no requests. */
+function asReceived({ requests, errors, clientErrors, buckets, connections }: CallCounts): CallCounts {
+  return { requests, errors, clientErrors, buckets, connections: requests === 0 ? connections : 0, failedConnections: 0 }
+}
+
+function redirectOf(service: string, tables: Tables): string {
+  const isRouted = tables.configEntry('service-router', service).value ?? tables.configEntry('service-splitter', service).value
+  return isRouted ? '' : (tables.configEntry('service-resolver', service).value?.redirect?.peer ?? '')
 }
 
 /** If so, and the default has decided, none of the permissions has matched. */

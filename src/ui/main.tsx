@@ -6,6 +6,7 @@ import { theme, token, useValue } from './live/state.ts'
 import { outage, useView } from './live/views.ts'
 import { AccessPage } from './pages/access.tsx'
 import { ConfigPage } from './pages/config.tsx'
+import { GatewaysPage } from './pages/gateways.tsx'
 import { IntentionsPage } from './pages/intentions.tsx'
 import { KeyPage, KeysPage } from './pages/keys.tsx'
 import { NodePage, NodesPage } from './pages/nodes.tsx'
@@ -25,6 +26,7 @@ import { messageOf, showInvisibleCharacters } from './text.ts'
 const sections: { title: string; icon: IconName; pages: Record<string, FunctionComponent<Route>> }[] = [
   { title: 'Overview', icon: 'overview', pages: { '': OverviewPage } },
   { title: 'Services', icon: 'services', pages: { services: ServicesPage, service: ServicePage } },
+  { title: 'Gateways', icon: 'gateways', pages: { gateways: GatewaysPage } },
   { title: 'Nodes', icon: 'nodes', pages: { nodes: NodesPage, node: NodePage } },
   { title: 'Peers', icon: 'peers', pages: { peers: PeersPage, peer: PeerPage } },
   { title: 'Intentions', icon: 'intentions', pages: { intentions: IntentionsPage } },

@@ -20,6 +20,8 @@ export interface Views {
   services: ServiceRow[]
   instances: InstanceRow[]
   topology: TopologyView
+  gateways: GatewayRow[]
+  gateway: GatewayView | null
   chain: CompiledChain
   nodes: NodeRow[]
   node: NodeView | null
@@ -43,6 +45,8 @@ const endpointsOf: Record<ViewName, string[]> = {
   services: ['/v1/catalog/services', '/v1/internal/ui/services'],
   instances: ['/v1/health/service/'],
   topology: ['/v1/internal/ui/service-topology/'],
+  gateways: ['/v1/config/', '/v1/catalog/services', '/v1/internal/ui/services'],
+  gateway: ['/v1/config/', '/v1/catalog/gateway-services/'],
   chain: ['/v1/discovery-chain/'],
   nodes: ['/v1/catalog/nodes', '/v1/internal/ui/nodes'],
   node: ['/v1/catalog/node/', '/v1/health/node/', '/v1/internal/ui/node/'],
@@ -174,6 +178,12 @@ export interface Neighbour extends ServiceName {
   isPerRequest: boolean
   /** Where the request is routed, if not only to the service of that name. */
   targets: string[]
+  /** The kind of a caller that is an ingress or API gateway. */
+  gateway?: string
+  /** The name by which that gateway calls, if it is not that of the service. */
+  calls?: string
+  /** The terminating gateways through which an upstream is called. */
+  exits?: string[]
 }
 
 export interface TopologyView {
@@ -181,6 +191,70 @@ export interface TopologyView {
   upstreams: Neighbour[]
   /** Neighbours beyond the limit. */
   omitted: number
+  /** The terminating gateways through which the service is called. */
+  exits: string[]
+}
+
+export interface GatewayRow extends Row {
+  kind: string
+  instances: number
+  healthy: number
+  status: AggregateStatus
+  ports: number[]
+  /** How many it leads to. */
+  services: number
+  faults: number
+}
+
+export interface GatewayView {
+  kind: string
+  hasEntry: boolean
+  /** The token may not read routes. */
+  hidesRoutes: boolean
+  listeners: ListenerView[]
+  conditions: ConditionRow[]
+  links: LinkRow[]
+}
+
+export interface ListenerView {
+  port: number
+  scheme: 'http' | 'https' | 'tcp'
+  /** The names of those that exist; null without TLS. */
+  certificates: string[] | null
+  /** 0 unless it redirects to HTTPS. */
+  redirectPort: number
+  rules: RuleRow[]
+  /** Rules beyond the limit. */
+  omitted: number
+}
+
+export interface RuleRow {
+  host: string
+  /** As in `http-route/shop[0]`. */
+  entry: string
+  match: string
+  /** Those that a request needs; empty for none. */
+  tokens: string
+  /** A request to ask `why` about. */
+  example: { method: string; path: string }
+  targets: { service: string; percent: number; rewrite: string }[]
+}
+
+/** A status condition of the entry with this kind and name. */
+export interface ConditionRow {
+  kind: string
+  name: string
+  type: string
+  isFault: boolean
+  message: string
+}
+
+export interface LinkRow {
+  service: string
+  hasTls: boolean
+  sni: string
+  instances: number
+  healthy: number
 }
 
 export interface PeerRow extends Row {

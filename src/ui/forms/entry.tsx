@@ -15,6 +15,10 @@ const templates: Record<string, object> = {
   'service-resolver': { Failover: { '*': { Targets: [{ Peer: '' }] } } },
   'proxy-defaults': { Name: 'global', Config: { protocol: 'http' } },
   'jwt-provider': { Issuer: '', JSONWebKeySet: { Local: { JWKS: '' } } },
+  'api-gateway': { Listeners: [{ Name: 'http', Port: 8080, Protocol: 'http' }] },
+  'http-route': { Parents: [{ Name: '' }], Rules: [{ Matches: [{ Path: { Match: 'prefix', Value: '/' } }], Services: [{ Name: '' }] }] },
+  'ingress-gateway': { Listeners: [{ Port: 8080, Protocol: 'http', Services: [{ Name: '', Hosts: [''] }] }] },
+  'terminating-gateway': { Services: [{ Name: '' }] },
   mesh: { Name: 'mesh', Peering: { PeerThroughMeshGateways: false } },
 }
 

@@ -79,6 +79,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
     >
       <div class="fields">
         <ServiceField
+          withEdges
           label="Caller"
           required
           disabled={!!stored}

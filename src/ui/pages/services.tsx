@@ -1,6 +1,7 @@
 /** The list of services, local and imported, and the frame of one service's page. */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ServiceRow } from '../../wire/ui-views.ts'
+import { editEntry } from '../forms/entry.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { useView } from '../live/views.ts'
@@ -8,14 +9,16 @@ import { Card, Empty, Page, Show, Tabs } from '../parts/page.tsx'
 import { healthRank, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { href, serviceHref, type Route } from '../route.ts'
-import { counted, isSame, label, nameText, number } from '../text.ts'
+import { counted, gatewayLabel, isSame, nameText, number } from '../text.ts'
 import { ExportsCard } from './exports.tsx'
+import { Gateway } from './gateways.tsx'
 import { InstanceTable } from './instances.tsx'
 import { IntentionTable } from './intentions.tsx'
 import { Routing } from './routing.tsx'
 import { Topology } from './topology.tsx'
 
-const kindText = ({ kind, peer }: ServiceRow) => (peer ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? label(kind) : 'No sidecar')
+const kindText = ({ kind, peer }: ServiceRow) =>
+  peer ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? gatewayLabel(kind) : 'No sidecar'
 
 export function ServicesPage() {
   return (
@@ -54,14 +57,27 @@ export function ServicesPage() {
   )
 }
 
+const gatewayTabs: Record<string, string[]> = {
+  'api-gateway': ['Listeners', 'Topology', 'Instances', 'Intentions'],
+  'ingress-gateway': ['Listeners', 'Topology', 'Instances', 'Intentions'],
+  'terminating-gateway': ['Linked services', 'Instances'],
+  'mesh-gateway': ['Instances', 'Topology'],
+}
+
 export function ServicePage({ get }: Route) {
   const self: ServiceName = { service: get('name'), peer: get('peer') }
   const { service, peer } = self
   const instances = useView('instances', { name: service, peer })
-  const tabs = peer ? ['Topology', 'Instances'] : ['Topology', 'Instances', 'Routing', 'Intentions', 'Exports']
-  const tab = tabs.includes(get('tab')) ? get('tab') : 'Topology'
+  const asGateway = useView('gateway', { name: service })
+  const gateway = peer ? undefined : asGateway.value
+  const tabs = peer
+    ? ['Topology', 'Instances']
+    : (gatewayTabs[gateway?.kind ?? ''] ?? ['Topology', 'Instances', 'Routing', 'Intentions', 'Exports'])
+  const isKnown = peer !== '' || gateway !== undefined || asGateway.error !== undefined
+  const tab = tabs.includes(get('tab')) ? get('tab') : tabs[0]!
   const about = (
     <>
+      {gateway && <span class="tag">{gatewayLabel(gateway.kind)}</span>}
       {Object.keys(healthRank).map(status => {
         const count = instances.value?.filter(each => each.status === status).length ?? 0
         return (
@@ -80,7 +96,20 @@ export function ServicePage({ get }: Route) {
       )}
     </>
   )
-  const actions = (
+  const actions = gateway ? (
+    <>
+      {tabs.includes('Listeners') && (
+        <a class="button" href={href('why', { source: service })}>
+          Explain a request
+        </a>
+      )}
+      {gateway.kind !== 'mesh-gateway' && (
+        <button type="button" onClick={() => editEntry(gateway.kind, service)}>
+          Edit entry
+        </button>
+      )}
+    </>
+  ) : (
     <>
       <a class="button" href={href('why', { destination: nameText(self) })}>
         Explain a call
@@ -90,10 +119,17 @@ export function ServicePage({ get }: Route) {
       </button>
     </>
   )
+  if (!isKnown) return <p class="loading">Loading…</p>
   return (
-    <Page title={nameText(self)} above={[['Services', href('services')]]} about={about} actions={actions}>
+    <Page
+      title={nameText(self)}
+      above={[gateway ? ['Gateways', href('gateways')] : ['Services', href('services')]]}
+      about={about}
+      actions={actions}
+    >
       <Tabs tabs={tabs} current={tab} href={each => serviceHref(self, each)} />
-      {tab === 'Topology' && <Topology {...self} />}
+      {gateway && (tab === 'Listeners' || tab === 'Linked services') && <Gateway name={service} {...gateway} />}
+      {tab === 'Topology' && <Topology {...self} isEdge={tabs.includes('Listeners')} />}
       {tab === 'Instances' && (
         <div class="card">
           <Show view={instances}>{rows => <InstanceTable rows={rows} of={peer ? 'import' : 'service'} />}</Show>

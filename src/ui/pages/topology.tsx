@@ -8,7 +8,7 @@ import { Card, Facts, Show } from '../parts/page.tsx'
 import { Name, ServiceLink, Status, toneOf } from '../parts/status.tsx'
 import { BadRate, callRate, hasTraffic, Problems, RatesLine, type Rates, type ServiceTraffic } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
-import { duration, isSame, nameText, rate } from '../text.ts'
+import { duration, gatewayLabel, isSame, nameText, rate } from '../text.ts'
 
 /** Callers whose figures are asked for. */
 const maxMeasured = 19
@@ -22,16 +22,18 @@ interface Link {
   denied: number
 }
 
-export function Topology(self: ServiceName) {
+export function Topology({ isEdge, ...self }: ServiceName & { isEdge: boolean }) {
   return (
-    <Show view={useView('topology', { name: self.service, peer: self.peer })}>{topology => <Picture self={self} {...topology} />}</Show>
+    <Show view={useView('topology', { name: self.service, peer: self.peer })}>
+      {topology => <Picture self={self} isEdge={isEdge} {...topology} />}
+    </Show>
   )
 }
 
 const isOf = (row: { Service: string; Peer: string }, name: ServiceName) => isSame(row.Service, name.service) && row.Peer === name.peer
 const verdictOf = ({ verdict, isPerRequest }: Neighbour) => (isPerRequest && verdict !== 'unreachable' ? 'depends' : verdict)
 
-function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: ServiceName }) {
+function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyView & { self: ServiceName; isEdge: boolean }) {
   const local = callers.filter(each => each.peer === '').slice(0, maxMeasured)
   const traffic = useView('traffic', { name: [self, ...local].map(each => each.service) }).value
   const trafficOf = ({ service, peer }: ServiceName) => traffic?.Services.find(each => peer === '' && isSame(each.Service, service))
@@ -53,7 +55,10 @@ function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: S
   const unnamed = (own?.DeniedCallers ?? [])
     .filter(each => each.Service !== '' && !callers.some(caller => isOf(each, caller)))
     .map((each): Neighbour => ({ service: each.Service, peer: each.Peer, verdict: 'deny', isPerRequest: false, targets: [] }))
-  const [inbound, outbound] = [[...unnamed, ...callers].map(each => link(each, each, self)), upstreams.map(each => link(each, self, each))]
+  const [inbound, outbound] = [
+    [...unnamed, ...callers].map(each => link(each, each, each.calls ? { service: each.calls, peer: '' } : self)),
+    upstreams.map(each => link(each, self, each)),
+  ]
   const boxes = (side: string, links: Link[], none: string) =>
     links.length === 0
       ? [{ id: side, class: 'absent', content: none }]
@@ -62,6 +67,7 @@ function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: S
     const tone = toneOf(verdictOf(other))
     return { from, to, tone, isDashed: tone === 'bad', share: measured.some(hasTraffic) ? 0.4 : 0 }
   }
+  const entrances = exits.length > 0 ? exits.map(name => `exit ${name}`) : ['self']
   const problems = traffic?.Problems.filter(each => isSame(each.Service, nameText(self)) || isSame(each.Destination, nameText(self))) ?? []
   return (
     <>
@@ -76,7 +82,8 @@ function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: S
       >
         <Graph
           columns={[
-            { title: 'Callers', boxes: boxes('in ', inbound, 'No known callers') },
+            { title: 'Callers', boxes: boxes('in ', inbound, isEdge ? 'Clients outside the mesh' : 'No known callers') },
+            ...(exits.length > 0 ? [{ title: 'Way out of the mesh', boxes: exits.map(exitBox) }] : []),
             {
               title: 'This service',
               boxes: [
@@ -95,7 +102,8 @@ function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: S
             { title: 'Upstreams', boxes: boxes('out ', outbound, self.peer ? `Known only to ${self.peer}` : 'No upstreams') },
           ]}
           edges={[
-            ...inbound.map(each => edge(each, `in ${nameText(each.other)}`, 'self')),
+            ...inbound.flatMap(each => entrances.map(to => edge(each, `in ${nameText(each.other)}`, to))),
+            ...exits.map((name): Edge => ({ from: `exit ${name}`, to: 'self', tone: 'neutral' })),
             ...outbound.map(each => edge(each, 'self', `out ${nameText(each.other)}`)),
           ]}
         />
@@ -103,6 +111,16 @@ function Picture({ self, callers, upstreams, omitted }: TopologyView & { self: S
       {own && <Figures {...own} />}
     </>
   )
+}
+
+function exitBox(service: string) {
+  const content = (
+    <>
+      <ServiceLink service={service} peer="" />
+      <span class="hint">Terminating gateway</span>
+    </>
+  )
+  return { id: `exit ${service}`, content }
 }
 
 function NeighbourBox({ other, source, destination, measured, denied }: Link) {
@@ -117,6 +135,13 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
         {other === source && other.peer ? <Name {...other} /> : <ServiceLink {...other} />}
         <Status of={verdict}>{other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}</Status>
       </span>
+      {other.gateway && (
+        <span class="hint">
+          {gatewayLabel(other.gateway)}
+          {other.calls && `, calls ${other.calls}`}
+        </span>
+      )}
+      {Boolean(other.exits?.length) && <span class="hint">Through the terminating gateway {other.exits!.join(', ')}</span>}
       {other.targets.length > 0 && <span class="hint">Routed to {other.targets.join(', ')}</span>}
       {measured.map(each => (
         <span class="line">
@@ -131,7 +156,7 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
             Why
           </a>
         )}
-        {destination.peer === '' && (
+        {destination.peer === '' && !other.calls && (
           <button
             type="button"
             class="link"

@@ -1,5 +1,6 @@
 /** The callers and upstreams of a service, including those of peers. Each call is judged by the code of `whatif`. */
 import { compareText } from '../../../lib/order.ts'
+import { servicesBehind } from '../../../mesh/explain/edge-gateways.ts'
 import { EntrySet } from '../../../mesh/explain/entry-set.ts'
 import { Outcomes } from '../../../mesh/explain/outcome.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
@@ -8,8 +9,11 @@ import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import type { Neighbour, TopologyView } from '../../../wire/ui-views.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
+import { VisibleGateways } from './gateway-views.ts'
 import { readRegistrations, upstreamsOf } from './registrations.ts'
 import type { ViewCall } from './view.ts'
+
+type Caller = Pick<Neighbour, 'service' | 'peer' | 'gateway' | 'calls'>
 
 /** On each side. */
 const maxNeighbours = 100
@@ -26,19 +30,35 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     const isRouted = names.some(each => !isSameName(each, shown(destination)))
     return { verdict, isPerRequest: isPerRequest(entries, source, destination), targets: isRouted ? names : [] }
   }
-  const visible = (names: ServiceName[]) => {
+  const visible = <Name extends ServiceName>(names: Name[]) => {
     const distinct = [...new Map(names.map(each => [nameKey(shown(each)), each])).values()]
     const sees = ({ service, peer }: ServiceName) => peer !== '' || service === '*' || caller.may('service', 'read', service)
     return caller
       .only(distinct, sees)
       .sort((a, b) => Number(a.service === '*') - Number(b.service === '*') || compareText(shown(a), shown(b)))
   }
-  const callers = visible(callersOf(self, call, reads))
+  const gateways = new VisibleGateways(call, reads)
+  const edges = gateways.edges().map(entry => ({ entry, services: servicesBehind(gateways.listeners(entry)) }))
+  const leadsHere = (service: string) =>
+    caller.may('service', 'read', service) &&
+    judge({ service: '*', peer: '' }, { service, peer: '' }).targets.some(each => isSameName(each.replace(/ \(.*\)/, ''), shown(self)))
+  const entrances = edges.flatMap(({ entry, services }): Caller[] => {
+    const gateway = { service: entry.name, peer: '', gateway: entry.kind }
+    if (self.peer === '' && services.some(each => isSameName(each, self.service))) return [gateway]
+    const calls = services.find(leadsHere)
+    return calls === undefined ? [] : [{ ...gateway, calls }]
+  })
+  const callers = visible<Caller>([...callersOf(self, call, reads), ...entrances])
+  const exitsOf = ({ service, peer }: ServiceName) => (peer === '' ? gateways.exitsOf(service) : [])
+  const behind = edges.flatMap(({ entry, services }) => (self.peer === '' && isSameName(entry.name, self.service) ? services : []))
   const sidecars = self.peer === '' ? reads.read(agent.tables.connectInstances(self.service)) : []
-  const upstreams = visible(sidecars.flatMap(each => upstreamsOf(each.service)))
+  const upstreams = visible([...sidecars.flatMap(each => upstreamsOf(each.service)), ...behind.map(service => ({ service, peer: '' }))])
   return {
-    callers: callers.slice(0, maxNeighbours).map(each => ({ ...each, ...judge(each, self) })),
-    upstreams: upstreams.slice(0, maxNeighbours).map(each => ({ ...each, ...judge(self, each) })),
+    callers: callers
+      .slice(0, maxNeighbours)
+      .map(each => ({ ...each, ...judge(each, each.calls === undefined ? self : { service: each.calls, peer: '' }) })),
+    upstreams: upstreams.slice(0, maxNeighbours).map(each => ({ ...each, ...judge(self, each), exits: exitsOf(each) })),
+    exits: exitsOf(self),
     omitted: Math.max(0, callers.length - maxNeighbours) + Math.max(0, upstreams.length - maxNeighbours),
   }
 }

@@ -16,6 +16,7 @@ import { everythingRead, whyReport } from '../endpoints/why.ts'
 import { badRequest } from '../errors.ts'
 import type { Query } from '../request.ts'
 import { healthView, instanceRows, nodeRows, nodeView, serviceRows } from './catalog-views.ts'
+import { gatewayRows, gatewayView } from './gateway-views.ts'
 import { topologyView } from './topology-view.ts'
 import type { View, ViewCall } from './view.ts'
 
@@ -55,6 +56,8 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
   services: { hasRows: true, read: serviceRows },
   instances: { hasRows: true, read: instanceRows },
   topology: { needs: readsService, read: topologyView },
+  gateways: { hasRows: true, read: gatewayRows },
+  gateway: { needs: readsService, read: gatewayView },
   chain: {
     needs: readsService,
     read: ({ agent: { config, ca }, unfiltered, query }, reads) =>

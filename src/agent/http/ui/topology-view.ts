@@ -40,6 +40,7 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   const gateways = new VisibleGateways(call, reads)
   const edges = gateways.edges().map(entry => ({ entry, services: servicesBehind(gateways.listeners(entry)) }))
   const leadsHere = (service: string) =>
+    (entries.router(service) ?? entries.splitter(service) ?? entries.resolver(service)) !== undefined &&
     caller.may('service', 'read', service) &&
     judge({ service: '*', peer: '' }, { service, peer: '' }).targets.some(each => isSameName(each.replace(/ \(.*\)/, ''), shown(self)))
   const entrances = edges.flatMap(({ entry, services }): Caller[] => {

@@ -154,14 +154,16 @@ t.test('calls', async t => {
     await until(async () => (await converse(db(), 'ping')).heard !== '')
   })
 
-  await t.test('a caller that waits in silence is let through when an intention allows it, and hears the app to its end', async () => {
+  await t.test('a denied caller that waits for a greeting is disconnected; once allowed, it hears the app to its end', async () => {
     scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [] }]])
     await until(async () => (await converse(db(), 'ping')).heard === '')
-    const socket = await open(db())
-    await new Promise(resolve => setTimeout(resolve, 100))
-    const greeted = hears(socket, 'hello from db\n')
+    const waiting = (await open(db())).on('error', () => {}).resume()
+    await until(() => waiting.readableEnded || waiting.destroyed)
+    waiting.destroy()
     scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [source('web', 'allow', 'partner-east', 'db')] }]])
-    await greeted
+    await until(async () => (await converse(db(), 'ping')).heard !== '')
+    const socket = await open(db())
+    await hears(socket, 'hello from db\n')
     const app = [...scene.dbApp.sockets].at(-1)!
     app.unpipe(app)
     app.resume().once('end', () => setTimeout(() => app.end('late'), 50))

@@ -1,6 +1,6 @@
 /**
  * Serves an inbound connection of a service without requests (protocol tcp): the intentions allow or deny the connection as a whole. An
- * allowed caller is connected to the app at once, because either side may speak first.
+ * allowed caller is connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
  */
 import type { TLSSocket } from 'node:tls'
 import type { Decision } from '../../mesh/authorize.ts'
@@ -12,8 +12,8 @@ import type { AppDialer } from './app-dialer.ts'
 import type { OutsideService } from './outside-service.ts'
 import type { RecordedConnection } from '../records/request-record.ts'
 
-/** A denied caller that sends nothing is disconnected after this time. */
-const deniedIdleMs = 60_000
+/** How long the bytes of a denied caller are discarded. Unread bytes would turn the end of its connection into a reset. */
+const deniedLingerMs = 1000
 
 export interface InboundTcpOptions {
   binding: () => SidecarBinding | undefined
@@ -32,7 +32,6 @@ export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): 
   const record = options.connection.recordAtClose()
   const authorize = () => (record.decision = options.authorize())
   let tunnel: Tunnel | undefined
-  let state: 'denied' | 'dialing' | 'open' = 'denied'
   const dialApp = async () => {
     const dialed = await dialer.dial(binding()!.plan.self, callerUri)
     if (dialed?.ok) return dialed.stream
@@ -40,10 +39,7 @@ export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): 
     return undefined
   }
   const connect = async () => {
-    state = 'dialing'
     options.allowed.count += 1
-    socket.off('data', onDeniedData)
-    socket.off('end', onDeniedEnd)
     socket.pause()
     socket.setTimeout(0)
     const stream = await (outside ? outside.dial(record) : dialApp())
@@ -52,26 +48,19 @@ export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): 
       socket.destroy()
       return
     }
-    state = 'open'
     tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
   }
-  const onDeniedData = () => {
-    options.countDecision(authorize())
-    socket.end()
-    socket.destroySoon()
-  }
-  const onDeniedEnd = () => socket.end()
-  if (authorize().allow) void connect()
+  const decision = authorize()
+  if (decision.allow) void connect()
   else {
-    socket.once('data', onDeniedData)
-    socket.once('end', onDeniedEnd)
-    socket.setTimeout(deniedIdleMs, () => socket.destroy())
+    options.countDecision(decision)
+    const timer = setTimeout(() => socket.destroy(), deniedLingerMs).unref()
+    socket.once('close', () => clearTimeout(timer))
+    socket.end().resume()
   }
   return {
     reauthorize: () => {
-      const { allow } = authorize()
-      if (state === 'denied' && allow) void connect()
-      else if (state === 'open' && !allow) tunnel?.destroy()
+      if (tunnel && !authorize().allow) tunnel.destroy()
     },
     drain: () => {},
   }

@@ -257,7 +257,7 @@ t.test('attacks', async t => {
     await until(async () => /200/.test(await sClient(gateway(), leafArgs(web))))
   })
 
-  await t.test('a denied caller of bytes: TLS completes, and its first byte closes', async t => {
+  await t.test('a denied caller of bytes: TLS completes, and the connection ends although the caller waits for a greeting', async t => {
     const other = await mint.leaf(eastRoot, { san: `URI:${serviceId(eastDomain, 'east', 'other')}` })
     const options = {
       host: '127.0.0.1',
@@ -273,10 +273,7 @@ t.test('attacks', async t => {
     let ended = false
     socket.on('data', (chunk: Buffer) => (heard += chunk.toString()))
     socket.on('end', () => (ended = true))
-    await new Promise(resolve => setTimeout(resolve, 100))
-    t.equal(ended, false)
-    socket.write('x')
-    await new Promise(resolve => socket.once('close', resolve))
+    await until(() => socket.closed)
     t.strictSame([heard, ended, scene.dbApp.sockets.size], ['', true, 0])
   })
 

@@ -50,6 +50,7 @@ export function serveEdgeHttp(
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, new EdgeCall(port, from), client, forHttp2),
       malformed: (status, reason) => connection.malformed(status, reason),
       serveHttp1: http1,
+      expectsHttp1: from.scheme === 'http',
       internalError: error => port.logger.error({ error: messageOf(error) }, 'internal error while forwarding a request'),
     },
     limits.http2,

@@ -97,7 +97,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     const length = Math.min(head.length, preface.length)
     if (head.compare(preface, 0, length, 0, length) !== 0) {
       // Possibly the incomplete first line of an HTTP/1.1 request.
-      if (!head.includes(10) && head.length < this.limits.targetBytes + 64) this.head = head
+      if (!this.handler.expectsHttp1 && !head.includes(10) && head.length < this.limits.targetBytes + 64) this.head = head
       else this.serveHttp1OrClose(head)
       return
     }
@@ -116,7 +116,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     const { socket } = this
     socket.off('data', this.peek)
     this.timers.delete(this)
-    const isHttp1 = requestLine.test(head.toString('latin1', 0, this.limits.targetBytes + 64))
+    const isHttp1 = this.handler.expectsHttp1 === true || requestLine.test(head.toString('latin1', 0, this.limits.targetBytes + 64))
     if (isHttp1 && this.handler.serveHttp1 !== undefined) {
       socket.allowHalfOpen = true
       this.http1 = this.handler.serveHttp1(socket)

@@ -19,6 +19,8 @@ export interface Http2RequestHandler {
   malformed?(status: number, reason: string): void
   /** Serves a client that turns out to speak HTTP/1.1. Without this method it is answered 505. */
   serveHttp1?(socket: Socket): HttpConnection
+  /** `serveHttp1` gets whatever is not the preface, so that a malformed first request is answered like a later one. */
+  readonly expectsHttp1?: boolean
   /** Called when the connection is closed because the client exceeded a limit on what it may do. */
   flooded?(): void
   /** Called when `open`, `connect` or `stillAllowed` has thrown. The request is answered 500. */

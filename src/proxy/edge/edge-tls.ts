@@ -31,13 +31,11 @@ export class EdgeTlsServer {
     }))
   }
 
-  /** Begins the handshake; `secure` is emitted after it. Undefined without a certificate. */
-  accept(raw: Socket): TLSSocket | undefined {
-    const [first] = this.#contexts
-    if (first === undefined) return undefined
+  /** Begins the handshake; `secure` is emitted after it. There must be a certificate. */
+  accept(raw: Socket): TLSSocket {
     return new TLSSocket(raw, {
       isServer: true,
-      secureContext: first.context,
+      secureContext: this.#contexts[0]!.context,
       ...(this.#protocols && { ALPNProtocols: this.#protocols }),
       ...(this.#contexts.length > 1 && { SNICallback: (name, done) => done(null, this.#contextOf(name)) }),
     })

@@ -128,12 +128,22 @@ export class OpenPort implements EdgePort {
     keepAlive(raw)
     const address = (raw.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
     if (plan.tls === undefined) return this.#serve(this.#track(raw), plan, { address, scheme: 'http' })
+    const server = this.#tls!
+    if (server.pairs.length === 0) return this.#refuse(raw, 'not-ready')
     // A client that half-closes during the handshake is gone.
     raw.allowHalfOpen = false
-    const socket = this.#tls!.accept(raw)
-    if (socket === undefined) return this.#refuse(raw, 'not-ready')
-    const timer = setTimeout(() => socket.destroy(), this.#owner.limits.handshakeMs).unref()
-    this.#track(socket).once('close', () => clearTimeout(timer))
+    const timer = setTimeout(() => raw.destroy(), this.#owner.limits.handshakeMs).unref()
+    this.#track(raw).once('close', () => clearTimeout(timer))
+    // Node keeps the first read buffer of a TLS socket for good: 64 KiB if it reads the hello itself, and the size of the hello if that was read before.
+    raw.once('readable', () => {
+      if (raw.destroyed || raw.readableLength === 0) return void raw.destroy()
+      this.#connections.delete(raw)
+      this.#handshake(server.accept(raw), timer, plan, address)
+    })
+  }
+
+  #handshake(socket: Socket, timer: NodeJS.Timeout, plan: EdgeListener, address: string): void {
+    this.#track(socket)
     socket.on('error', () => {
       if (this.#connections.get(socket) !== undefined) return
       this.#owner.metrics.refused('outbound', 'tls').count += 1

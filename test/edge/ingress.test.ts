@@ -117,3 +117,21 @@ t.test("TLS has a certificate of the cluster for the hosts, and for no name of t
     200,
   )
 })
+
+t.test("the variable for the client's address is filled in, in the headers of a gateway and of a router", async t => {
+  const scene = await startScene(t)
+  const [port] = (await freePorts(1)) as [number]
+  await scene.app('web')
+  const address = '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%'
+  const RequestHeaders = { Set: { 'x-real-ip': address, 'x-other': '%HOSTNAME%' } }
+  const Services = [{ Name: 'web', Hosts: ['*'], RequestHeaders, ResponseHeaders: { Set: { 'x-you': address } } }]
+  await scene.write({ Kind: 'ingress-gateway', Name: 'edge', Listeners: [{ Port: port, Protocol: 'http', Services }] })
+  const Destination = { RequestHeaders: { Add: { forwarded: `for=${address}` } } }
+  await scene.write({ Kind: 'service-router', Name: 'web', Routes: [{ Destination }] })
+  await scene.gateway('ingress-gateway')
+  const { seen, headers } = await ask1(port, 'web', '/', { 'x-real-ip': 'forged' })
+  t.same(
+    [seen.headers['x-real-ip'], seen.headers.forwarded, headers['x-you'], seen.headers['x-other']],
+    ['127.0.0.1', 'for=127.0.0.1', '127.0.0.1', '%HOSTNAME%'],
+  )
+})

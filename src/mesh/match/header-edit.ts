@@ -17,6 +17,8 @@ export interface HeaderEdit {
   remove: readonly string[]
   /** Flat: name, value, … */
   append: readonly string[]
+  /** A value has the variable for the client's address. */
+  namesClient?: true
 }
 
 const token = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
@@ -25,6 +27,10 @@ const unfit = /[\0-\x08\x0a-\x1f\x7f]/
 
 /** Whitespace around a value is not part of it (RFC 9110, 5.5), and HTTP/2 refuses it. */
 const blanks = /^[ \t]+|[ \t]+$/g
+
+/** The one variable of Envoy that is filled in, under both its names. */
+const clientVariable = /%DOWNSTREAM_(?:DIRECT_)?REMOTE_ADDRESS_WITHOUT_PORT%/g
+const anyVariable = /%[A-Z][A-Z_]{2,}(?:\([^)]*\))?%/
 
 const untouchable = new Set([
   'host',
@@ -64,10 +70,19 @@ export function compileHeaderEdit(modifiers: HeaderModifiers | undefined, proble
   const overwritten = new Set(setAnew.map(([name]) => name.toLowerCase()))
   const kept = added.filter(([name]) => !overwritten.has(name.toLowerCase()))
   const append = [...kept, ...setAnew].flatMap(([name, value]) => [name.toLowerCase(), byteString(value.replaceAll(blanks, ''))])
-  return names.length + append.length === 0 ? undefined : { remove: [...new Set(names)], append }
+  for (const [name, value] of [...kept, ...setAnew]) {
+    const [unknown] = anyVariable.exec(value.replaceAll(clientVariable, '')) ?? []
+    if (unknown) problems.push(`${unknown} in the header ${JSON.stringify(name)} is not filled in: it is sent as it is written`)
+  }
+  const namesClient = append.some(each => each.search(clientVariable) >= 0)
+  return names.length + append.length === 0 ? undefined : { remove: [...new Set(names)], append, ...(namesClient && { namesClient }) }
 }
 
-export function applyHeaderEdit(edit: HeaderEdit, head: EditableHead): void {
+/** Without `clientAddress`, its variable stays. */
+export function applyHeaderEdit(edit: HeaderEdit, head: EditableHead, clientAddress?: string): void {
   for (const name of edit.remove) head.remove(name)
-  for (let i = 0; i < edit.append.length; i += 2) head.append(edit.append[i]!, edit.append[i + 1]!)
+  for (let i = 0; i < edit.append.length; i += 2) {
+    const value = edit.append[i + 1]!
+    head.append(edit.append[i]!, edit.namesClient && clientAddress !== undefined ? value.replaceAll(clientVariable, clientAddress) : value)
+  }
 }

@@ -122,12 +122,12 @@ export class EdgeCall implements OutboundOptions, Admission {
       // The prefix `/api` leaves `../x` of `/api../x`.
       if (hasDotSegment(head.path)) return badPath
     }
-    for (const edit of target.requestHeaders) applyHeaderEdit(edit, head)
+    for (const edit of target.requestHeaders) applyHeaderEdit(edit, head, this.#client.address)
     return undefined
   }
 
   editResponse(head: EditableHead): void {
-    for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head)
+    for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head, this.#client.address)
   }
 
   stillAdmits(): boolean {

@@ -146,8 +146,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
     this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs
     if (route.rewrite !== undefined) head.retarget(rewritten(route.rewrite, head.target, head.path))
-    if (route.requestHeaders !== undefined) applyHeaderEdit(route.requestHeaders, head)
-    if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head)
+    if (route.requestHeaders !== undefined) applyHeaderEdit(route.requestHeaders, head, this.client.address)
+    if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head, this.client.address)
     return undefined
   }
 
@@ -175,8 +175,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
   editResponse(head: EditableHead & ReadableHead): void {
     this.record.responded(head)
     const { route, split } = this.routed!
-    if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head)
-    if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head)
+    if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)
+    if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
     this.options.admission?.editResponse(head)
     if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
   }

@@ -64,3 +64,9 @@ t.test('framing, connection and identity are not theirs to change, nor is what i
   t.same(edited({ set: { a: ' \tx y\t ', b: '  ' } }).lines, ['a: x y', 'b: '], 'blanks around a value are no part of it')
   t.same(edited({ set: { a: 'é' } }).lines, ['a: \u00c3\u00a9'], 'a text goes out as bytes')
 })
+
+t.test('a variable that is not filled in is reported', async t => {
+  const problems: string[] = []
+  compileHeaderEdit({ set: { a: '%REQ(x-id)%', b: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%', c: '%C3%A9%20' } }, problems)
+  t.same(problems, ['%REQ(x-id)% in the header "a" is not filled in: it is sent as it is written'])
+})

@@ -54,6 +54,7 @@ export const IngressGateway = z.object({
 export type IngressGateway = z.infer<typeof IngressGateway>
 
 const reference = z.object({ kind: z.string().default(''), name: z.string().default(''), sectionName: z.string().default('') })
+const parent = reference.extend({ kind: z.string().default('api-gateway') })
 const status = z.object({ conditions: z.array(opaque).nullable().default(null) })
 
 const policy = z.object({ jwt: JwtRequirement.optional() })
@@ -115,7 +116,7 @@ const responseFilters = z.object({ headers }).optional()
 export const HttpRoute = z.object({
   kind: z.literal('http-route'),
   name: z.string().default(''),
-  parents: z.array(reference).nullable().default(null),
+  parents: z.array(parent).nullable().default(null),
   rules: z
     .array(
       z.object({
@@ -149,7 +150,7 @@ export type HttpRoute = z.infer<typeof HttpRoute>
 export const TcpRoute = z.object({
   kind: z.literal('tcp-route'),
   name: z.string().default(''),
-  parents: z.array(reference).nullable().default(null),
+  parents: z.array(parent).nullable().default(null),
   services: z
     .array(z.object({ name: z.string().default('') }))
     .nullable()

@@ -49,8 +49,16 @@ export async function startScene(t: Test) {
     return answer
   }
   const proxy = (proxyId: string) => ({ proxyId, agent: { url: agent.url, token: root }, cacheDir: '', logger })
+  /** Registers the app at a port, and starts its sidecar. */
+  const sidecar = async (Name: string, Protocol: string, Port: number) => {
+    await write({ Kind: 'service-defaults', Name, Protocol })
+    const SidecarService = { Port: (await freePorts(1))[0], Checks: [{ TTL: '1h', Status: 'passing', Name: 'up' }] }
+    await api('PUT', '/v1/agent/service/register', { Name, Port, Connect: { SidecarService } })
+    await keep(await startSidecar(proxy(`${Name}-sidecar-proxy`))).ready()
+  }
   return {
     agent,
+    sidecar,
     api,
     write,
     keep,
@@ -59,10 +67,7 @@ export async function startScene(t: Test) {
         typeof handler !== 'function' ? handler : Protocol === 'http' ? createServer(handler) : createHttp2Server(handler as never)
       await once(server.listen(0, '127.0.0.1'), 'listening')
       keep({ close: () => (server.close(), (server as Server).closeAllConnections?.()) })
-      await write({ Kind: 'service-defaults', Name, Protocol })
-      const SidecarService = { Port: (await freePorts(1))[0], Checks: [{ TTL: '1h', Status: 'passing', Name: 'up' }] }
-      await api('PUT', '/v1/agent/service/register', { Name, Port: (server.address() as AddressInfo).port, Connect: { SidecarService } })
-      await keep(await startSidecar(proxy(`${Name}-sidecar-proxy`))).ready()
+      await sidecar(Name, Protocol, (server.address() as AddressInfo).port)
     },
     async gateway(kind: EdgeGatewayOptions['kind'], options: Partial<EdgeGatewayOptions> = {}, Port = 0) {
       await api('PUT', '/v1/agent/service/register', { Name: 'edge', Kind: kind, Address: '127.0.0.1', Port })

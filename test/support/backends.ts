@@ -21,7 +21,7 @@ import { start, type Running } from './processes.ts'
 import { eastDomain, endpointAt, sidecarSelf, source, upstreamOf, webId, westDomain, westResources } from './proxy-scene.ts'
 
 /** Denied by the intentions of all backends; other paths are allowed. */
-const deniedPath = '/denied'
+export const deniedPath = '/denied'
 
 export interface AppRequest {
   method: string
@@ -177,14 +177,16 @@ backend app
   return { port, running }
 }
 
-/** `raw` has further backends that the test implements itself. */
-export async function startBackends(raw: Record<string, (socket: Socket) => void> = {}): Promise<Backends> {
-  const mint = new Mint()
+export interface Servers extends Pick<Backends, 'missing' | 'takeSeen' | 'close'> {
+  /** By name. They do not listen yet. */
+  taps: [string, Tap][]
+}
+
+/** `raw` has further servers that the test implements itself. */
+export async function startServers(raw: Record<string, (socket: Socket) => void>): Promise<Servers> {
   const directory = mkdtempSync(join(tmpdir(), 'isthmus-backends-'))
-  const [eastRoot, westRoot] = await Promise.all([mint.root(eastDomain), mint.root(westDomain)])
-  const [east, west] = [new AgentStandIn(mint, eastRoot), new AgentStandIn(mint, westRoot)]
   const seen: AppRequest[] = []
-  const [app] = await Promise.all([startApp(seen), east.start(), west.start()])
+  const app = await startApp(seen)
   const programs = { nginx: which('nginx'), haproxy: which('haproxy') }
   const running: Running[] = []
   const taps: [string, Tap][] = [['node', Tap.to(app.port)]]
@@ -195,7 +197,24 @@ export async function startBackends(raw: Record<string, (socket: Socket) => void
     taps.push([name, Tap.to(made.port)])
   }
   for (const [name, handle] of Object.entries(raw)) taps.push([name, new Tap(handle)])
+  return {
+    taps,
+    missing: Object.entries(programs).flatMap(([name, program]) => (program === undefined ? [name] : [])),
+    takeSeen: () => seen.splice(0),
+    async close() {
+      for (const [, tap] of taps) tap.close()
+      await Promise.all(running.map(each => each.stop()))
+      app.close()
+      rmSync(directory, { recursive: true, force: true })
+    },
+  }
+}
 
+export async function startBackends(raw: Record<string, (socket: Socket) => void> = {}): Promise<Backends> {
+  const mint = new Mint()
+  const [eastRoot, westRoot] = await Promise.all([mint.root(eastDomain), mint.root(westDomain)])
+  const [east, west] = [new AgentStandIn(mint, eastRoot), new AgentStandIn(mint, westRoot)]
+  const [{ taps, ...servers }] = await Promise.all([startServers(raw), east.start(), west.start()])
   const logger = silentLogger()
   const inbound = await Promise.all(
     taps.map(async ([name, tap]) => {
@@ -231,17 +250,13 @@ export async function startBackends(raw: Record<string, (socket: Socket) => void
 
   return {
     all: taps.map(([name, tap], i) => ({ name, tap, port: web.port(`${name}?peer=west`)!, inboundPort: inbound[i]!.port('public')! })),
-    missing: Object.entries(programs).flatMap(([name, program]) => (program === undefined ? [name] : [])),
-    takeSeen: () => seen.splice(0),
+    ...servers,
     leaf: await mint.leaf(eastRoot, { san: `URI:${webId}` }),
     async close() {
       await Promise.all([web, ...inbound].map(each => each.close()))
-      for (const [, tap] of taps) tap.close()
-      await Promise.all(running.map(each => each.stop()))
-      app.close()
+      await servers.close()
       await Promise.all([east.stop(), west.stop()])
       mint.remove()
-      rmSync(directory, { recursive: true, force: true })
     },
   }
 }

@@ -4,6 +4,7 @@ import t from 'tap'
 import { behind, get, ok, raw } from './apps.ts'
 import { eventually } from '../../support/until.ts'
 import { limits, listen, once, RawClient, serve, type Served } from './harness.ts'
+import { slowClients } from './slow-clients.ts'
 
 t.test('an upstream that cannot be reached, or breaks off, is a 503 in the words of Envoy', async t => {
   const text = (reset: string): string => `upstream connect error or disconnect/reset before headers. reset reason: ${reset}`
@@ -187,8 +188,7 @@ t.test('timeouts: a slow head, a slow app, an idle connection, a slow body', asy
     limits: { headTimeoutMs: 60, requestTimeoutMs: 80, idleTimeoutMs: 100, bodyIdleTimeoutMs: 120, lingerMs: 50 },
     authorize: head => (head.path === '/long' ? { timeoutMs: 300 } : undefined),
   })
-  t.match(await once(served.port, 'GET / HTTP/1.1\r\nHo'), /^HTTP\/1.1 408 .*connection: close\r\n\r\nrequest timeout$/s)
-  t.equal(await once(served.port, ''), '', 'an idle connection just ends')
+  for (const [name, sent, answer] of slowClients) t.match(await once(served.port, sent), answer, name)
   const client = new RawClient(served.port)
   client.send(get())
   t.match(await client.until('upstream request timeout'), /^HTTP\/1.1 504 /)
@@ -199,7 +199,6 @@ t.test('timeouts: a slow head, a slow app, an idle connection, a slow body', asy
   await patient.until('upstream request timeout')
   t.ok(Date.now() - started >= 280, 'a door may give a request more time')
   patient.socket.destroy()
-  t.match(await once(served.port, 'POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 5\r\n\r\nab'), /^HTTP\/1.1 408 /)
 })
 
 t.test('an app that sends interim answers for ever is a 502', async t => {

@@ -72,8 +72,8 @@ export class RawClient {
   bytes = 0
   #rest: Buffer = Buffer.alloc(0)
 
-  constructor(port: number, options: { preface?: boolean } = {}) {
-    this.socket = connect({ port, host: '127.0.0.1' })
+  constructor(to: number | Socket, options: { preface?: boolean } = {}) {
+    this.socket = typeof to === 'number' ? connect({ port: to, host: '127.0.0.1' }) : to
     this.socket.on('error', () => {})
     this.socket.on('close', () => {
       this.closed = true

@@ -135,3 +135,17 @@ t.test("the variable for the client's address is filled in, in the headers of a 
     ['127.0.0.1', 'for=127.0.0.1', '127.0.0.1', '%HOSTNAME%'],
   )
 })
+
+t.test('settings for TLS that do not hold are named to their writer', async t => {
+  const { api, write } = await startScene(t)
+  const notes = async (entry: object) => JSON.stringify((await write(entry)).headers)
+  const Listeners = [{ Port: 9, Services: [{ Name: 'db' }] }]
+  const ingress = (TLS: object) => notes({ Kind: 'ingress-gateway', Name: 'edge', TLS, Listeners })
+  t.match(await ingress({ TLSMinVersion: 'TLSv1_3' }), /on port 9 has no TLS.Enabled, so it speaks plain text/)
+  t.match(await ingress({ Enabled: true, TLSMinVersion: 'TLSv1_0' }), /refuses versions before TLS 1.2/)
+  t.notMatch(await ingress({ Enabled: true, TLSMinVersion: 'TLSv1_3' }), /listener/)
+  const plain = { Name: 'l', Port: 9, TLS: { MinVersion: 'TLSv1_3' } }
+  t.match(await notes({ Kind: 'api-gateway', Name: 'api', Listeners: [plain] }), /has no TLS.Certificates/)
+  await write({ Kind: 'tcp-route', Name: 'db', Parents: [{ Name: 'api' }], Services: [{ Name: 'db' }] })
+  t.match((await api('GET', '/v1/config/tcp-route/db')).json, { Parents: [{ Kind: 'api-gateway' }] })
+})

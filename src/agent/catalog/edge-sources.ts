@@ -5,7 +5,7 @@ import { rulesOf } from '../../mesh/edge/api-gateway.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { Route } from '../../mesh/edge/binding.ts'
 import { gatewayConditions, isFault, routeConditions, type Condition } from '../../mesh/edge/conditions.ts'
-import { protocolProblem } from '../../mesh/edge/ingress.ts'
+import { protocolProblem, tlsOf, tlsSettingsOf } from '../../mesh/edge/ingress.ts'
 import type { EdgeSources } from '../../mesh/edge/sources.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
@@ -66,9 +66,22 @@ function settingNotes(entry: ConfigEntry): string[] {
       notes.push('a Weight of 0 counts as 1, as in Consul: remove a service that is to get no requests')
   }
   for (const { name, tls } of entry.kind === 'api-gateway' ? entry.listeners : [])
-    if (!tls.certificates?.length && (tls.minVersion || tls.maxVersion || tls.cipherSuites?.length))
-      notes.push(`the listener ${JSON.stringify(name)} has no TLS.Certificates, so it speaks plain text`)
+    notes.push(...tlsNotes(JSON.stringify(name), tls, tls.certificates?.length ? undefined : 'TLS.Certificates'))
   return notes
+}
+
+/** `lacks` names what would turn TLS on; undefined if it is on. */
+function tlsNotes(
+  listener: string,
+  settings: { minVersion: string; maxVersion: string; cipherSuites: readonly string[] | null },
+  lacks: string | undefined,
+): string[] {
+  const { minVersion, maxVersion, cipherSuites } = settings
+  if (lacks !== undefined)
+    return minVersion || maxVersion || cipherSuites?.length ? [`the listener ${listener} has no ${lacks}, so it speaks plain text`] : []
+  return /^TLSv1_[01]$/.test(minVersion)
+    ? [`the listener ${listener} refuses versions before TLS 1.2, despite the minimum ${minVersion}`]
+    : []
 }
 
 function ingressNotes(entry: IngressGateway, tables: EntryTables): string[] {
@@ -82,6 +95,9 @@ function ingressNotes(entry: IngressGateway, tables: EntryTables): string[] {
     ...protocols.map(each => `not served: ${each}; set Protocol in its service-defaults`),
     ...missing.map(
       name => `no SDS server is asked: write an inline-certificate or a file-system-certificate with the name ${JSON.stringify(name)}`,
+    ),
+    ...listeners.flatMap(each =>
+      tlsNotes(`on port ${each.port}`, tlsSettingsOf(entry, each), tlsOf(entry, each, sources) ? undefined : 'TLS.Enabled'),
     ),
   ]
 }

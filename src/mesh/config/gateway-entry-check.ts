@@ -116,7 +116,7 @@ function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
     for (const { retryFilter = {}, timeoutFilter = {} } of [filters, ...services.map(each => each.filters)]) {
       const problem = retryProblem(retryFilter)
       if (problem !== undefined) yield `Rule[${i}], RetryFilter ${problem}`
-      if (Object.values(timeoutFilter).some((ms = 0) => ms < 0)) yield `Rule[${i}], a timeout of TimeoutFilter is negative`
+      if (Object.values(timeoutFilter).some(ms => ms < 0)) yield `Rule[${i}], a timeout of TimeoutFilter is negative`
     }
     for (const [j, given] of matches.entries()) {
       const at = `Rule[${i}], Match[${j}]`

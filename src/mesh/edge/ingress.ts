@@ -54,7 +54,7 @@ function hostsOf({ name, hosts, requestHeaders, responseHeaders }: IngressServic
 }
 
 /** There is no server of secrets: `CertResource` names a certificate entry. */
-function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSources): EdgeTls | undefined {
+export function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSources): EdgeTls | undefined {
   const own = listener.tls
   const resource = own?.sds?.certResource || entry.tls.sds?.certResource
   const names = [resource, ...listener.services.map(({ tls }) => tls?.sds?.certResource)].filter(name => name !== undefined && name !== '')
@@ -63,8 +63,11 @@ function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSources):
   if (!isEnabled && names.length === 0) return undefined
   const named = [...new Set(names as string[])].flatMap(name => sources.certificate('', name) ?? [])
   const mesh: EdgeCertificate[] = isEnabled && !resource ? [{ source: 'mesh' }] : []
+  return { certificates: [...mesh, ...named], ...tlsSettingsOf(entry, listener) }
+}
+
+export function tlsSettingsOf(entry: IngressGateway, { tls: own }: Listener): Omit<EdgeTls, 'certificates'> {
   return {
-    certificates: [...mesh, ...named],
     minVersion: own?.tlsMinVersion || entry.tls.tlsMinVersion || '',
     maxVersion: own?.tlsMaxVersion || entry.tls.tlsMaxVersion || '',
     cipherSuites: own?.cipherSuites ?? entry.tls.cipherSuites ?? [],

@@ -5,6 +5,7 @@ import { spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
 import { buildProgram } from './build-program.js'
 import { buildUi } from './build-ui.js'
@@ -33,6 +34,7 @@ for (const each of [project, join('src', 'ui')]) {
 }
 const ui = await buildUi(root)
 prune(dist)
+buildEnvoyApi(dist)
 rmSync(bin, { recursive: true, force: true })
 mkdirSync(join(bin, 'ui'), { recursive: true })
 for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)

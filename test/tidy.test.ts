@@ -105,6 +105,12 @@ const table: Row[] = [
     why: 'a server',
   },
   {
+    at: 'src/agent/xds',
+    src: [...everyMesh, 'src/wire', 'src/proxy/control'],
+    packages: ['node:*', '@grpc/grpc-js'],
+    why: 'stands in for Envoys as a client of the API, with the code by which a proxy follows its agent',
+  },
+  {
     at: 'src/agent/members',
     src: [...everyMesh, 'src/wire', 'src/agent/store', 'src/agent/catalog', 'src/agent/ca', 'src/agent/acl', 'src/agent/servers'],
     packages: ['node:*', 'zod'],
@@ -301,8 +307,8 @@ t.test('every dependency is imported by someone, and everyone imports what is de
   )
   // What is run as a program rather than imported.
   const programs = new Set(['@bufbuild/buf', 'ts-proto', 'oxfmt', 'oxlint', 'oxlint-tsgolint', 'typescript', 'tap'])
-  // The styles of the web UI name its font.
-  const everywhere = used(sources).add('@fontsource-variable/inter')
+  // The styles of the web UI name its font, and the build reads Envoy's API from a package.
+  const everywhere = used(sources).add('@fontsource-variable/inter').add('@grpc/grpc-js-xds')
   const spare = Object.keys(manifest.devDependencies).filter(
     name => !programs.has(name) && !everywhere.has(name) && !name.startsWith('@types/'),
   )

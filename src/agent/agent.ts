@@ -154,7 +154,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
 }
 
 /** What the listeners of an agent need of it. */
-interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns'> {
+interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns' | 'peerings'> {
   left: Promise<void>
   grpcTlsPort?: number | undefined
   isNewCluster?: boolean
@@ -162,7 +162,7 @@ interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | '
 }
 
 async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
-  const { parts, names, grpcTlsPort, left } = await wireAgent(config, context)
+  const { parts, names, peerings, grpcTlsPort, left } = await wireAgent(config, context)
   const { tables, metrics, resolver, defaultToken, ca, nodes } = parts
   const data = dataPlace(config)
   if (ca.isNew && data !== undefined) {
@@ -185,6 +185,7 @@ async function openServer(config: AgentConfig, context: WiringOptions): Promise<
     ca,
     grpcTlsPort,
     left,
+    peerings: grpcTlsPort === undefined ? undefined : peerings,
     isNewCluster: ca.isNew,
     startDns: each => startDnsServer({ ...dns, ...each }),
     serveNodes: serve => nodes.start(serve),
@@ -231,6 +232,7 @@ export interface WiredAgent {
   /** What DNS needs besides the catalog. */
   names: Pick<DnsServerOptions, 'freshness' | 'query'>
   store: Store
+  peerings: Peerings
   grpcTlsPort: number | undefined
   left: Promise<void>
   closing: Closing
@@ -429,7 +431,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const parts = { config: facts, nodes, roster, ...data, localAgent, ...memory, backup, ...mesh, ...serving, others }
     meshMetrics(metrics, { tables, peerings, clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
-    return { parts, names, store, grpcTlsPort, left, closing }
+    return { parts, names, store, peerings, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()
     throw error
@@ -471,7 +473,7 @@ async function openPeering(
 ): Promise<{ peerings: Peerings; grpcTlsPort: number | undefined }> {
   let grpcTlsPort: number | undefined
   const { moreListeners } = config
-  const { grpc: plaintext, grpcTls } = config.listeners
+  const { grpcTls } = config.listeners
   const peerings = new Peerings({
     ...parts,
     locality: config.locality,
@@ -485,8 +487,7 @@ async function openPeering(
     const server = await startGrpcServer({
       address: grpcTls.host,
       port: grpcTls.port,
-      plaintext,
-      more: { tls: moreListeners.grpcTls.map(({ host }) => host), plaintext: moreListeners.grpc.map(({ host }) => host) },
+      more: moreListeners.grpcTls.map(({ host }) => host),
       rules: config.tls.grpc,
       ca,
       peerings,

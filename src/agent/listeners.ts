@@ -1,4 +1,4 @@
-/** Starts the DNS and HTTP servers of an agent, and applies a reloaded configuration to them. */
+/** Starts the servers of an agent for DNS, HTTP and Envoys, and applies a reloaded configuration to them. */
 import type { Clock } from '../lib/clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import type { Logger } from '../lib/log.ts'
@@ -6,6 +6,7 @@ import type { ListenerAuthority } from './client/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
 import type { DnsServer } from './dns/server.ts'
 import type { DnsSettings } from './dns/listener.ts'
+import type { PlaintextOptions } from './grpc/plaintext.ts'
 import { startHttpApi, type HttpApi } from './http-api.ts'
 import type { AgentParts } from './http/parts.ts'
 import type { RelayRequest } from './http/server.ts'
@@ -15,6 +16,7 @@ export interface ListenerOptions {
   parts: AgentParts
   ca: ListenerAuthority
   relay?: RelayRequest
+  peerings?: PlaintextOptions['peerings']
   startDns: (listener: { address: string; port: number; config: DnsSettings }) => Promise<DnsServer>
   logger: Logger
   clock: Clock | undefined
@@ -42,6 +44,21 @@ export async function startListeners(config: AgentConfig, options: ListenerOptio
     parts.config.ports.dns = dnsPort
   }
   const api = await startHttpApi(config, options, closing)
+  const { grpc } = config.listeners
+  if (grpc) {
+    const serveEnvoy: PlaintextOptions['serveEnvoy'] = async (call, isDelta) => {
+      const { EnvoyStream } = await import('./xds/envoy-stream.ts')
+      void new EnvoyStream(call, { isDelta, serveApi: api.serve, logger })
+    }
+    const { startPlaintextGrpc } = await import('./grpc/plaintext.ts')
+    const server = await startPlaintextGrpc({
+      addresses: [grpc, ...config.moreListeners.grpc],
+      peerings: options.peerings,
+      serveEnvoy,
+      logger,
+    })
+    parts.config.ports.grpc = closing.keep(server, each => each.close()).port
+  }
   return {
     api,
     dnsPort,

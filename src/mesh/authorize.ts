@@ -61,6 +61,20 @@ export interface Authorizer {
   authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision
   /** Explains how `authorize` decides about a request. For diagnostics. */
   explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView
+  /** Which source decides about which caller, for a proxy that judges by itself. The local cluster is first. */
+  callerRules(): CallerRules[]
+}
+
+/** For the callers of one trust domain. */
+export interface CallerRules {
+  trustDomain: string
+  peer: string
+  partition: string
+  /** For callers without a source, and for requests that no permission matches. */
+  defaultAllow: boolean
+  /** Names that differ only in case are one element. `others` decides about the spellings that no source has. */
+  named: { spellings: Map<string, Source>; others: Source | undefined }[]
+  otherwise: Source | undefined
 }
 
 /** The rule that applies to a caller. */
@@ -78,6 +92,7 @@ type Source = Intentions['sources'][number]
 /** A compiled source, or the default. */
 interface Rule {
   name: string
+  source: Source | undefined
   permissions: Permissions | undefined
   /** Decision without permissions, or if none matched. */
   decision: Decision
@@ -99,6 +114,7 @@ interface NamedRule extends NamedSource {
 interface Side {
   peer: string
   partition: string
+  defaultAllow: boolean
   /** By folded name. */
   named: Map<string, NamedRule[]>
   /** Cached decisions by the exact name of the caller. */
@@ -116,6 +132,7 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
     const side: Side = {
       peer,
       partition: partition || 'default',
+      defaultAllow: decision.allow,
       named: new Map(),
       known: new Map(),
       otherwise: plainRule(decision),
@@ -150,13 +167,13 @@ function compileSide(side: Side, list: Source[], context: AuthorizeContext): voi
   const precedence = (source: Source) => precedenceOf(source.name, source.destination)
   for (const source of list.toSorted((a, b) => precedence(b) - precedence(a))) {
     if (source.name === '*') {
-      side.otherwise = compileSource(source, side.otherwise.decision, context.httpLike)
+      side.otherwise = { ...compileSource(source, side.otherwise.decision, context.httpLike), source }
       return
     }
     const { name, action, permissions } = source
     const group = side.named.get(nameKey(name)) ?? []
     if (group.some(each => each.name === name)) continue
-    const rule = compileSource(source, side.otherwise.decision, context.httpLike)
+    const rule = { ...compileSource(source, side.otherwise.decision, context.httpLike), source }
     side.named.set(nameKey(name), [...group, { name, precedence: precedence(source), action, permissions, rule }])
   }
 }
@@ -164,18 +181,20 @@ function compileSide(side: Side, list: Source[], context: AuthorizeContext): voi
 function ruleFor(caller: string, side: Side): Rule {
   const known = side.known.get(caller)
   if (known !== undefined) return known
-  const { permissions, connection } = side.otherwise
-  const isOpen = permissions === undefined && connection.allow
-  const rule = decidingSource(caller, side.named.get(nameKey(caller)) ?? [], isOpen)?.rule ?? side.otherwise
+  const rule = namedRule(caller, side.named.get(nameKey(caller)) ?? [], side) ?? side.otherwise
   if (side.known.size >= authorizerLimits.maxKnownCallers) side.known.clear()
   side.known.set(caller, rule)
   return rule
 }
 
+function namedRule(caller: string, group: readonly NamedRule[], { otherwise }: Side): Rule | undefined {
+  return decidingSource(caller, group, otherwise.permissions === undefined && otherwise.connection.allow)?.rule
+}
+
 function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unproven: Decision = decision): Rule {
   const malformed = { ...decision, allow: false, malformed: true }
   const connection = requires === undefined ? decision : unproven
-  return { name, permissions: undefined, decision, connection, malformed, byPermission: [], requires, unproven }
+  return { name, source: undefined, permissions: undefined, decision, connection, malformed, byPermission: [], requires, unproven }
 }
 
 /** The name of a source in decisions. */
@@ -200,6 +219,7 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
   const permissions = new Permissions(source.permissions, fallback.allow)
   return {
     name: rule,
+    source,
     permissions,
     decision: fallback,
     connection: denied,
@@ -247,6 +267,17 @@ class CompiledAuthorizer implements Authorizer {
       unmet: requires && unmetRequirement(requires, tokens),
       permissions: (path && permissions?.explain(request, path, tokens)) ?? [],
     }
+  }
+
+  callerRules(): CallerRules[] {
+    return [...this.#sides].map(([trustDomain, side]) => {
+      const named = [...side.named.values()].map(group => ({
+        spellings: new Map(group.map(({ name }) => [name, namedRule(name, group, side)!.source!])),
+        others: namedRule('', group, side)?.source,
+      }))
+      const { peer, partition, defaultAllow, otherwise } = side
+      return { trustDomain, peer, partition, defaultAllow, named, otherwise: otherwise.source }
+    })
   }
 
   #ruleOf({ identity, peer }: Principal): Rule {

@@ -167,7 +167,7 @@ function compilePath(http: Permission['http']): PathMatch | undefined | typeof n
 }
 
 /** Converts a pattern to each form of a path, so that escapes in it match. */
-function formsOf(pattern: string): JudgedPath {
+export function formsOf(pattern: string): JudgedPath {
   const raw = byteString(pattern)
   return { raw: pathText(raw), normalised: pathText(decodeUnreserved(raw)), decoded: pathText(decodeEscapes(raw)) }
 }

@@ -7,7 +7,7 @@ import { findEnvoy } from '../../bench/machine/programs.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
 import { judgePath } from '../../src/mesh/match/path.ts'
 import { Maker, peers, tlsPeers, xfccNaming, written, type Question } from './judge-cases.ts'
-import { EnvoyJudge, Identities, OwnJudge, type Judged } from './judges.ts'
+import { EnvoyJudge, filtersOfConsul, Identities, OwnJudge, type Judged } from './judges.ts'
 
 const envoy = findEnvoy()
 const skip = envoy === undefined && 'there is no Envoy (ENVOY_BIN): intentions were judged by none'
@@ -129,7 +129,7 @@ t.test('a real Envoy decides as we do, but where the design wants otherwise', { 
   const sets = [...made, ...made.map(inPrecedence)]
   const questions = Array.from({ length: size.cases }, (_, i) => maker.question(i % size.sets))
   const own = new OwnJudge(identities, sets)
-  const envoyJudge = await EnvoyJudge.start(envoy!, identities, sets)
+  const envoyJudge = await EnvoyJudge.start(envoy!, identities, filtersOfConsul(identities, sets))
   t.teardown(() => envoyJudge.stop())
   const seen = new Map<string, number>()
   const count = (name: string) => seen.set(name, (seen.get(name) ?? 0) + 1)

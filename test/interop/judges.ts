@@ -81,7 +81,7 @@ function tokenOf(key: KeyObject, claims: object): string {
   return `${signed}.${sign('sha256', Buffer.from(signed), { key, dsaEncoding: 'ieee-p1363' }).toString('base64url')}`
 }
 
-const hostOf = (set: number, action: Action) => `set-${set}-${action}`
+export const hostOf = (set: number, action: Action) => `set-${set}-${action}`
 const byteText = (text: string) => Buffer.from(text).toString('latin1')
 
 const contextOf = (action: Action): RbacContext => ({
@@ -105,9 +105,10 @@ export class EnvoyJudge {
     this.#port = port
   }
 
-  static async start(program: string, identities: Identities, sets: readonly ServiceIntentions[][]): Promise<EnvoyJudge> {
+  /** `filters` are those of its listener. */
+  static async start(program: string, identities: Identities, filters: readonly object[]): Promise<EnvoyJudge> {
     const [port] = (await freePorts(1)) as [number]
-    const envoy = await startStatic(program, identities.mint.dir, { listeners: [listenerOf(port, identities, sets)] })
+    const envoy = await startStatic(program, identities.mint.dir, { listeners: [listenerOf(port, identities, filters)] })
     return new EnvoyJudge(envoy, identities, port)
   }
 
@@ -124,7 +125,7 @@ export class EnvoyJudge {
   }
 }
 
-function listenerOf(port: number, identities: Identities, sets: readonly ServiceIntentions[][]): object {
+export function filtersOfConsul(identities: Identities, sets: readonly ServiceIntentions[][]): object[] {
   const answered = { match: { prefix: '/' }, direct_response: { status: 200 } }
   const hosts = sets.flatMap((entries, set) =>
     actions.map(action => {
@@ -152,6 +153,10 @@ function listenerOf(port: number, identities: Identities, sets: readonly Service
     forward_client_cert_details: 'APPEND_FORWARD',
     set_current_client_cert_details: { subject: true, cert: true, dns: true, uri: true, chain: true },
   }
+  return [{ name: 'envoy.filters.network.http_connection_manager', typed_config: manager }]
+}
+
+function listenerOf(port: number, identities: Identities, filters: readonly object[]): object {
   const { api } = identities.leaves
   const bundle = join(identities.mint.dir, 'callers.pem')
   writeFileSync(
@@ -174,7 +179,7 @@ function listenerOf(port: number, identities: Identities, sets: readonly Service
     address: at(port),
     filter_chains: [
       {
-        filters: [{ name: 'envoy.filters.network.http_connection_manager', typed_config: manager }],
+        filters,
         transport_socket: { name: 'tls', typed_config: tls },
       },
     ],
@@ -251,6 +256,10 @@ export class OwnJudge {
   constructor(identities: Identities, sets: readonly ServiceIntentions[][]) {
     this.#identities = identities
     this.#bindings = sets.map(entries => ({ allow: this.#binding(entries, 'allow'), deny: this.#binding(entries, 'deny') }))
+  }
+
+  plan(set: number, action: Action): SidecarPlan {
+    return this.#bindings[set]![action].plan
   }
 
   ask(question: Question): Judged {

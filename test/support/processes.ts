@@ -135,7 +135,7 @@ export class ClusterProcess {
     this.agent = this.#spawnAgent()
   }
 
-  static async start(datacenter: string, config: Record<string, unknown> = {}): Promise<ClusterProcess> {
+  static async start(datacenter: string, config: Record<string, unknown> = {}, morePorts: object = {}): Promise<ClusterProcess> {
     const directory = await mkdtemp(join(tmpdir(), `isthmus-${datacenter}-`))
     const [http, dns, grpcTls, server, ...sidecars] = (await freePorts(4 + sidecarPorts)) as [number, number, number, number, ...number[]]
     await writeFile(
@@ -145,7 +145,7 @@ export class ClusterProcess {
         node_name: `${datacenter}-1`,
         data_dir: join(directory, 'data'),
         bind_addr: '127.0.0.1',
-        ports: { http, dns, grpc_tls: grpcTls, server, sidecar_min_port: sidecars[0], sidecar_max_port: sidecars.at(-1) },
+        ports: { http, dns, grpc_tls: grpcTls, server, sidecar_min_port: sidecars[0], sidecar_max_port: sidecars.at(-1), ...morePorts },
         ...config,
       }),
     )

@@ -18,7 +18,7 @@ import { tlsKeys } from './tls-settings.ts'
 import { uiKeys } from './ui-settings.ts'
 import type { UnservedConfig } from './unserved.ts'
 
-const noGrpc = 'the servers have the gRPC port for peers, and sidecars use the HTTP API'
+const noGrpc = 'the servers have this port for peers; Envoys use ports.grpc, without TLS'
 
 /** A negative number turns the server off. 0 means any free port. */
 const port = z.number().int().max(65_535)
@@ -111,7 +111,7 @@ export const FileConfig = z.object({
       http: port.default(8500),
       https: port.default(-1),
       dns: port.default(8600),
-      grpc: ofServers(port.optional(), noGrpc),
+      grpc: port.optional(),
       grpcTls: ofServers(port.default(8503), noGrpc),
       /** For agents of other hosts. Default: 8300. On a client: the port of its servers. */
       server: port.optional(),

@@ -117,7 +117,7 @@ export function settle(given: FileConfig, unserved: UnservedConfig, dev: boolean
     // Peers must reach this server. It uses TLS and asks for a secret, so its address follows bind_addr, not client_addr.
     grpcTls: splitAddresses(addresses.grpcTls ?? bind),
   }
-  const grpcPort = join ? -1 : (ports.grpc ?? (dev ? 8502 : -1))
+  const grpcPort = ports.grpc ?? (dev && !join ? 8502 : -1)
   const tls = settleTls(file, { https: ports.https >= 0, nodes: join === undefined }, warnings)
   const acl = aclSettings(file.acl)
   const open = {

@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { Agent as HttpConnections, request as requestHttp, type ClientRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { Agent as HttpsConnections, request as requestHttps } from 'node:https'
+import type { Duplex } from 'node:stream'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { tlsConnectionOptions } from '../../lib/client-tls.ts'
 import { connectByName } from '../../lib/connect-by-name.ts'
@@ -20,9 +21,11 @@ const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'pe
 export class AgentClient {
   readonly #address: AgentAddress
   readonly #connections: HttpConnections | undefined
+  readonly #connect: (() => Duplex) | undefined
 
-  /** `keepAlive`: for a client that calls again and again. */
-  constructor(address: AgentAddress, { keepAlive = false } = {}) {
+  /** `keepAlive`: for a client that calls again and again. `connect`: for one inside the agent. */
+  constructor(address: AgentAddress, { keepAlive = false, connect }: { keepAlive?: boolean; connect?: () => Duplex } = {}) {
+    this.#connect = connect
     this.#address = address
     if (!/^(?:https?|unix):\/\//.test(address.url)) {
       throw new MeshError('bad-request', `the agent address "${address.url}" has no http://, https:// or unix:// in front: add it`)
@@ -87,6 +90,7 @@ export class AgentClient {
       headers: { host: 'localhost', ...headers, ...(token ? { 'x-consul-token': token } : {}) },
       ...(signal ? { signal } : {}),
     }
+    if (this.#connect) return requestHttp({ ...options, agent: undefined, createConnection: this.#connect })
     if (url.startsWith('unix://')) return requestHttp({ ...options, socketPath: url.slice('unix://'.length) })
     const { protocol, hostname, port, host } = new URL(url)
     Object.assign(options, { host: hostname.replace(/^\[|\]$/g, ''), port })

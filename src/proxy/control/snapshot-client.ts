@@ -57,6 +57,8 @@ export interface SnapshotClientOptions {
   onServersReturned?: (() => void) | undefined
   /** Called when the agent does not know this proxy. */
   onUnknown?: (() => void) | undefined
+  /** Called when the agent refuses the token. */
+  onRefused?: ((error: MeshError) => void) | undefined
   /** Logged when the connection is lost: until when the certificate of the proxy is valid. Undefined: the proxy has no plan. */
   validUntil?: (() => { certificateUntil?: string } | undefined) | undefined
   backoff?: Backoff
@@ -114,7 +116,7 @@ export class SnapshotClient {
   }
 
   start(): void {
-    const { agent, proxyId, onUnknown } = this.#options
+    const { agent, proxyId, onUnknown, onRefused } = this.#options
     const beganMs = performance.now()
     this.#retry = undefined
     let over = false
@@ -134,6 +136,7 @@ export class SnapshotClient {
           text => {
             const { problem, code } = refusal(answer.statusCode, text, proxyId)
             if (code === 'not-found' && !this.#closed) onUnknown?.()
+            if (code === 'permission-denied' && !this.#closed) onRefused?.(new MeshError(code, problem))
             end(problem, code)
           },
           (error: unknown) => end(messageOf(error)),

@@ -1,6 +1,7 @@
 /** The gRPC server: which clients it accepts, what it serves, and how a new certificate affects open connections. */
 import { connect } from 'node:net'
 import t, { type Test } from 'tap'
+import { startPlaintextGrpc } from '../../../src/agent/grpc/plaintext.ts'
 import { startGrpcServer } from '../../../src/agent/grpc/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { decodeToken } from '../../../src/mesh/peering-token.ts'
@@ -17,7 +18,7 @@ async function scene(t: Test) {
   const serverName = peeringServerName('dc1', cluster.ca.trustDomain)
   const roots = () => cluster.ca.roots().value.roots.map(root => root.rootCert)
   const caller = (tls = true) => {
-    const made = tls ? new Caller(cluster.grpcServer!.port, { roots: roots(), serverName }) : new Caller(cluster.grpcServer!.plaintextPort!)
+    const made = tls ? new Caller(cluster.grpcServer!.port, { roots: roots(), serverName }) : new Caller(cluster.plaintext!.port)
     t.teardown(() => made.close())
     return made
   }
@@ -48,15 +49,16 @@ void t.test('it negotiates h2 and shows the certificate of the peering name', as
 void t.test('it listens on several addresses with one port', async t => {
   const { cluster, serverName, roots } = await scene(t)
   const { ca, peerings } = cluster
-  const more = { tls: ['127.0.0.2'], plaintext: ['127.0.0.3'] }
-  const plaintext = { host: '127.0.0.1', port: 0 }
-  const server = await startGrpcServer({ address: '127.0.0.1', port: 0, plaintext, more, ca, peerings, logger: silentLogger() })
-  t.teardown(() => server.close())
+  const logger = silentLogger()
+  const server = await startGrpcServer({ address: '127.0.0.1', port: 0, more: ['127.0.0.2'], ca, peerings, logger })
+  const addresses = ['127.0.0.1', '127.0.0.3'].map(host => ({ host, port: 0 }))
+  const plaintext = await startPlaintextGrpc({ addresses, peerings, serveEnvoy: async () => {}, logger })
+  t.teardown(() => Promise.all([server.close(), plaintext.close()]))
   const alpns = ['127.0.0.1', '127.0.0.2'].map(host => {
     return handshake(server.port, { host, servername: serverName, ca: roots(), ALPNProtocols: ['h2'] })
   })
   t.match(await Promise.all(alpns), [{ alpn: 'h2' }, { alpn: 'h2' }])
-  const socket = connect(server.plaintextPort!, '127.0.0.3')
+  const socket = connect(plaintext.port, '127.0.0.3')
   await new Promise((resolve, reject) => socket.once('connect', resolve).once('error', reject))
   socket.destroy()
 })
@@ -104,7 +106,7 @@ void t.test('a new certificate serves the next handshake and leaves the streams 
 
 void t.test('bytes that are no gRPC do no harm', async t => {
   const { cluster, caller } = await scene(t)
-  for (const port of [cluster.grpcServer!.port, cluster.grpcServer!.plaintextPort!]) {
+  for (const port of [cluster.grpcServer!.port, cluster.plaintext!.port]) {
     const socket = connect(port, '127.0.0.1')
     socket.on('error', () => undefined)
     socket.resume()

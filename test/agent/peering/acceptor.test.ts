@@ -14,7 +14,7 @@ const unknownId = '00000000-0000-0000-0000-000000000001'
 
 async function scene(t: Test) {
   const cluster = await Cluster.start('dc1')
-  const caller = new Caller(cluster.grpcServer!.plaintextPort!)
+  const caller = new Caller(cluster.plaintext!.port)
   t.teardown(async () => {
     caller.close()
     await cluster.close()

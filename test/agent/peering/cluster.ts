@@ -9,6 +9,7 @@ import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { startPlaintextGrpc } from '../../../src/agent/grpc/plaintext.ts'
 import { startGrpcServer, type GrpcServer } from '../../../src/agent/grpc/server.ts'
 import { Peerings, type PeeringsOptions } from '../../../src/agent/peering/peerings.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
@@ -33,6 +34,7 @@ export class Cluster {
   peerings!: Peerings
   metrics = new Registry()
   grpcServer: GrpcServer | undefined
+  plaintext: GrpcServer | undefined
   /** Kept across restarts. */
   #port = 0
 
@@ -75,18 +77,19 @@ export class Cluster {
     this.grpcServer = await startGrpcServer({
       address: '127.0.0.1',
       port: this.#port,
-      plaintext: { host: '127.0.0.1', port: 0 },
       ca,
       peerings: this.peerings,
       logger,
     })
     this.#port = this.grpcServer.port
+    const addresses = [{ host: '127.0.0.1', port: 0 }]
+    this.plaintext = await startPlaintextGrpc({ addresses, peerings: this.peerings, serveEnvoy: async () => {}, logger: silentLogger() })
     await this.peerings.start()
   }
 
   /** Stops like a process that ends: the peerings stay. */
   async stop(): Promise<void> {
-    await this.grpcServer?.close()
+    await Promise.all([this.grpcServer?.close(), this.plaintext?.close()])
     this.grpcServer = undefined
     await this.peerings.close()
     this.ca.close()

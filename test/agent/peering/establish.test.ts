@@ -184,7 +184,7 @@ void t.test('a plaintext token is taken where it is allowed, and turns to TLS wi
   const west = await Cluster.start('west', { allowPlaintext: true })
   t.teardown(() => west.close())
   const token = read(await east.peerings.generateToken({ peerName: 'west' }))
-  const plain = { ...token, ca: [], serverAddresses: [`127.0.0.1:${east.grpcServer!.plaintextPort}`] }
+  const plain = { ...token, ca: [], serverAddresses: [`127.0.0.1:${east.plaintext!.port}`] }
   await west.peerings.establish({ peerName: 'east', peeringToken: encodeToken(plain) })
   await until(() => west.state('east') === 'ACTIVE' && west.tables.trustBundle('east').value !== undefined)
   await until(() => west.peerings.read('east').value?.peerServerAddresses?.[0] === `127.0.0.1:${east.grpcServer!.port}`)

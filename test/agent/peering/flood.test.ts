@@ -14,7 +14,7 @@ import { ownNow } from '../../support/own-time.ts'
 
 async function scene(t: Test) {
   const cluster = await Cluster.start('dc1')
-  const caller = new Caller(cluster.grpcServer!.plaintextPort!)
+  const caller = new Caller(cluster.plaintext!.port)
   t.teardown(async () => {
     caller.close()
     await cluster.close()

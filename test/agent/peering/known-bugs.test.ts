@@ -79,7 +79,7 @@ t.test('follower dial: a server that does not lead sends the dialer on at once, 
   const follower = await fakeAcceptor(t, refuse, { takesSecrets: false })
   const token = decodeToken(await east.peerings.generateToken({ peerName: 'west' }))
   if (!token.ok) throw new Error(token.message)
-  const serverAddresses = [follower.address, `127.0.0.1:${east.grpcServer!.plaintextPort}`]
+  const serverAddresses = [follower.address, `127.0.0.1:${east.plaintext!.port}`]
   await west.peerings.establish({ peerName: 'east', peeringToken: encodeToken({ ...token.token, ca: [], serverAddresses }) })
   t.ok((await until(() => west.state('east') === 'ACTIVE')) < 1000)
   t.equal(follower.streams.length, 1)
@@ -330,7 +330,7 @@ t.test('frozen ACTIVE: a stream on which the other side has said nothing is not 
   streams[0]!.write(heartbeat)
   await until(() => west.state('east') === 'ACTIVE')
 
-  const caller = new Caller(west.grpcServer!.plaintextPort!)
+  const caller = new Caller(west.plaintext!.port)
   t.teardown(() => caller.close())
   const token = decodeToken(await west.peerings.generateToken({ peerName: 'mute' }))
   if (!token.ok) throw new Error(token.message)

@@ -133,7 +133,7 @@ void t.test('metrics name no service, imported or not', async t => {
 
 void t.test('a peer without the mark gets no field, is never FRESH by heartbeats, and not ACTIVE when it falls silent', async t => {
   const east = await Cluster.start('east', { clock: fastClock })
-  const caller = new Caller(east.grpcServer!.plaintextPort!)
+  const caller = new Caller(east.plaintext!.port)
   t.teardown(async () => {
     caller.close()
     await east.close()

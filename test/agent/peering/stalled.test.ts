@@ -25,7 +25,7 @@ function heldMiB(): number {
 
 void t.test(`a peer that stops reading for ${stalledMs / 1000} s costs little and misses nothing`, { timeout: 600_000 }, async t => {
   const cluster = await Cluster.start('dc1')
-  const caller = new Caller(cluster.grpcServer!.plaintextPort!)
+  const caller = new Caller(cluster.plaintext!.port)
   t.teardown(async () => {
     caller.close()
     await cluster.close()

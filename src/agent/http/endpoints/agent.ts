@@ -19,7 +19,8 @@ function self(call: Call): Reply {
   const { isServer } = config
   const ports = config.ports
   const checks = [...localAgent.checks().values()]
-  const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpcTls ?? -1 }
+  // `consul connect envoy` prefers the port with TLS, which serves only peers.
+  const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined ? (ports.grpcTls ?? -1) : -1 }
   const hasGrpc = ports.grpc !== undefined || ports.grpcTls !== undefined
   return json({
     Config: {
@@ -51,7 +52,7 @@ function self(call: Call): Reply {
       ? {
           xDS: {
             SupportedProxies: { envoy: ['1.26.6', '1.25.11', '1.24.12', '1.23.12'] },
-            Port: ports.grpcTls ?? ports.grpc,
+            Port: ports.grpc ?? ports.grpcTls,
             Ports: grpc,
           },
         }

@@ -1,0 +1,114 @@
+/**
+ * Does for an Envoy what a proxy of isthmus does for itself: follows its snapshot and keeps its certificate valid, by the same calls of the API and with the
+ * Envoy's token. So the same rules decide, and the agent of a host serves it while no server answers.
+ */
+import { hash } from 'node:crypto'
+import { rootCertificates } from 'node:tls'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { Configuration } from '../../mesh/envoy/configuration.ts'
+import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/forms.ts'
+import type { TokenSurroundings } from '../../mesh/envoy/tokens.ts'
+import { envoyProblem, translate } from '../../mesh/envoy/translate.ts'
+import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
+import type { AgentClient } from '../../proxy/control/agent-client.ts'
+import { Leaf } from '../../proxy/control/leaf.ts'
+import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
+import type { Versioned } from '../../wire/envoy/discovery.ts'
+import { bytesOf } from '../../wire/envoy/messages.ts'
+import { parseKeySet } from '../../wire/tokens.ts'
+import type { Resources } from './exchange.ts'
+
+export interface EnvoyPlanOptions {
+  agent: AgentClient
+  proxyId: string
+  logger: Logger
+  onResources(resources: Resources): void
+  /** Nothing more will come. */
+  onFailure(error: MeshError): void
+}
+
+export const surroundings: TokenSurroundings = {
+  publicRoots: () => rootCertificates.join('\n'),
+  hasKeys: jwks => Boolean(parseKeySet(Buffer.from(jwks, 'base64').toString())?.keys.length),
+}
+
+export class EnvoyPlan {
+  readonly #options: EnvoyPlanOptions
+  readonly #snapshots: SnapshotClient
+  readonly #leaf: Leaf
+  #plan: Plan | undefined
+  #configuration: Configuration | undefined
+
+  constructor(options: EnvoyPlanOptions) {
+    const { agent, proxyId, logger } = (this.#options = options)
+    const isDeregistered = () => this.#plan?.self.deregistered === true
+    this.#leaf = new Leaf({ agent, proxyId, logger, isDeregistered, onLeaf: () => this.#translate() })
+    this.#snapshots = new SnapshotClient({
+      agent,
+      proxyId,
+      logger,
+      onSnapshot: (snapshot, revision) => this.#compile(snapshot, revision),
+      onSync: () => this.#leaf.checkExpiry(),
+      onServersReturned: () => this.#leaf.serversReturned(),
+      onRefused: error => options.onFailure(error),
+      validUntil: () => this.#configuration && {},
+    })
+    this.#snapshots.start()
+  }
+
+  close(): void {
+    this.#snapshots.close()
+    this.#leaf.close()
+  }
+
+  #compile(snapshot: Snapshot, revision: number): void {
+    const before = this.#plan
+    const plan = (this.#plan = compile(snapshot, before, revision))
+    if (plan === undefined) return
+    const problem = envoyProblem(plan)
+    if (problem !== undefined) return this.#options.onFailure(new MeshError('unsupported', problem))
+    const { self, roots, problems } = plan
+    const { logger } = this.#options
+    if (problems.length > 0 && problems.join() !== before?.problems.join()) logger.warn({ problems }, 'ignored invalid parts of a snapshot')
+    if (self.missingRules !== undefined && self.missingRules !== before?.self.missingRules)
+      logger.warn({ rules: self.missingRules }, 'the token of this Envoy lacks rules, so it cannot call some services')
+    this.#leaf.setIdentity(self.spiffeId, roots.get(self.trustDomain)?.pems ?? [])
+    this.#translate()
+  }
+
+  #translate(): void {
+    const { identity } = this.#leaf
+    if (identity === undefined || identity.uri !== this.#plan?.self.spiffeId) return
+    try {
+      this.#configuration = translate(this.#plan, identity, surroundings, this.#configuration)
+      this.#options.onResources(encoded(this.#configuration))
+    } catch (error) {
+      this.#options.onFailure(new MeshError('invalid', `cannot make the configuration of this Envoy: ${messageOf(error)}`))
+    }
+  }
+}
+
+const known = new WeakMap<Json, Versioned>()
+
+/** A version depends only on the content, so an Envoy that connects again is sent only what differs. */
+export function encoded(configuration: Configuration): Resources {
+  const ofType = (type: ResourceType) => {
+    const resources = new Map<string, Versioned>()
+    for (const [name, json] of configuration.all(type)) {
+      if (!known.has(json)) {
+        const bytes = bytesOf(resourceTypes[type], json)
+        known.set(json, { name, bytes, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) })
+      }
+      resources.set(name, known.get(json)!)
+    }
+    return resources
+  }
+  return {
+    secret: ofType('secret'),
+    cluster: ofType('cluster'),
+    endpoints: ofType('endpoints'),
+    listener: ofType('listener'),
+    routes: ofType('routes'),
+  }
+}

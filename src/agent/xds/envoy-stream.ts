@@ -1,0 +1,114 @@
+/** Serves one stream of an Envoy: its first request names the proxy, and its metadata has the token. */
+import type { Duplex } from 'node:stream'
+import { status } from '@grpc/grpc-js'
+import { systemClock } from '../../lib/clock.ts'
+import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { plainAddress, type Origin } from '../../lib/origin.ts'
+import { isLoopbackHost } from '../../lib/address.ts'
+import type { ResourceType } from '../../mesh/envoy/forms.ts'
+import { AgentClient } from '../../proxy/control/agent-client.ts'
+import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
+import type { DiscoveryCall } from '../../wire/envoy/service.ts'
+import { internalApi } from '../../wire/internal-api.ts'
+import { EnvoyPlan } from './envoy-plan.ts'
+import { Exchange } from './exchange.ts'
+import { socketPair } from './socket-pair.ts'
+
+export interface EnvoyStreamOptions {
+  isDelta: boolean
+  /** Serves the HTTP API of this agent on a connection. */
+  serveApi(connection: Duplex, origin: Origin): void
+  logger: Logger
+}
+
+const limits = { firstRequestMs: 10_000, nameLength: 1024, errorLength: 2000 } as const
+
+const statuses: Partial<Record<ErrorCode, status>> = {
+  'permission-denied': status.PERMISSION_DENIED,
+  unsupported: status.UNIMPLEMENTED,
+  invalid: status.INVALID_ARGUMENT,
+}
+
+export class EnvoyStream {
+  readonly #call: DiscoveryCall
+  readonly #options: EnvoyStreamOptions
+  readonly #exchange: Exchange
+  readonly #abort = new AbortController()
+  readonly #silence: NodeJS.Timeout
+  #logger: Logger
+  #proxy: { id: string; agent: AgentClient; plan: EnvoyPlan } | undefined
+  #isServing = false
+
+  constructor(call: DiscoveryCall, options: EnvoyStreamOptions) {
+    const { isDelta, logger } = (this.#options = options)
+    this.#call = call
+    this.#logger = logger
+    this.#exchange = new Exchange({
+      isDelta,
+      clock: systemClock,
+      send: response => call.write(writeResponse(response, isDelta)),
+      onAnswer: (type, error) => this.#answered(type, error),
+    })
+    this.#silence = setTimeout(() => this.#fail(new MeshError('invalid', 'no request has named the proxy')), limits.firstRequestMs).unref()
+    call.on('data', (bytes: Buffer) => this.#receive(bytes))
+    call.on('drain', () => this.#exchange.resume())
+    call.on('end', () => call.end())
+    for (const event of ['cancelled', 'finish', 'close']) call.on(event, () => this.#close())
+    if (call.cancelled) this.#close()
+  }
+
+  #receive(bytes: Buffer): void {
+    if (this.#abort.signal.aborted) return
+    try {
+      const request = readRequest(bytes, this.#options.isDelta)
+      if (this.#proxy === undefined) this.#begin(request)
+      this.#exchange.receive(request)
+    } catch (error) {
+      this.#fail(error instanceof MeshError ? error : new MeshError('invalid', `this is no request of xDS: ${messageOf(error)}`))
+    }
+  }
+
+  #begin({ node }: DiscoveryRequest): void {
+    if (!node?.id || node.id.length + node.nodeName.length > limits.nameLength)
+      throw new MeshError('invalid', 'node.id of the bootstrap must be the id of a registered proxy')
+    clearTimeout(this.#silence)
+    const { id, nodeName } = node
+    const [token] = this.#call.metadata.get('x-consul-token')
+    const address = plainAddress(this.#call.getPeer().replace(/:\d+$/, ''))
+    const connect = () => {
+      const [ours, theirs] = socketPair()
+      this.#options.serveApi(theirs, { kind: isLoopbackHost(address) ? 'loopback' : 'tcp', address })
+      return ours
+    }
+    const agent = new AgentClient({ url: 'http://localhost', token: token?.toString(), node: nodeName || undefined }, { connect })
+    const logger = (this.#logger = this.#options.logger.child({ envoy: id }))
+    const onResources = this.#exchange.update.bind(this.#exchange)
+    this.#proxy = { id, agent, plan: new EnvoyPlan({ agent, proxyId: id, logger, onResources, onFailure: error => this.#fail(error) }) }
+  }
+
+  #answered(type: ResourceType, error: string | undefined): void {
+    if (error !== undefined) {
+      const facts = { type, error: error.slice(0, limits.errorLength) }
+      return this.#logger.error(facts, 'an Envoy has refused a part of its configuration, and goes on with the former one')
+    }
+    if (type !== 'listener' || this.#isServing) return
+    this.#isServing = true
+    // Its checks run now. If this fails, they run at their next interval.
+    this.#proxy!.agent.put(internalApi.serving(this.#proxy!.id), {}, this.#abort.signal).catch(() => {})
+  }
+
+  #fail({ code, message }: MeshError): void {
+    if (this.#abort.signal.aborted) return
+    this.#logger[this.#proxy ? 'warn' : 'debug']({ error: message }, 'ended the stream of an Envoy')
+    this.#close()
+    this.#call.emit('error', { code: statuses[code] ?? status.UNAVAILABLE, details: message })
+  }
+
+  #close(): void {
+    this.#abort.abort()
+    clearTimeout(this.#silence)
+    this.#exchange.close()
+    this.#proxy?.plan.close()
+  }
+}

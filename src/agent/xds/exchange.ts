@@ -1,0 +1,157 @@
+/**
+ * One stream of xDS: what the client has asked for, what it has, and what it is sent next. Clusters are usable before a route leads to them, and are removed only
+ * after the last such route.
+ */
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { resourceTypes, type ResourceType } from '../../mesh/envoy/forms.ts'
+import type { DiscoveryRequest, DiscoveryResponse, Versioned } from '../../wire/envoy/discovery.ts'
+
+export const exchangeLimits = {
+  /** Of one type. */
+  names: 100_000,
+  /** Longest wait for the client's answer to one step. It withholds that while a cluster is warming, and new intentions must not wait for long. */
+  stepMs: 2000,
+} as const
+
+export type Resources = Readonly<Record<ResourceType, ReadonlyMap<string, Versioned>>>
+
+export interface ExchangeOptions {
+  isDelta: boolean
+  clock: Clock
+  /** Returns false if the client does not read; nothing more is sent until `resume`. */
+  send(response: DiscoveryResponse): boolean
+  onAnswer(type: ResourceType, error: string | undefined): void
+}
+
+class Subscription {
+  isWildcard = false
+  names = new Set<string>()
+  /** Without bytes if it is from an earlier stream. */
+  readonly held = new Map<string, Versioned | Pick<Versioned, 'version'>>()
+  /** The first request for all resources of a type is answered even if there is none. */
+  isOwed = false
+  /** Of the last response, until it is answered. */
+  awaited: { nonce: string; sinceMs: number } | undefined
+}
+
+const types = new Map<string, ResourceType>(Object.entries(resourceTypes).map(([type, name]) => [name, type as ResourceType]))
+const isListed = (type: ResourceType) => type === 'cluster' || type === 'listener'
+
+export class Exchange {
+  readonly #options: ExchangeOptions
+  readonly #subscriptions = new Map<ResourceType, Subscription>()
+  #resources: Resources | undefined
+  #nonce = 0
+  #isBlocked = false
+  #timer: Timer | undefined
+
+  constructor(options: ExchangeOptions) {
+    this.#options = options
+  }
+
+  /** Throws for a request beyond the limits. One for an unknown type is ignored. */
+  receive(request: DiscoveryRequest): void {
+    const type = types.get(request.typeName)
+    if (type === undefined) return
+    const subscription = this.#subscriptions.get(type) ?? this.#subscribe(type, request)
+    if (this.#options.isDelta) this.#change(subscription, request)
+    else this.#replace(subscription, request)
+    if (subscription.names.size + subscription.held.size > 2 * exchangeLimits.names)
+      throw new MeshError('invalid', `a stream may ask for ${exchangeLimits.names} resources of a type`)
+    if (request.nonce === subscription.awaited?.nonce) subscription.awaited = undefined
+    if (request.nonce !== '') this.#options.onAnswer(type, request.error)
+    this.#flush()
+  }
+
+  update(resources: Resources): void {
+    this.#resources = resources
+    this.#flush()
+  }
+
+  resume(): void {
+    this.#isBlocked = false
+    this.#flush()
+  }
+
+  close(): void {
+    this.#resources = undefined
+    this.#timer?.cancel()
+  }
+
+  #subscribe(type: ResourceType, { names, held }: DiscoveryRequest): Subscription {
+    const subscription = new Subscription()
+    subscription.isWildcard = subscription.isOwed = isListed(type) && (names.length === 0 || names.includes('*'))
+    for (const [name, version] of Object.entries(held)) subscription.held.set(name, { version })
+    this.#subscriptions.set(type, subscription)
+    return subscription
+  }
+
+  /** A name that is asked for again is sent again, unless the request says which version the client has. */
+  #change(subscription: Subscription, { names, dropped, held }: DiscoveryRequest): void {
+    for (const name of [...dropped, ...names]) if (!Object.hasOwn(held, name)) subscription.held.delete(name)
+    for (const name of dropped) subscription.names.delete(name)
+    for (const name of names) subscription.names.add(name)
+  }
+
+  #replace(subscription: Subscription, { names }: DiscoveryRequest): void {
+    if (subscription.isWildcard) return
+    subscription.names = new Set(names)
+    for (const name of subscription.held.keys()) if (!subscription.names.has(name)) subscription.held.delete(name)
+  }
+
+  #flush(): void {
+    if (this.#resources === undefined || this.#isBlocked) return
+    this.#send('secret')
+    // A cluster that has changed warms until it gets its endpoints again.
+    for (const { name } of this.#send('cluster', 'parts')) this.#subscriptions.get('endpoints')?.held.delete(name)
+    this.#send('endpoints')
+    if (this.#awaits('cluster')) return
+    this.#send('cluster')
+    this.#send('listener', 'removals')
+    this.#send('routes')
+    if (!this.#awaits('listener') && !this.#awaits('routes')) this.#send('cluster', 'removals')
+  }
+
+  #awaits(type: ResourceType): boolean {
+    const { clock } = this.#options
+    const sinceMs = this.#subscriptions.get(type)?.awaited?.sinceMs ?? -Infinity
+    const leftMs = sinceMs + exchangeLimits.stepMs - clock.monotonicMs()
+    if (leftMs <= 0) return false
+    this.#timer?.cancel()
+    this.#timer = clock.after(leftMs + 1, () => this.#flush())
+    return true
+  }
+
+  /**
+   * Returns the resources that have changed. `parts`: none that is composed, but in a first response. `removals`: these, too; the client itself drops
+   * what no cluster or listener refers to any more.
+   */
+  #send(type: ResourceType, step?: 'parts' | 'removals'): Versioned[] {
+    const subscription = this.#subscriptions.get(type)
+    if (subscription === undefined) return []
+    const { held, names, isWildcard } = subscription
+    const present = this.#resources![type]
+    const changed: Versioned[] = []
+    for (const name of isWildcard ? present.keys() : names) {
+      const resource = present.get(name)
+      if (resource === undefined || held.get(name)?.version === resource.version) continue
+      if (step === 'parts' && resource.isComposed && !subscription.isOwed) continue
+      changed.push(resource)
+      held.set(name, resource)
+    }
+    const removed = step === 'removals' ? [...held.keys()].filter(name => !present.has(name)) : []
+    for (const name of removed) held.delete(name)
+    if (changed.length + removed.length === 0 && !subscription.isOwed) return changed
+    subscription.isOwed = false
+    const isWhole = !this.#options.isDelta && isListed(type)
+    // Envoy stops at the first route table that it refuses, and one of them has the intentions.
+    const parts = isWhole ? [[...held.values()] as Versioned[]] : type === 'routes' ? changed.map(each => [each]) : [changed]
+    for (const resources of parts) {
+      const nonce = String((this.#nonce += 1))
+      subscription.awaited = { nonce, sinceMs: subscription.awaited?.sinceMs ?? this.#options.clock.monotonicMs() }
+      if (!this.#options.send({ typeName: resourceTypes[type], nonce, resources, removed })) this.#isBlocked = true
+    }
+    return changed
+  }
+}

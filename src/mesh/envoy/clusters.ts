@@ -1,0 +1,165 @@
+/** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
+import type { UpstreamPlan } from '../plan.ts'
+import { isHttp2 } from '../protocol.ts'
+import type { Endpoint, Self, UpstreamResource } from '../snapshot.ts'
+import type { Configuration } from './configuration.ts'
+import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
+import { clientTls, verifiedBy } from './tls.ts'
+
+/** Has no endpoints: for a target that cannot be reached. */
+export const nowhere = 'no_target'
+
+const speaksHttp2 = {
+  'envoy.extensions.upstreams.http.v3.HttpProtocolOptions': typed('upstreams.http.v3.HttpProtocolOptions', {
+    explicit_http_config: { http2_protocol_options: {} },
+  }),
+}
+
+export class Clusters {
+  readonly #into: Configuration
+  readonly #self: Self
+  readonly #prefix: string
+  /** The targets that have each name. */
+  readonly #owners = new Map<string, readonly UpstreamPlan[]>()
+
+  constructor(into: Configuration, self: Self, prefix = '') {
+    this.#into = into
+    this.#self = self
+    this.#prefix = prefix
+  }
+
+  /** The first of the targets that has a healthy endpoint gets the calls. Returns the name of the cluster. */
+  of(targets: readonly (UpstreamPlan | undefined)[]): string {
+    const usable = targets.filter(each => each !== undefined && each.problem === undefined) as UpstreamPlan[]
+    const [first] = usable
+    if (first === undefined) {
+      this.#into.add('cluster', nowhere, () => ({ name: nowhere, type: 'STATIC', load_assignment: { cluster_name: nowhere } }), [])
+      return nowhere
+    }
+    const name = this.#nameOf(usable)
+    if (usable.length === 1) return this.#add(name, first)
+    const clusters = usable.map((each, i) => this.#add(`failover-target~${i}~${name}`, each))
+    const cluster_type = extension('envoy.clusters.aggregate', 'clusters.aggregate.v3.ClusterConfig', { clusters })
+    this.#into.add('cluster', name, () => ({ name, alt_stat_name: name, lb_policy: 'CLUSTER_PROVIDED', cluster_type }), clusters)
+    return name
+  }
+
+  /** Passes bytes on to the endpoints. */
+  plain(name: string, endpoints: readonly Endpoint[]): string {
+    return this.#withEndpoints(name, endpoints, () => ({ connect_timeout: '5s', outlier_detection: {} }), undefined)
+  }
+
+  /** Two upstreams may lead to one target with different settings. */
+  #nameOf(targets: readonly UpstreamPlan[]): string {
+    const { name: own, resource } = targets[0]!
+    const { service, peer, sni } = resource
+    const usual = this.#prefix + (peer === '' ? sni : `${service}.default.${peer}.external.${this.#self.trustDomain}`)
+    const owner = this.#owners.get(usual) ?? targets
+    this.#owners.set(usual, owner)
+    return owner === targets || settingsOf(owner) === settingsOf(targets) ? usual : `${own}~${usual}`
+  }
+
+  #add(name: string, { resource, endpoints, trustDomain }: UpstreamPlan): string {
+    return this.#withEndpoints(name, endpoints, () => meshCluster(resource, trustDomain, this.#self.outgoingTls), resource)
+  }
+
+  #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, from: unknown): string {
+    const assignment = () => ({ cluster_name: name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }] })
+    const common = () => ({ name, alt_stat_name: name, common_lb_config: { healthy_panic_threshold: {} }, ...settings() })
+    // Envoy looks up host names only in a cluster that has its endpoints in itself.
+    if (endpoints.some(({ address }) => !isIpAddress(address))) {
+      const byName = { type: 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
+      this.#into.add('cluster', name, () => ({ ...common(), ...byName, load_assignment: assignment() }), [from, this.#self, endpoints])
+      return name
+    }
+    this.#into.add('cluster', name, () => ({ ...common(), type: 'EDS', eds_cluster_config: { eds_config: sameStream } }), [
+      from,
+      this.#self,
+    ])
+    this.#into.add('endpoints', name, assignment, [endpoints])
+    return name
+  }
+}
+
+export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number): Json {
+  return {
+    name,
+    type: app.socketPath || isIpAddress(app.address) ? 'STATIC' : 'STRICT_DNS',
+    dns_lookup_family: app.socketPath || isIpAddress(app.address) ? undefined : 'V4_PREFERRED',
+    connect_timeout: seconds(connectTimeoutMs),
+    load_assignment: { cluster_name: name, endpoints: [{ lb_endpoints: [{ endpoint: { address: addressAt(app) } }] }] },
+    typed_extension_protocol_options: isHttp2(protocol) ? speaksHttp2 : undefined,
+  }
+}
+
+function settingsOf(targets: readonly UpstreamPlan[]): string {
+  return JSON.stringify(targets.map(({ resource }) => [resource.endpoints, meshCluster(resource, '')]))
+}
+
+function endpointOf(endpoint: Endpoint): Json {
+  const { healthy, weight } = endpoint
+  return {
+    endpoint: { address: addressAt(endpoint) },
+    health_status: healthy && weight > 0 ? 'HEALTHY' : 'UNHEALTHY',
+    load_balancing_weight: Math.min(Math.max(weight, 1), 65_535),
+  }
+}
+
+function meshCluster(resource: UpstreamResource, trustDomain: string, tls?: Self['outgoingTls']): Json {
+  const { sni, spiffeIds, protocol, limits } = resource
+  const thresholds = limits && {
+    max_connections: limits.maxConnections || undefined,
+    max_pending_requests: limits.maxPendingRequests || undefined,
+    max_requests: limits.maxConcurrentRequests || undefined,
+  }
+  return {
+    connect_timeout: seconds(resource.connectTimeoutMs),
+    circuit_breakers: thresholds && { thresholds: [thresholds] },
+    outlier_detection: ejectionsOf(resource),
+    transport_socket: clientTls(
+      sni,
+      verifiedBy(
+        trustDomain,
+        spiffeIds.map(exact => ({ exact })),
+      ),
+      tls,
+    ),
+    typed_extension_protocol_options: isHttp2(protocol) ? speaksHttp2 : undefined,
+    ...balanceOf(resource),
+  }
+}
+
+/** The endpoints of a peer are its gateways, which the errors of an app must not eject unless that is configured. */
+function ejectionsOf({ passiveHealthCheck: check, peer }: UpstreamResource): Json | undefined {
+  if (check === undefined) return peer === '' ? {} : undefined
+  return {
+    interval: seconds(check.intervalMs),
+    consecutive_5xx: check.maxFailures,
+    enforcing_consecutive_5xx: check.enforcingPercent,
+    max_ejection_percent: check.maxEjectionPercent,
+    base_ejection_time: seconds(check.baseEjectionMs),
+  }
+}
+
+function balanceOf({ balance }: UpstreamResource): Json {
+  const slow_start_config = balance?.slowStartMs ? { slow_start_window: seconds(balance.slowStartMs) } : undefined
+  switch (balance?.policy) {
+    case undefined:
+    case 'round_robin':
+      return { round_robin_lb_config: slow_start_config && { slow_start_config } }
+    case 'least_request':
+    case 'peak_ewma':
+      return { lb_policy: 'LEAST_REQUEST', least_request_lb_config: { choice_count: Math.max(2, balance.choiceCount), slow_start_config } }
+    case 'ring_hash':
+      return {
+        lb_policy: 'RING_HASH',
+        ring_hash_lb_config: {
+          minimum_ring_size: Math.min(balance.minimumRingSize, balance.maximumRingSize),
+          maximum_ring_size: balance.maximumRingSize,
+        },
+      }
+    case 'maglev':
+    case 'random':
+      return { lb_policy: balance.policy.toUpperCase() }
+  }
+}

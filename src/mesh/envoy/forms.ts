@@ -1,0 +1,60 @@
+/** Small pieces of Envoy's configuration, in its JSON form. A member that is undefined is left out. */
+
+export type Json = Readonly<Record<string, unknown>>
+
+export const resourceTypes = {
+  secret: 'envoy.extensions.transport_sockets.tls.v3.Secret',
+  cluster: 'envoy.config.cluster.v3.Cluster',
+  endpoints: 'envoy.config.endpoint.v3.ClusterLoadAssignment',
+  listener: 'envoy.config.listener.v3.Listener',
+  routes: 'envoy.config.route.v3.RouteConfiguration',
+} as const
+export type ResourceType = keyof typeof resourceTypes
+
+/** The stream over which the resource came that refers to another one. */
+export const sameStream = { ads: {}, resource_api_version: 'V3' } as const
+
+/** `type` is a message under `envoy.extensions`. */
+export function typed(type: string, members: Json = {}): Json {
+  return { '@type': `type.googleapis.com/envoy.extensions.${type}`, ...members }
+}
+
+export function extension(name: string, type: string, members?: Json): Json {
+  return { name, typed_config: typed(type, members) }
+}
+
+export function seconds(ms: number | undefined): string | undefined {
+  return ms === undefined ? undefined : `${(ms / 1000).toFixed(3)}s`
+}
+
+export interface Place {
+  address: string
+  port: number
+  socketPath?: string | undefined
+  /** Octal. */
+  socketMode?: string | undefined
+}
+
+export function addressAt({ address, port, socketPath, socketMode }: Place): Json {
+  if (socketPath) return { pipe: { path: socketPath, mode: socketMode ? Number.parseInt(socketMode, 8) || undefined : undefined } }
+  return { socket_address: { address, port_value: port } }
+}
+
+/** Named as by Consul, so that an Envoy which had it from there updates it in place. */
+export function listenerAt(name: string, place: Place, members: Json): Json & { name: string } {
+  return { name: `${name}:${place.socketPath || `${place.address}:${place.port}`}`, address: addressAt(place), ...members }
+}
+
+/** Matches the whole text. */
+export function regex(pattern: string): Json {
+  return { safe_regex: { regex: pattern } }
+}
+
+/** A regex that matches only this text. */
+export function quoted(text: string): string {
+  return text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
+}
+
+export function isIpAddress(host: string): boolean {
+  return host.includes(':') || /^\d+(?:\.\d+){3}$/.test(host)
+}

@@ -1,0 +1,58 @@
+/** An Envoy as a mesh gateway: a filter chain for each server name. It has one address, so it serves the names that callers of any cluster may use. */
+import type { GatewayPlan, GatewayRoute } from '../plan.ts'
+import { Clusters } from './clusters.ts'
+import type { Configuration } from './configuration.ts'
+import { alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'
+import { extension, listenerAt, quoted, regex, type Json } from './forms.ts'
+import { Called, routeTable } from './routes.ts'
+import { serverTls, verifiedBy } from './tls.ts'
+
+const readsServerName = extension('envoy.filters.listener.tls_inspector', 'filters.listener.tls_inspector.v3.TlsInspector')
+
+export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
+  const { self } = plan
+  const clusters = new Clusters(into, self, 'exported~')
+  const chains: (() => Json)[] = []
+  const from: unknown[] = [self]
+  for (const route of plan.shared.values()) {
+    const { sni, upstream } = route
+    const filter_chain_match = { server_names: [sni] }
+    if (upstream === undefined) {
+      clusters.plain(sni, route.endpoints)
+      chains.push(() => ({ filter_chain_match, filters: [tcpProxy(self, statsOf(route), sni)] }))
+      from.push(sni, route.scope)
+      continue
+    }
+    const trustDomain = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.trustDomain
+    if (trustDomain === undefined) continue
+    const called = new Called(upstream, plan, clusters)
+    const table = routeTable(upstream, called.routes())
+    into.add('routes', upstream, () => table, [JSON.stringify(table)])
+    chains.push(() => ({ filter_chain_match, ...endingTls(plan, route, called.protocol, trustDomain) }))
+    from.push(sni, upstream, called.protocol, trustDomain)
+  }
+  // The default chain closes connections for other names.
+  const members = () => ({ listener_filters: [readsServerName], filter_chains: chains.map(make => make()), default_filter_chain: {} })
+  into.add('listener', listenerAt('default', self.listen, {}).name, () => listenerAt('default', self.listen, members()), from)
+}
+
+function statsOf({ scope, service, peer }: GatewayRoute): string {
+  return `mesh_gateway_${scope === 'exported' ? 'local_peered' : scope === 'imported' ? 'remote_peered' : 'local'}.${service || scope}.${peer}`
+}
+
+/** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer. */
+function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, trustDomain: string): Json {
+  const element = String.raw`By=[^;,]*;Hash=[0-9a-f]*;Cert="[^";,]*";URI=spiffe://${quoted(trustDomain)}/[^;,"\s]+`
+  const policy = {
+    permissions: [{ any: true }],
+    principals: [{ header: { name: 'x-forwarded-client-cert', string_match: regex(element) } }],
+  }
+  const guard = extension(rbacFilter, 'filters.http.rbac.v3.RBAC', {
+    rules: { action: 'ALLOW', policies: { [`peer:${route.peer}`]: policy } },
+  })
+  const naming = { forward_client_cert_details: 'SANITIZE_SET', set_current_client_cert_details: { cert: true, uri: true } }
+  return {
+    filters: [httpManager(self, statsOf(route), route.upstream!, [guard], naming)],
+    transport_socket: serverTls(alpnOf(protocol), verifiedBy(trustDomain, [{ prefix: `spiffe://${trustDomain}/` }]), self.incomingTls),
+  }
+}

@@ -1,0 +1,118 @@
+/** What a source of an intention asks of a request, as one condition of Envoy's RBAC. It decides like permission.ts. */
+import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
+import { compileHeader, compileRegex, never } from '../match/header-match.ts'
+import type { JudgedPath } from '../match/path.ts'
+import { formsOf } from '../permission.ts'
+import type { Intentions } from '../snapshot.ts'
+import { regex, type Json } from './forms.ts'
+import { headerMatcher, methodMatcher } from './matchers.ts'
+import { pathMetadata } from './path-forms.ts'
+import { tokenMetadata } from './tokens.ts'
+
+/** A `Permission` of Envoy, or what it would be for every request. */
+export type Condition = Json | boolean
+type Source = Intentions['sources'][number]
+/** `plain`: all forms of the path are the same. */
+type Form = keyof JudgedPath | 'plain'
+
+function joined(conditions: readonly Condition[], neutral: boolean): Condition {
+  if (conditions.includes(!neutral)) return !neutral
+  const rules = conditions.filter(each => each !== neutral)
+  return rules.length > 1 ? { [neutral ? 'and_rules' : 'or_rules']: { rules } } : (rules[0] ?? neutral)
+}
+const all = (...conditions: Condition[]) => joined(conditions, true)
+const any = (...conditions: Condition[]) => joined(conditions, false)
+const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
+
+const metadata = (filter: string, keys: readonly string[], value: Json): Json => ({
+  metadata: { filter, path: keys.map(key => ({ key })), value },
+})
+
+/** For a service whose protocol has no requests. */
+export function connectionRule({ audit, action, permissions = [], jwt }: Source): boolean {
+  return audit === true || (action === 'allow' && permissions.length === 0 && jwt === undefined)
+}
+
+/** `isPlain`: for paths that match `plainPath`; the others need the metadata of the script. */
+export function requestRule(source: Source, defaultAllow: boolean, isPlain: boolean): Condition {
+  const { audit, action, permissions = [], jwt } = source
+  if (audit === true) return true
+  const proven = jwt === undefined || hasToken(jwt)
+  if (permissions.length === 0) return all(proven, action === 'allow')
+  const common = all(proven, ...readableHeaders(permissions))
+  if (isPlain) return all(common, allowedIn('plain', permissions, defaultAllow))
+  const unless = (form: keyof JudgedPath, otherwise: boolean) =>
+    any(metadata(pathMetadata, [`skip_${form}`], { bool_match: true }), allowedIn(form, permissions, otherwise))
+  // Without the metadata, a denial would match no path.
+  const wasRead = metadata(pathMetadata, ['skip_decoded'], { present_match: true })
+  return all(common, wasRead, allowedIn('raw', permissions, defaultAllow), unless('normalised', defaultAllow), unless('decoded', true))
+}
+
+/** The first permission that matches decides; `otherwise` if none does. */
+function allowedIn(form: Form, permissions: readonly Permission[], otherwise: boolean): Condition {
+  const ways: Condition[] = []
+  const stops: Condition[] = []
+  for (const permission of permissions) {
+    const { matches, isBroken } = matchOf(permission, form)
+    const { jwt } = permission
+    const isAllowing = permission.action === 'allow' && !isBroken
+    const allows = isAllowing ? jwt === undefined || hasToken(jwt) : otherwise && jwt !== undefined && not(hasToken(jwt))
+    ways.push(all(matches, allows, not(any(...stops))))
+    if (allows !== true) stops.push(matches)
+  }
+  return any(...ways, all(otherwise, not(any(...stops))))
+}
+
+/** A part that cannot be compiled is left out, and the permission then denies. */
+function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; isBroken: boolean } {
+  const { pathExact, pathPrefix, pathRegex, methods = [], header = [] } = http
+  const headers = header.filter(each => compileHeader(each) !== never)
+  const hasRegex = !pathExact && !pathPrefix && Boolean(pathRegex)
+  const isBadRegex = hasRegex && compileRegex(pathRegex!) === undefined
+  const at = (key: string, path: Json) =>
+    form === 'plain' ? { url_path: { path } } : metadata(pathMetadata, [key], { string_match: path })
+  const wanted = formsOf(pathExact || pathPrefix || '')[form === 'plain' ? 'raw' : form]
+  const path = hasRegex
+    ? isBadRegex || any(at(form, regex(pathRegex!)), form !== 'plain' && at(`${form}_sent`, regex(pathRegex!)))
+    : wanted === '' || at(form, pathExact ? { exact: wanted } : { prefix: wanted })
+  const fields = headers.map(({ invert, ...match }) => {
+    const holds = { header: headerMatcher(match) }
+    if (!invert) return holds
+    return all(match.present === true || { header: headerMatcher({ name: match.name, present: true }) }, not(holds))
+  })
+  return {
+    matches: all(methods.length === 0 || { header: methodMatcher(methods) }, path, ...fields),
+    isBroken: isBadRegex || headers.length < header.length,
+  }
+}
+
+/** No regex of Envoy matches a value that is not UTF-8, not even that of a denial. So such a value is refused. */
+function readableHeaders(permissions: readonly Permission[]): Condition[] {
+  const names = permissions.flatMap(({ http }) => (http?.header ?? []).filter(each => each.regex && compileHeader(each) !== never))
+  return [...new Set(names.map(({ name }) => name.toLowerCase()))].map(name =>
+    any(not({ header: headerMatcher({ name, present: true }) }), { header: headerMatcher({ name, regex: '(?s).*' }) }),
+  )
+}
+
+function hasToken({ providers }: JwtRequirement): Condition {
+  return any(
+    ...providers.map(({ name, verifyClaims = [] }) => {
+      const { filter, header, claims } = tokenMetadata(name)
+      const asked = verifyClaims.map(({ path, value }) => {
+        const values = valuesOf(value).flatMap(each => [each, { list_match: { one_of: each } }])
+        return path.length > 0 && any(...values.map(each => metadata(filter, [claims, ...path], each)))
+      })
+      return all(metadata(filter, [header, 'alg'], { present_match: true }), ...asked)
+    }),
+  )
+}
+
+/** A number or a boolean matches by its text. */
+function valuesOf(text: string): Json[] {
+  const number = Number(text)
+  return [
+    { string_match: { exact: text } },
+    ...(Number.isFinite(number) && String(number) === text ? [{ double_match: { exact: number } }] : []),
+    ...(text === 'true' || text === 'false' ? [{ bool_match: text === 'true' }] : []),
+  ]
+}

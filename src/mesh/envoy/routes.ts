@@ -1,0 +1,149 @@
+/** Envoy's routes for a service that is called: its only upstream, or the router, splitters and resolvers of its discovery chain. */
+import type { HashPolicy } from '../balance/config.ts'
+import type { HeaderModifiers } from '../config/entry-members.ts'
+import { scaledWeight, type QueryMatch, type Route, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
+import { isEditable } from '../match/header-edit.ts'
+import type { ChainPlan, UpstreamPlan } from '../plan.ts'
+import { routeLimits } from '../routing/routing.ts'
+import type { Clusters } from './clusters.ts'
+import { regex, seconds, type Json } from './forms.ts'
+import { headerMatcher, methodMatcher } from './matchers.ts'
+
+interface Targets {
+  chains: ReadonlyMap<string, ChainPlan>
+  upstreams: ReadonlyMap<string, UpstreamPlan>
+}
+
+/** Where calls go when the request is not looked at any more. */
+interface Resolved {
+  cluster: string
+  timeoutMs: number | undefined
+  hashPolicies: readonly HashPolicy[]
+}
+
+export const anyPath = { prefix: '/' } as const
+
+export function routeTable(name: string, routes: readonly Json[]): Json {
+  return { name, virtual_hosts: [{ name, domains: ['*'], routes }] }
+}
+
+/** Adds the clusters that its routes lead to. */
+export class Called {
+  readonly #name: string
+  readonly #targets: Targets
+  readonly #clusters: Clusters
+  readonly #chain: ChainPlan['resource'] | undefined
+
+  /** `name` is that of a chain or an upstream. */
+  constructor(name: string, targets: Targets, clusters: Clusters) {
+    this.#name = name
+    this.#targets = targets
+    this.#clusters = clusters
+    this.#chain = targets.chains.get(name)?.resource
+  }
+
+  get protocol(): string {
+    return (this.#chain ?? this.#targets.upstreams.get(this.#name)?.resource)?.protocol ?? 'tcp'
+  }
+
+  /** For a protocol without requests, whose chain has only a resolver. */
+  cluster(): string {
+    return this.#resolve(this.#chain?.chain.startNode ?? '').cluster
+  }
+
+  routes(): Json[] {
+    const start = this.#chain?.chain.startNode ?? ''
+    const routes: { definition: Route; nextNode: string }[] = this.#chain?.chain.nodes[start]?.routes ?? [
+      { definition: {}, nextNode: start },
+    ]
+    return routes.map(({ definition, nextNode }) => {
+      const { match, destination = {} } = definition
+      return { match: matchOf(match?.http ?? {}), route: this.#action(nextNode, destination), ...editsOf(destination) }
+    })
+  }
+
+  #action(key: string, destination: RouteDestination): Json {
+    const splits = this.#chain?.chain.nodes[key]?.splits?.filter(({ weight }) => scaledWeight(weight) > 0)
+    const all = splits?.length ? splits.map(({ nextNode }) => this.#resolve(nextNode)) : [this.#resolve(key)]
+    const clusters = splits?.map(({ weight, definition }, i) => ({
+      name: all[i]!.cluster,
+      weight: scaledWeight(weight),
+      ...editsOf(definition),
+    }))
+    const { prefixRewrite, requestTimeoutMs, idleTimeoutMs } = destination
+    return {
+      ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
+      prefix_rewrite: prefixRewrite || undefined,
+      timeout: seconds(requestTimeoutMs || all.find(each => each.timeoutMs !== undefined)?.timeoutMs),
+      idle_timeout: seconds(idleTimeoutMs || undefined),
+      retry_policy: retriesOf(destination),
+      hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
+    }
+  }
+
+  #resolve(key: string): Resolved {
+    const { upstreams } = this.#targets
+    const chain = this.#chain
+    const resolver = chain?.chain.nodes[key]?.resolver
+    const ids = resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : []
+    const targets = chain ? ids.map(id => upstreams.get(chain.targets[id] ?? '')) : [upstreams.get(this.#name)]
+    const first = targets.find(each => each !== undefined)?.resource
+    return { cluster: this.#clusters.of(targets), timeoutMs: first?.requestTimeoutMs, hashPolicies: first?.balance?.hashPolicies ?? [] }
+  }
+}
+
+function matchOf({ pathExact, pathPrefix, pathRegex, header = [], methods = [], queryParam = [] }: RouteMatch): Json {
+  return {
+    ...(pathExact ? { path: pathExact } : pathRegex ? regex(pathRegex) : { prefix: pathPrefix || '/' }),
+    headers: [...header.map(headerMatcher), ...(methods.length > 0 ? [methodMatcher(methods)] : [])],
+    query_parameters: queryParam.map(queryMatcher),
+  }
+}
+
+function queryMatcher({ name, present, exact = '', regex: pattern }: QueryMatch): Json {
+  return present ? { name, present_match: true } : { name, string_match: pattern ? regex(pattern) : { exact } }
+}
+
+function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryOnStatusCodes = [] }: RouteDestination): Json | undefined {
+  const conditions = [
+    ...retryOn,
+    ...(retryOnConnectFailure ? ['connect-failure'] : []),
+    ...(retryOnStatusCodes.length > 0 ? ['retriable-status-codes'] : []),
+  ]
+  if (numRetries === 0 && conditions.length === 0) return undefined
+  return {
+    retry_on: conditions.join(),
+    num_retries: Math.min(numRetries || 1, routeLimits.mostRetries),
+    retriable_status_codes: retryOnStatusCodes,
+  }
+}
+
+function hashPolicyOf({ field, name, terminal, generate }: HashPolicy): Json {
+  const policies = {
+    header: { header: { header_name: name } },
+    cookie: { cookie: { name, ttl: seconds(generate?.ttlMs), path: generate?.path } },
+    query_parameter: { query_parameter: { name } },
+    source_ip: { connection_properties: { source_ip: true } },
+  }
+  return { ...policies[field], terminal }
+}
+
+function editsOf({ requestHeaders, responseHeaders }: Pick<RouteDestination, 'requestHeaders' | 'responseHeaders'>): Json {
+  return { ...headerEdits('request', requestHeaders), ...headerEdits('response', responseHeaders) }
+}
+
+function headerEdits(message: string, { add = {}, set = {}, remove = [] }: HeaderModifiers = {}): Json {
+  const entries = (fields: Record<string, string>, append_action: string) =>
+    Object.entries(fields)
+      .filter(([key, value]) => isEditable(key.toLowerCase()) && !/[\0\r\n]/.test(value))
+      .map(([key, value]) => ({ header: { key, value: withPlainPercent(value) }, append_action }))
+  return {
+    [`${message}_headers_to_add`]: [...entries(set, 'OVERWRITE_IF_EXISTS_OR_ADD'), ...entries(add, 'APPEND_IF_EXISTS_OR_ADD')],
+    [`${message}_headers_to_remove`]: remove.filter(name => isEditable(name.toLowerCase())),
+  }
+}
+
+/** Envoy fills in variables such as `%HOSTNAME%`, and refuses a route with any other `%` that is not doubled. */
+function withPlainPercent(value: string): string {
+  return value.replace(/%%|%[A-Z][A-Z_]{3,}(?:\([^)]*\))?%|%/g, found => (found === '%' ? '%%' : found))
+}

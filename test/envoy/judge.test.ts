@@ -1,0 +1,106 @@
+// Intentions judged by our sidecar and by a real Envoy with the rules that an agent gives it: every decision is the same. ISTHMUS_SEED makes other requests.
+import t from 'tap'
+import { encoded, surroundings } from '../../src/agent/xds/envoy-plan.ts'
+import { translate } from '../../src/mesh/envoy/translate.ts'
+import { Maker, tlsPeers, written, xfccNaming, type Question } from '../interop/judge-cases.ts'
+import { EnvoyJudge, hostOf, Identities, OwnJudge } from '../interop/judges.ts'
+import { envoyBin, skip } from './envoy.ts'
+
+const seed = Number(process.env['ISTHMUS_SEED'] ?? 6)
+const size = process.env['ISTHMUS_DEEP'] === '1' ? { sets: 400, cases: 20_000 } : { sets: 40, cases: 2000 }
+
+/** The public listener of the first set, with the routes of each set under a host of its own. They answer instead of an app. */
+function filtersOf(own: OwnJudge, sets: number): object[] {
+  let filter: any
+  const virtual_hosts = Array.from({ length: sets }, (_, set) =>
+    (['allow', 'deny'] as const).map(action => {
+      const configuration = translate(own.plan(set, action), { certPem: '', keyPem: '' }, surroundings)
+      if (set === 0) encoded(configuration)
+      filter ??= ([...configuration.all('listener')][0]![1] as any).filter_chains[0].filters[0]
+      const [{ routes }] = ([...configuration.all('routes')][0]![1] as any).virtual_hosts
+      const name = hostOf(set, action)
+      return {
+        name,
+        domains: [name],
+        routes: routes.map((each: object) => ({ ...each, route: undefined, direct_response: { status: 200 } })),
+      }
+    }),
+  ).flat()
+  return [{ ...filter, typed_config: { ...filter.typed_config, rds: undefined, route_config: { virtual_hosts } } }]
+}
+
+const allowAll = { Action: 'allow', HTTP: { PathPrefix: '/' } }
+const butNot = (HTTP: object) => [{ Name: 'web', Permissions: [{ Action: 'deny', HTTP }, allowAll] }]
+/** What the made-up cases lack: the sources of `api`, and the targets that `web` asks for. */
+const special: [Sources: object[], targets: string[]][] = [
+  [butNot({ PathPrefix: '/caf\u00e9' }), ['/caf%C3%A9', '/caf%c3%a9/x', '/caf%E9', '/caf\u00e9', '/caf\u00c3\u00a9', '/cafe', '/caf%C3']],
+  [butNot({ PathRegex: '/admin.*' }), ['/admin%ff', '/admin\u00ff', '/admin%F0%9F%98%80', '/%ED%A0%80', '/x%ff']],
+  [butNot({ PathExact: '/a b@c' }), ['/a%20b@c', '/a%20b%40c', '/a%2520b@c', '/a+b@c']],
+  [butNot({ PathExact: '/a%2Fb' }), ['/a%2fb', '/a/b', '/a//b', '/a%2Fb']],
+  [butNot({ Header: [{ Name: 'Host', Suffix: '-DENY' }] }), ['/']],
+  [butNot({ Header: [{ Name: 'Host', Regex: 'set-.*', Invert: true }] }), ['/']],
+  [
+    [
+      { Name: 'WEB', Action: 'deny' },
+      { Name: '*', Action: 'allow' },
+    ],
+    ['/'],
+  ],
+  [[{ Name: 'WEB', Action: 'allow' }], ['/']],
+  [
+    [
+      { Name: 'we', Action: 'allow' },
+      { Name: 'w.b', Action: 'allow' },
+    ],
+    ['/'],
+  ],
+  [[...Array.from({ length: 250 }, (_, i) => ({ Name: `a${i}`, Action: 'deny' })), { Name: 'web', Action: 'deny' }], ['/']],
+]
+
+t.test('a real Envoy decides as our sidecar does', { skip }, async t => {
+  const identities = await Identities.make()
+  t.teardown(() => identities.mint.remove())
+  const maker = new Maker(seed)
+  const made = Array.from({ length: size.sets }, () => maker.entries().map(written))
+  const sets = [...made, ...special.map(([Sources]) => [written({ Kind: 'service-intentions', Name: 'api', Sources })])]
+  const plain = { tls: 'web', method: 'GET', headers: [], token: 'none' } as const
+  const questions: Question[] = [
+    ...Array.from({ length: size.cases }, (_, i) => maker.question(i % size.sets)),
+    ...special.flatMap(([, targets], i) =>
+      targets.flatMap(target => (['allow', 'deny'] as const).map(action => ({ ...plain, set: size.sets + i, default: action, target }))),
+    ),
+  ]
+  const own = new OwnJudge(identities, sets)
+  const envoy = await EnvoyJudge.start(envoyBin!, identities, filtersOf(own, sets.length))
+  t.teardown(() => envoy.stop())
+  const answers = await Promise.all(
+    questions.map(async question => ({ question, ours: own.ask(question).status, theirs: await envoy.ask(question) })),
+  )
+  const different = answers.filter(({ ours, theirs }) => (ours === 200) !== (theirs === 200))
+  t.same(
+    different.slice(0, 3).map(each => JSON.stringify({ ...each, sources: sets[each.question.set] })),
+    [],
+    `ISTHMUS_SEED=${seed}: ${different.length} of ${answers.length} differ`,
+  )
+  for (const status of [200, 403])
+    t.ok(answers.filter(({ theirs }) => theirs === status).length > size.cases / 10, `${status} in more than a tenth`)
+})
+
+t.test("the CA of a peer cannot add a name of this cluster to a caller's certificate", { skip }, async t => {
+  const identities = await Identities.make()
+  t.teardown(() => identities.mint.remove())
+  const sign = (more: string) => identities.mint.leaf(identities.roots.east, { san: `URI:${tlsPeers.eastWeb},${more}` })
+  identities.leaves.eastWeb = await sign(`URI:${tlsPeers.admin}`)
+  identities.leaves.other = await sign(`DNS:${tlsPeers.admin}`)
+  identities.leaves.eastGateway = await sign(`URI:${tlsPeers.gateway}`)
+  const Sources = [
+    { Name: 'admin', Action: 'allow' },
+    { Name: 'admin', Peer: 'west', Action: 'allow' },
+  ]
+  const own = new OwnJudge(identities, [[written({ Kind: 'service-intentions', Name: 'api', Sources })]])
+  const envoy = await EnvoyJudge.start(envoyBin!, identities, filtersOf(own, 1))
+  t.teardown(() => envoy.stop())
+  const headers = [['X-Forwarded-Client-Cert', xfccNaming(tlsPeers.westWeb.replace(/web$/, 'admin'))]] as const
+  const ask = (tls: Question['tls']) => envoy.ask({ set: 0, default: 'deny', tls, method: 'GET', target: '/', headers, token: 'none' })
+  t.same(await Promise.all((['admin', 'gateway', 'eastWeb', 'other', 'eastGateway'] as const).map(ask)), [200, 200, 403, 403, 403])
+})

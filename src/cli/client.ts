@@ -125,6 +125,10 @@ export class AgentClient {
     return this.#target.shown
   }
 
+  get token(): string | undefined {
+    return this.#token
+  }
+
   get hasToken(): boolean {
     return Boolean(this.#token)
   }

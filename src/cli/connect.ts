@@ -1,15 +1,18 @@
-/** `isthmus connect`: reads and changes the CA configuration. */
+/** `isthmus connect`: runs an Envoy, and reads and changes the CA configuration. */
 import type { Command } from 'commander'
 import { messageOf } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, doing, readText, say } from './command.ts'
+import { registerEnvoy } from './connect-envoy.ts'
 import { CliError, type CliContext } from './context.ts'
 
 const configuration = '/v1/connect/ca/configuration'
 
 export function registerConnect(program: Command, context: CliContext): void {
-  const ca = program.command('connect').description('Manage the mesh').command('ca').description("Manage the cluster's CA")
+  const connect = program.command('connect').description('Manage the mesh')
+  registerEnvoy(connect, context)
+  const ca = connect.command('ca').description("Manage the cluster's CA")
   agentCommand(ca, 'get-config', 'Show the CA configuration', context, async call => {
     const found = await doing('querying CA configuration', call.client.json<unknown>('GET', configuration))
     say(context, JSON.stringify(found, undefined, '\t'))

@@ -28,7 +28,6 @@ const absent: Readonly<Record<string, string>> = {
   keyring: 'write another key of encrypt into the files of the servers, then into those of new hosts',
   rtt: 'agents do not gossip, so they do not measure round trip times',
   troubleshoot: 'use isthmus why to find out why a call fails',
-  'connect envoy': 'run isthmus sidecar or isthmus gateway',
   'connect expose': 'write an ingress-gateway entry and an intention with isthmus config write',
   'connect proxy': 'run isthmus sidecar',
   'connect redirect-traffic': 'applications connect to the local ports of their upstreams',

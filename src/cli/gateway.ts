@@ -90,21 +90,24 @@ function addDnsServer(text: string, before: string[] = []): string[] {
   return [...before, hostPort(at.host, at.port)]
 }
 
-function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
-  const kind = `${flags.kind}-gateway` as const
-  const { name = kind, address, wanAddress, cacheDir, node } = flags
-  const { host, port } = address!
+export function gatewayDefinition(
+  of: GatewayFlags['kind'],
+  name: string,
+  { host, port }: HostPort,
+  wanAddress?: HostPort,
+): ServiceDefinition {
+  const kind = `${of}-gateway` as const
   const lan = { address: host, port }
   // Reports the gateway's health to others. A gateway that disappeared without deregistering is removed after 6 hours.
   const check: CheckDefinition = {
-    name: `${checkNames[flags.kind]} Gateway Listening`,
+    name: `${checkNames[of]} Gateway Listening`,
     tcp: hostPort(host, port),
     intervalMs: 2000,
     timeoutMs: 1000,
     deregisterCriticalServiceAfterMs: 6 * 3_600_000,
   }
   const wan = wanAddress ? { address: wanAddress.host, port: wanAddress.port } : lan
-  const definition: ServiceDefinition = {
+  return {
     kind,
     id: name,
     name,
@@ -112,12 +115,17 @@ function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
     ...(kind === 'mesh-gateway' && { taggedAddresses: { lan, wan } }),
     check,
   }
+}
+
+function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
+  const { kind, name = `${kind}-gateway`, address, wanAddress, cacheDir, node } = flags
+  const definition = gatewayDefinition(kind, name, address!, wanAddress)
   if (node !== undefined || isElsewhere(client))
     return new NodeRegistration({
       definition,
       server: client.endpoint,
       node,
-      address: host,
+      address: address!.host,
       addressOfAgent: () => Promise.resolve(undefined),
     })
   const isKept = cacheDir !== undefined && cachedProxies(cacheDir).some(each => each.proxyId === name)

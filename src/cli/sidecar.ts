@@ -56,7 +56,7 @@ function oneOf(flags: SidecarFlags): SidecarFlags {
 const agentTimeoutMs = 5000
 
 /** The proxy with this --id, or the only one whose destination is the service of --for, like `connect envoy -sidecar-for`. */
-async function proxyIdOf(client: AgentClient, flags: SidecarFlags): Promise<string> {
+export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, 'for' | 'id' | 'cacheDir'>): Promise<string> {
   if ((flags.for === undefined) === (flags.id === undefined))
     throw new CliError('give either --for SERVICE_ID, --id PROXY_ID or --service FILE')
   if (flags.id !== undefined) return flags.id

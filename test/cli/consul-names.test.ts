@@ -26,7 +26,7 @@ t.test('the default namespace and partition are taken, others are refused', asyn
 
 t.test('a command that only consul has is refused with what to do instead', async t => {
   t.match(await run(['rtt', 'a']), { code: 127, stdout: '', stderr: /isthmus has no command rtt: agents do not gossip/ })
-  t.match(await run(['connect', 'envoy', '-sidecar-for', 'web']), { code: 1, stderr: 'connect envoy: run isthmus sidecar' })
+  t.match(await run(['connect', 'proxy', '-sidecar-for', 'web']), { code: 1, stderr: 'connect proxy: run isthmus sidecar' })
 })
 
 t.test('intentions are created from files, all or none', async t => {

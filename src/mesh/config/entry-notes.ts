@@ -2,6 +2,7 @@
 import { auditMeta, auditNote } from '../intention-sources.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import type { HttpRoute } from './gateway-entry.ts'
+import { envoyKeyNote, notForEnvoys } from './envoy-keys.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
@@ -73,7 +74,6 @@ export function notesOfRows(rows: readonly Row[]): string[] {
   return rows.flatMap(([name, value, instead]) => (isSet(value) ? [`${name} changes nothing here: ${instead}`] : []))
 }
 
-export const envoyOnly = 'the proxies are no Envoys'
 const noTransparent = 'there is no transparent proxy; the app calls its upstreams at the ports of their listeners'
 
 /** What entries with defaults and registrations of proxies have in common. */
@@ -84,7 +84,7 @@ export function sharedRows(
   return [
     ['Mode', mode === 'direct' ? '' : mode, noTransparent],
     ['TransparentProxy', transparentProxy, noTransparent],
-    ['EnvoyExtensions', envoyExtensions, envoyOnly],
+    ['EnvoyExtensions', envoyExtensions, notForEnvoys],
     ['Expose.Paths.Protocol', expose?.paths?.some(({ protocol }) => protocol === 'http2'), 'exposed paths speak HTTP/1.1 to both sides'],
     ['Expose.Checks', expose?.checks, 'checks call the app itself; put a path that others call into Expose.Paths'],
   ]
@@ -128,7 +128,9 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
         const problem = judge(entry.config?.[name] ?? '')
         return [`Config.${name}`, problem, problem ?? '']
       }),
-      ...names.slice(0, maxKeyNotes).map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyOnly : notCentral]),
+      ...names
+        .slice(0, maxKeyNotes)
+        .map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyKeyNote(name) : notCentral]),
     ]
   }
   const { upstreamConfig, destination, balanceInboundConnections } = entry
@@ -142,13 +144,13 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
       upstreams.some(each => each?.protocol),
       'set Protocol in the service-defaults of the upstream, or Config.protocol of the upstream in the registration',
     ],
-    ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, envoyOnly],
+    ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, notForEnvoys],
     [
       'UpstreamConfig.BalanceOutboundConnections',
       upstreams.find(each => each?.balanceOutboundConnections)?.balanceOutboundConnections,
       'workers share connections evenly',
     ],
-    ['UpstreamConfig.EnvoyClusterJSON', upstreams.find(each => each?.envoyClusterJson)?.envoyClusterJson, envoyOnly],
+    ['UpstreamConfig.EnvoyClusterJSON', upstreams.find(each => each?.envoyClusterJson)?.envoyClusterJson, notForEnvoys],
   ]
 }
 

@@ -9,7 +9,8 @@ import { numberOf } from '../proxy-settings.ts'
 import { isAnyAddress } from '../registration.ts'
 import type { ProxyConfig, ServiceDefinition, Upstream } from '../service.ts'
 import { PassiveHealthCheck, UpstreamLimits } from './config-entry.ts'
-import { envoyOnly, notesOfRows, recordingNotes, sharedRows } from './entry-notes.ts'
+import { notesOfRows, recordingNotes, sharedRows } from './entry-notes.ts'
+import { envoyKeyNote, notForEnvoys } from './envoy-keys.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import { isTracingKey } from '../records/tracing-settings.ts'
 
@@ -26,7 +27,7 @@ const fits =
     const decoded = decode(schema, value, { weak: true })
     return decoded.ok ? undefined : decoded.issues.map(issue => `${issue.path} ${issue.message}`.trim()).join(', ')
   }
-const ofEnvoy: Judge = () => envoyOnly
+const ofEnvoy: Judge = () => notForEnvoys
 
 const upstreamSettings: Readonly<Record<string, Judge>> = {
   protocol: isText,
@@ -97,7 +98,11 @@ function datacenterNotes({ datacenter }: Upstream, path: string, own: string | u
 
 function notesOf(config: Settings | undefined, known: Readonly<Record<string, Judge>>, path: string): string[] {
   return Object.entries(config ?? {}).flatMap(([name, value]) => {
-    const judge = Object.hasOwn(known, name) ? known[name]! : name.startsWith('envoy_') ? ofEnvoy : () => `it is none of ${served(known)}`
+    const judge = Object.hasOwn(known, name)
+      ? known[name]!
+      : name.startsWith('envoy_')
+        ? () => envoyKeyNote(name)
+        : () => `it is none of ${served(known)}`
     const problem = judge(value)
     return problem === undefined ? [] : [`${path}.${name} changes nothing here: ${problem}`]
   })

@@ -34,7 +34,7 @@ t.test('misspelt, invalid and foreign members are named with their path', async 
   const path = 'Connect.SidecarService.Proxy'
   t.same(notesOf({ Config: { local_connect_timeout_ms: 'soon', envoy_stats_bind_addr: '0.0.0.0:9102' } }), [
     `${path}.Config.local_connect_timeout_ms changes nothing here: write a number that is not negative`,
-    `${path}.Config.envoy_stats_bind_addr changes nothing here: the proxies are no Envoys`,
+    `${path}.Config.envoy_stats_bind_addr changes nothing here: only an Envoy reads it, when it starts`,
   ])
   const [misspelt, limits] = notesOf(upstream({ conect_timeout_ms: 3000, limits: { max_connections: 'few' } }))
   t.match(
@@ -58,7 +58,7 @@ t.test('members beside Config that have no effect are named, and their empty for
     [
       `${path}.Mode changes nothing here: ${noTransparent}`,
       `${path}.TransparentProxy changes nothing here: ${noTransparent}`,
-      `${path}.EnvoyExtensions changes nothing here: the proxies are no Envoys`,
+      `${path}.EnvoyExtensions changes nothing here: neither the proxies of isthmus nor Envoys get it`,
       `${path}.Expose.Checks changes nothing here: checks call the app itself; put a path that others call into Expose.Paths`,
     ],
   )

@@ -1,0 +1,126 @@
+/** The file with which an Envoy starts: where its agent is, and what the keys `envoy_*` of its Config ask for that xDS cannot bring. */
+import { splitHostPort } from '../../lib/address.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
+import { appCluster } from './clusters.ts'
+import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'
+import { routeTable } from './routes.ts'
+
+export interface BootstrapFacts {
+  proxyId: string
+  /** That of the app, or the gateway's own. */
+  service: string
+  datacenter: string
+  token: string
+  agent: Place
+  admin: Place
+  adminLog: string | undefined
+  /** Of proxy-defaults and the registration. */
+  config: Readonly<Record<string, unknown>>
+  env: Readonly<Record<string, string | undefined>>
+}
+
+/** For each key with an address: the path that is served there, and that of the admin server behind it. */
+const outlets = {
+  envoy_prometheus_bind_addr: { match: { path: '/metrics' }, to: '/stats/prometheus' },
+  envoy_stats_bind_addr: { match: { prefix: '/stats' }, to: '/stats' },
+  envoy_ready_bind_addr: { match: { path: '/ready' }, to: '/ready' },
+} as const
+
+/** Throws for a key that cannot be read. */
+export function bootstrapOf(facts: BootstrapFacts): Json {
+  const { proxyId, service, token, config, admin, adminLog } = facts
+  const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
+  const initial_metadata = token === '' ? [] : [{ key: 'x-consul-token', value: token }]
+  const agent = { envoy_grpc: { cluster_name: 'local_agent' }, initial_metadata }
+  const listeners = outletsOf(config)
+  const self = { ...admin, address: admin.address === '0.0.0.0' ? '127.0.0.1' : admin.address === '::' ? '::1' : admin.address }
+  const clusters = [
+    appCluster('local_agent', facts.agent, 'grpc', 1000),
+    ...(listeners.length > 0 ? [appCluster('self_admin', self, 'http', 5000)] : []),
+  ]
+  const log = adminLog && extension('envoy.access_loggers.file', 'access_loggers.file.v3.FileAccessLog', { path: adminLog })
+  return {
+    node: { id: proxyId, cluster: service, metadata: { namespace: 'default', partition: 'default' } },
+    admin: { address: addressAt(admin), access_log: log ? [log] : undefined },
+    static_resources: {
+      clusters: [...clusters, ...listIn(config, 'envoy_extra_static_clusters_json')],
+      listeners: [...listeners, ...listIn(config, 'envoy_extra_static_listeners_json')],
+    },
+    dynamic_resources: {
+      lds_config: source,
+      cds_config: source,
+      ads_config: { api_type: 'DELTA_GRPC', transport_api_version: 'V3', grpc_services: [agent] },
+    },
+    // Intentions are regexes, which exceed Envoy's default.
+    layered_runtime: { layers: [{ name: 'base', static_layer: { 're2.max_program_size.error_level': 1_048_576 } }] },
+    tracing: listIn(config, 'envoy_tracing_json')[0],
+    ...statsOf(facts),
+  }
+}
+
+function outletsOf(config: BootstrapFacts['config']): Json[] {
+  return Object.entries(outlets).flatMap(([name, { match, to }]) => {
+    if (!config[name]) return []
+    const at = typeof config[name] === 'string' ? splitHostPort(config[name]) : undefined
+    if (at === undefined) throw new MeshError('invalid', `${name} is no address: write ADDRESS:PORT`)
+    const manager = extension(
+      'envoy.filters.network.http_connection_manager',
+      'filters.network.http_connection_manager.v3.HttpConnectionManager',
+      {
+        stat_prefix: name,
+        // The admin server can do much more than these paths.
+        normalize_path: true,
+        route_config: routeTable(name, [{ match, route: { cluster: 'self_admin', prefix_rewrite: to } }]),
+        http_filters: [extension('envoy.filters.http.router', 'filters.http.router.v3.Router')],
+      },
+    )
+    return [{ name, address: addressAt({ address: at.host || '0.0.0.0', port: at.port }), filter_chains: [{ filters: [manager] }] }]
+  })
+}
+
+function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {
+  const settings = metricsSettings(config, undefined)
+  const sinks = [
+    ['statsd', 'StatsdSink', settings?.statsd],
+    ['dog_statsd', 'DogStatsdSink', settings?.dogstatsd],
+  ].flatMap(([name, type, url]) => {
+    const at = url && sinkAddress(url, env)
+    const typed_config = at && {
+      '@type': `type.googleapis.com/envoy.config.metrics.v3.${type}`,
+      address: addressAt({ address: at.host, port: at.port }),
+    }
+    return typed_config ? [{ name: `envoy.stat_sinks.${name}`, typed_config }] : []
+  })
+  const own = {
+    local_cluster: service,
+    'consul.source.service': service,
+    'consul.source.namespace': 'default',
+    'consul.source.datacenter': datacenter,
+  }
+  const given = (settings?.tags ?? []).map(tag => /^([^:]*):?(.*)$/.exec(tag)!).map(([, name, value]) => [name!, value || '1'])
+  const fixed = Object.entries({ ...own, ...Object.fromEntries(given) }).map(([tag_name, fixed_value]) => ({ tag_name, fixed_value }))
+  return {
+    stats_sinks: [...sinks, ...listIn(config, 'envoy_extra_stats_sinks_json')],
+    stats_flush_interval: seconds(settings?.flushMs),
+    stats_config: listIn(config, 'envoy_stats_config_json')[0] ?? { stats_tags: [...tagsOfClusters, ...fixed] },
+  }
+}
+
+/** A cluster is `[PREFIX~][SUBSET.]SERVICE.default.PLACE.KIND.TRUST-DOMAIN`. Envoy takes the second group as the value, and removes the first from the name. */
+const tagsOfClusters = Object.entries({
+  service: String.raw`(?:[^.]*~)?(?:[^.]+\.)?([^.~]+)\.default\.[^.]+\.(?:internal|external)`,
+  datacenter: String.raw`[^ ]+\.default\.([^.]+)\.internal`,
+  peer: String.raw`[^ ]+\.default\.([^.]+)\.external`,
+}).map(([name, pattern]) => ({ tag_name: `consul.destination.${name}`, regex: String.raw`^cluster\.(${pattern}\.[^.]+\.consul\.)` }))
+
+/** The value is JSON text: one object, or several between commas. */
+function listIn(config: BootstrapFacts['config'], key: string): unknown[] {
+  const text = config[key] ?? ''
+  try {
+    if (typeof text !== 'string') throw new Error('it is no text')
+    return JSON.parse(`[${text}]`) as unknown[]
+  } catch (error) {
+    throw new MeshError('invalid', `${key} of the proxy's Config or of proxy-defaults must be JSON in a text: ${messageOf(error)}`)
+  }
+}

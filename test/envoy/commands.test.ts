@@ -1,0 +1,106 @@
+// `isthmus connect envoy`, and the commands of a real Consul for its Envoys, against our agent.
+import { once } from 'node:events'
+import { existsSync, readFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { join } from 'node:path'
+import t, { type Test } from 'tap'
+import { echo } from '../edge/scene.ts'
+import { consulBin, consulCli } from '../interop/consul-process.ts'
+import { freePorts } from '../support/free-ports.ts'
+import { call, cliPath, isAlive, start, until } from '../support/processes.ts'
+import { envoyBin, skip, startHost } from './envoy.ts'
+
+t.setTimeout(600_000)
+
+/** Consul's command does not see the Config of proxy-defaults. */
+async function startScene(t: Test, isForConsul = false) {
+  const { cluster } = await startHost(t, 'dc1')
+  const app = createServer(echo('api')).listen(0, '127.0.0.1').unref()
+  await once(app, 'listening')
+  const [upstream, admin, metrics, gateway] = (await freePorts(4)) as [number, number, number, number]
+  const log = join(cluster.directory, 'access.log')
+  const Config = { protocol: 'http', envoy_prometheus_bind_addr: `127.0.0.1:${metrics}` }
+  await cluster.api('PUT', '/v1/config', {
+    Kind: 'proxy-defaults',
+    Name: 'global',
+    Config,
+    AccessLogs: { Enabled: true, Type: 'file', Path: log },
+  })
+  const register = (service: object) => cluster.api('PUT', '/v1/agent/service/register', service)
+  const Port = (app.address() as AddressInfo).port
+  await register({ Name: 'api', Port, Connect: { SidecarService: { Proxy: { Config: { envoy_prometheus_bind_addr: '' } } } } })
+  await register({
+    Name: 'web',
+    Port: 9,
+    Connect: {
+      SidecarService: { Proxy: { Upstreams: [{ DestinationName: 'api', LocalBindPort: upstream }], Config: isForConsul ? Config : {} } },
+    },
+  })
+  await cluster.proxy('api', 'sidecar', '--for', 'api')
+  const run = async (program: string[], ...flags: string[]) => {
+    const common = [`-http-addr=127.0.0.1:${cluster.ports.http}`, '-envoy-binary', envoyBin!, '-ignore-envoy-compatibility']
+    const own = ['--', '--concurrency', '1', '--file-flush-interval-msec', '100']
+    const running = start(program[0]!, [...program.slice(1), 'connect', 'envoy', ...common, ...flags, ...own])
+    t.teardown(() => running.stop())
+    return running
+  }
+  const crosses = () => until('a request crosses', async () => (await call(upstream, '/')).status === 200)
+  return { cluster, admin, metrics, gateway, log, run, crosses }
+}
+
+const isthmus = [process.execPath, cliPath]
+
+t.test('it runs a sidecar with metrics and an access log, and ends with it', { skip }, async t => {
+  const { admin, metrics, log, run, crosses } = await startScene(t)
+  const running = await run(isthmus, '-sidecar-for', 'web', '-admin-bind', `127.0.0.1:${admin}`)
+  await crosses()
+  t.match(
+    (await call(metrics, '/metrics')).text,
+    /^envoy_cluster_upstream_rq_total\{(?=.*consul_source_service="web")(?=.*consul_destination_service="api").*\} [1-9]/m,
+  )
+  t.equal((await call(metrics, '/quitquitquit', { method: 'POST' })).status, 404)
+  t.ok(await until('it has logged', async () => /"upstream_cluster":"api\.default\.dc1\.internal/.test(readFileSync(log, 'utf8'))))
+  const { config_path: file } = ((await call(admin, '/server_info')).json as any).command_line_options
+  const [envoy] = readFileSync(`/proc/${running.child.pid}/task/${running.child.pid}/children`, 'utf8').split(' ').map(Number)
+  await running.stop()
+  t.same([running.child.exitCode, isAlive(envoy!), existsSync(file)], [0, false, false])
+})
+
+t.test('it registers a mesh gateway, and says what is missing', { skip }, async t => {
+  const { cluster, admin, gateway, run } = await startScene(t)
+  await run(isthmus, '-gateway=mesh', '-register', '-address', `127.0.0.1:${gateway}`, '-admin-bind', `127.0.0.1:${admin}`)
+  t.ok(
+    await until(
+      'it is healthy',
+      async () => ((await cluster.api('GET', '/v1/health/service/mesh-gateway?passing')).json as object[]).length === 1,
+    ),
+  )
+  const failure = async (...flags: string[]) => (await cluster.cli('connect', 'envoy', ...flags)).stderr
+  t.match(await failure(), /give --sidecar-for/)
+  t.match(await failure('-proxy-id', 'web'), /web is no sidecar and no mesh gateway/)
+  t.match(await failure('-sidecar-for', 'web', '-envoy-binary', 'no-such-envoy'), /not found in \$PATH; install Envoy/)
+  t.match(await failure('-sidecar-for', 'web', '-grpc-addr', 'https://127.0.0.1:1'), /without TLS/)
+  await cluster.api('PUT', '/v1/config', {
+    Kind: 'proxy-defaults',
+    Name: 'global',
+    Config: { protocol: 'http', envoy_stats_config_json: '{' },
+  })
+  t.match(await failure('-sidecar-for', 'web', '-bootstrap'), /envoy_stats_config_json .* must be JSON/)
+})
+
+t.test(
+  "Consul's own commands work unchanged",
+  { skip: skip || (consulBin === undefined && 'there is no Consul (CONSUL_BIN)') },
+  async t => {
+    const { cluster, admin, metrics, run, crosses } = await startScene(t, true)
+    await run([consulBin!], '-sidecar-for', 'web', '-admin-bind', `127.0.0.1:${admin}`)
+    await crosses()
+    t.match((await call(metrics, '/metrics')).text, /consul_destination_service="api"/)
+    const troubleshoot = (...args: string[]) =>
+      consulCli(cluster.ports.http, 'troubleshoot', ...args, '-envoy-admin-endpoint', `127.0.0.1:${admin}`)
+    t.match(await troubleshoot('upstreams'), { code: 0, stdout: /^ *api$/m })
+    const { stdout, stderr } = await troubleshoot('proxy', '-upstream-envoy-id', 'api')
+    t.match(stdout + stderr, /Upstream resources are valid/)
+  },
+)

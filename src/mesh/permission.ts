@@ -6,7 +6,7 @@
 import type { JwtRequirement, Permission } from './config/intention-entry.ts'
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from './match/header-match.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
-import { byteString, decodeEscapes, decodeUnreserved, type JudgedPath } from './match/path.ts'
+import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type JudgedPath } from './match/path.ts'
 import { isPlainPath, pathText } from './match/text.ts'
 
 /**
@@ -70,7 +70,7 @@ export class Permissions {
    */
   judge(facts: HttpFacts, path: JudgedPath, tokens?: TokenReader): number {
     const raw = this.#first(facts, path, 'raw', tokens)
-    if (path.raw === path.decoded || !this.#allowed(raw)) return raw
+    if ((path.raw === path.decoded && path.raw === path.bare) || !this.#allowed(raw)) return raw
     if (path.raw !== path.normalised) {
       const normalised = this.#first(facts, path, 'normalised', tokens)
       if (!this.#allowed(normalised)) return normalised
@@ -79,6 +79,10 @@ export class Permissions {
     if (this.#restricts && path.decoded !== path.normalised) {
       const decoded = this.#first(facts, path, 'decoded', tokens)
       if (decoded !== unmatched && !this.#allowed(decoded)) return decoded
+    }
+    if (this.#restricts && path.bare !== path.decoded) {
+      const bare = this.#first(facts, path, 'bare', tokens)
+      if (bare !== unmatched && !this.#allowed(bare)) return bare
     }
     return raw
   }
@@ -123,7 +127,7 @@ export class Permissions {
 /** Names of the results of `mismatch`; headers follow. */
 const partNames = ['', 'method', 'path'] as const
 const firstHeader = partNames.length
-const formNames = ['raw', 'normalised', 'decoded'] as const
+const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
 
 /** The first part that does not match; 0 if all do. */
 function mismatch(permission: CompiledPermission, facts: HttpFacts, text: string, form: keyof JudgedPath, sent: string): number {
@@ -169,5 +173,6 @@ function compilePath(http: Permission['http']): PathMatch | undefined | typeof n
 /** Converts a pattern to each form of a path, so that escapes in it match. */
 export function formsOf(pattern: string): JudgedPath {
   const raw = byteString(pattern)
-  return { raw: pathText(raw), normalised: pathText(decodeUnreserved(raw)), decoded: pathText(decodeEscapes(raw)) }
+  const [decoded, bare] = [raw, withoutParameters(raw)].map(each => pathText(decodeEscapes(each))) as [string, string]
+  return { raw: pathText(raw), normalised: pathText(decodeUnreserved(raw)), decoded, bare }
 }

@@ -73,7 +73,7 @@ const differences: Difference[] = [
     ask: (question, ours, envoy) => {
       // Only where a rule says so, not for want of one that allows it.
       const by = ours.decision?.unproven === true ? 'deny' : 'allow'
-      return strictest({ ...question, default: by }, envoy, path => judgePath(path)?.decoded)
+      return strictest({ ...question, default: by }, envoy, path => judgePath(path)?.bare)
     },
   },
 ]

@@ -116,6 +116,8 @@ t.test('a denial is not slipped past by writing its path in another way', t => {
     '/%2Fadmin',
     '/\\admin',
     '/%5cadmin',
+    '/;/admin',
+    '/x/;a/../admin',
   ]) {
     t.equal(judge(list, path), 0, path)
   }

@@ -69,7 +69,7 @@ export class EdgeRoutes {
     const judged = judgePath(facts.path)
     if (judged === undefined) return undefined
     const { method, headers, target } = facts
-    const others = [...new Set([judged.normalised, judged.decoded])].filter(path => path !== facts.path)
+    const others = [...new Set([judged.normalised, judged.decoded, judged.bare])].filter(path => path !== facts.path)
     if (others.length === 0) return rule.jwt
     return [...rule.jwt, ...others.flatMap(path => this.rule(authority, { method, headers, target, path, authority })?.jwt ?? [])]
   }

@@ -3,11 +3,11 @@
  * forms may differ.
  */
 
-/** Printable ASCII without escapes, backslashes, empty segments, or segments that begin with a dot. */
-export const plainPath = String.raw`(?:/[!"$&-\-0-\[\]-~][!"$&-.0-\[\]-~]*)*/?`
+/** Printable ASCII without escapes, backslashes, parameters, empty segments, or segments that begin with a dot. */
+export const plainPath = String.raw`(?:/[!"$&-\-0-:<-\[\]-~][!"$&-.0-:<-\[\]-~]*)*/?`
 
 /**
- * The metadata that the script sets. `raw`, `normalised` and `decoded` are text, as by match/text.ts; each has a member `FORM_sent` with its bytes. `skip_FORM` is true
+ * The metadata that the script sets. Each form is text, as by match/text.ts, and has a member `FORM_sent` with its bytes. `skip_FORM` is true
  * for a form that says nothing new.
  */
 export const pathMetadata = 'isthmus.path'
@@ -44,21 +44,28 @@ local function text_of(path)
   return table.concat(parts)
 end
 
-function envoy_on_request(request)
-  local raw = request:headers():get(':path'):match('^[^?]*')
+-- Returns nothing for a malformed path.
+local function forms_of(raw)
   local normalised = without_dot_segments((raw:gsub('%%(%x%x)', function(hex)
     return character(hex):match('[A-Za-z0-9._~-]') or '%' .. hex:upper()
   end)))
   local decoded = normalised:gsub('%%(%x%x)', character):gsub('\\', '/'):gsub('//+', '/')
-  if raw:find('#') or raw:find('%%00') or raw:gsub('%%%x%x', ''):find('%%') or (decoded .. '/'):find('/%.%.?[/;]') then
-    request:respond({ [':status'] = '400' }, 'malformed request path')
-  end
+  if raw:find('#') or raw:find('%%00') or raw:gsub('%%%x%x', ''):find('%%') or (decoded .. '/'):find('/%.%.?[/;]') then return end
+  return decoded, normalised
+end
+
+function envoy_on_request(request)
+  local raw = request:headers():get(':path'):match('^[^?]*')
+  local decoded, normalised = forms_of(raw)
+  local bare = forms_of((raw:gsub(';[^/]*', '')))
+  if not (decoded and bare) then request:respond({ [':status'] = '400' }, 'malformed request path') end
   local metadata = request:streamInfo():dynamicMetadata()
-  for form, path in pairs({ raw = raw, normalised = normalised, decoded = decoded }) do
+  for form, path in pairs({ raw = raw, normalised = normalised, decoded = decoded, bare = bare }) do
     metadata:set('${pathMetadata}', form, text_of(path))
     metadata:set('${pathMetadata}', form .. '_sent', path:find('[\128-\255]') and text_of(path) or path)
   end
-  metadata:set('${pathMetadata}', 'skip_normalised', raw == decoded or raw == normalised)
-  metadata:set('${pathMetadata}', 'skip_decoded', raw == decoded or normalised == decoded)
+  metadata:set('${pathMetadata}', 'skip_normalised', raw == normalised)
+  metadata:set('${pathMetadata}', 'skip_decoded', normalised == decoded)
+  metadata:set('${pathMetadata}', 'skip_bare', bare == decoded)
 end
 `

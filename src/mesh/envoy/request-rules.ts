@@ -45,7 +45,14 @@ export function requestRule(source: Source, defaultAllow: boolean, isPlain: bool
     any(metadata(pathMetadata, [`skip_${form}`], { bool_match: true }), allowedIn(form, permissions, otherwise))
   // Without the metadata, a denial would match no path.
   const wasRead = metadata(pathMetadata, ['skip_decoded'], { present_match: true })
-  return all(common, wasRead, allowedIn('raw', permissions, defaultAllow), unless('normalised', defaultAllow), unless('decoded', true))
+  return all(
+    common,
+    wasRead,
+    allowedIn('raw', permissions, defaultAllow),
+    unless('normalised', defaultAllow),
+    unless('decoded', true),
+    unless('bare', true),
+  )
 }
 
 /** The first permission that matches decides; `otherwise` if none does. */

@@ -1,7 +1,7 @@
 /**
  * Computes the forms of a request path that rules are checked against. If two programs could read a path as different resources, a request
- * could pass a rule and reach something else. So rules check the raw text, its normalized form (RFC 3986, 6.2.2, with single slashes) and
- * its fully decoded form, and paths that only an attack would contain are malformed. Paths have one character for each byte, as both codecs
+ * could pass a rule and reach something else. So rules check the raw text, its normalized form (RFC 3986, 6.2.2, with single slashes), its
+ * fully decoded form and that without parameters, and paths that only an attack would contain are malformed. Paths have one character for each byte, as both codecs
  * deliver them.
  */
 
@@ -11,10 +11,12 @@ export interface JudgedPath {
   normalised: string
   /** All escapes decoded, backslashes as slashes, then normalized. Only denials use it. */
   decoded: string
+  /** The same after the parameters of its segments were removed, as servlet containers read `/;x/admin`. Only denials use it. */
+  bare: string
 }
 
 /** Without any of these, all forms are the same text, and nothing is computed. */
-const unusual = /%|\\|\/\/|\/\.|[#\0]/
+const unusual = /%|\\|\/\/|\/\.|[#;\0]/
 const malformedEscape = /%(?![0-9A-Fa-f]{2})|%00/
 const unreserved = /[A-Za-z0-9._~-]/
 
@@ -28,11 +30,17 @@ export function judgePath(raw: string): JudgedPath | undefined {
   // An encoded slash next to a dot segment, or a parameter on one (`/..;/`, which servlet containers resolve), can only be meant to evade
   // rules.
   if (hasDotSegment(bytes)) return undefined
-  return { raw, normalised, decoded: singleSlashes(bytes) }
+  const decoded = singleSlashes(bytes)
+  const bare = raw.includes(';') ? judgePath(withoutParameters(raw))?.decoded : decoded
+  return bare === undefined ? undefined : { raw, normalised, decoded, bare }
+}
+
+export function withoutParameters(path: string): string {
+  return path.replace(/;[^/]*/g, '')
 }
 
 function same(path: string): JudgedPath {
-  return { raw: path, normalised: path, decoded: path }
+  return { raw: path, normalised: path, decoded: path, bare: path }
 }
 
 /** Decodes escapes of unreserved characters and writes all others in upper case (RFC 3986, 6.2.2.1 and 6.2.2.2). */

@@ -4,8 +4,8 @@ import t from 'tap'
 import { byteString, judgePath } from '../../../src/mesh/match/path.ts'
 
 t.test('a plain path is one form', t => {
-  for (const path of ['/', '/a', '/a/b.c', '/a;v=1', '/a=b&c', '/~x', '/a/..b', '*']) {
-    t.same(judgePath(path), { raw: path, normalised: path, decoded: path })
+  for (const path of ['/', '/a', '/a/b.c', '/a=b&c', '/~x', '/a/..b', '*']) {
+    t.same(judgePath(path), { raw: path, normalised: path, decoded: path, bare: path })
   }
   t.end()
 })
@@ -30,7 +30,7 @@ t.test('a path is normalised: unreserved escapes, dot segments, slashes, case of
     ['/a\\b', '/a\\b', '/a/b'],
     ['/a%252Fb', '/a%252Fb', '/a%2Fb'],
   ]
-  for (const [raw, normalised, decoded] of cases) t.same(judgePath(raw), { raw, normalised, decoded }, raw)
+  for (const [raw, normalised, decoded] of cases) t.same(judgePath(raw), { raw, normalised, decoded, bare: decoded }, raw)
   t.end()
 })
 
@@ -100,5 +100,11 @@ t.test('any text is judged without a throw, and a form never grows', t => {
 t.test('text of a configuration is compared as the bytes that a client sends', t => {
   t.equal(byteString('/caf\u00e9'), '/caf\xc3\xa9')
   t.equal(byteString('/plain'), '/plain')
+  t.end()
+})
+
+t.test('a path is also read without the parameters of its segments, as servlet containers do', t => {
+  const cases = { '/;/admin': '/admin', '/api;x=1/orders;y': '/api/orders', '/x/;/../admin': '/admin', '/;%2f/%61': '/a', '/a%3Bb': '/a;b' }
+  for (const [path, bare] of Object.entries(cases)) t.match(judgePath(path), { raw: path, bare })
   t.end()
 })

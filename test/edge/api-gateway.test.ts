@@ -9,6 +9,7 @@ import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { call, until } from '../support/processes.ts'
+import { root } from '../support/test-tokens.ts'
 import { ask1, ask2, startScene, startSimple, upperCaseServer } from './scene.ts'
 
 const Parents = [{ Name: 'edge' }]
@@ -340,4 +341,21 @@ t.test('a rule has its own timeout and retries, and edits responses', async t =>
   t.match((await api('GET', '/v1/config/http-route/all')).text, /"RequestTimeout": ?200000000\b/)
   const wrong = { Kind: 'http-route', Name: 'x', Rules: [to('api', { Filters: { RetryFilter: { RetryOn: ['rain'] } } })] }
   t.match((await api('PUT', '/v1/config', wrong)).text, /RetryFilter contains an invalid retry condition: "rain"/)
+})
+
+t.test('its requests can be tapped', async t => {
+  const { agent, port } = await startSimple(t)
+  const ending = new AbortController()
+  t.teardown(() => ending.abort())
+  const tap = await fetch(`${agent.url}/v1/isthmus/tap?source=edge&destination=api`, {
+    headers: { 'x-consul-token': root },
+    signal: ending.signal,
+  })
+  let lines = ''
+  for await (const chunk of tap.body!) {
+    lines += Buffer.from(chunk).toString()
+    if (lines.includes('"request"')) break
+    await ask1(port, 'a', '/tapped')
+  }
+  t.match(lines, /"attached".*\/tapped/s)
 })

@@ -36,7 +36,17 @@ t.test('a rule asks for a token, in every spelling of its path', async t => {
   t.equal(await status('/admin/', { authorization: key.bearer({ role: 'user' }) }), 403)
   t.equal(await status('/admin/', { authorization: key.bearer({ role: 'admin', exp: 1 }) }), 401)
   t.equal(await status('/admin/', { authorization: signingKey('one').bearer({ role: 'admin' }) }), 401)
-  for (const path of ['/admin/x', '//admin/x', '/%61dmin/x', '/admin%2fx', '/admin\\x', '/x/../admin/x', '/x/%2e%2e/admin/x']) {
+  for (const path of [
+    '/admin/x',
+    '/;/admin/x',
+    '/admin;a=1/x',
+    '//admin/x',
+    '/%61dmin/x',
+    '/admin%2fx',
+    '/admin\\x',
+    '/x/../admin/x',
+    '/x/%2e%2e/admin/x',
+  ]) {
     t.equal(await status(path), 401, path)
     t.equal((await ask2(session, { ':path': path })).status, 401, path)
     t.equal(await status(path, admin), 200, path)
@@ -62,7 +72,7 @@ t.test('Override always holds, Default unless the rule has its own, and another 
     Override: needs('org', 'us'),
   }
   await write({ Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'a', Port: port, Protocol: 'http' }, guarded] })
-  const Rules = [{ Services, Filters: { JWT: { Providers: [] } } }, under('/b', needs('team', 'b'))]
+  const Rules = [{ Services }, under('/b', needs('team', 'b'))]
   await write({ Kind: 'http-route', Name: 'all', Parents, Hostnames: ['in.test'], Rules })
   const status = async (path: string, claims: object) => (await ask1(port, 'in.test', path, { authorization: key.bearer(claims) })).status
   await until('they apply', async () => (await status('/b', { org: 'us', team: 'a' })) === 403)
@@ -103,4 +113,36 @@ t.test('a stream ends with its token, and a tunnel with its key', async t => {
   t.notOk(socket.closed)
   keys.answer = keySet(signingKey('two'))
   t.ok(await until('the tunnel is closed', async () => socket.closed))
+})
+
+t.test('a write that takes a token away, or a route, says so', async t => {
+  const { port, write, api } = await startSimple(t)
+  await write(provider('http://127.0.0.1:9/keys'))
+  const notes = async (entry: object) => decodeURIComponent(JSON.stringify((await write(entry)).headers))
+  const Hostnames = ['shop.test']
+  await write({ Kind: 'http-route', Name: 'all', Parents, Hostnames, Rules: [{ Services }] })
+  const admin = {
+    Kind: 'http-route',
+    Name: 'admin',
+    Parents: [{ Name: 'edge', SectionName: 'web' }],
+    Hostnames,
+    Rules: [under('/admin', needs())],
+  }
+  t.match(await notes({ ...admin, Hostnames: [] }), /asks for no token at the host shop.test, which has routes of its own/)
+  const lost = /http-route\/admin\[0\] no longer asks requests for \/admin at the host shop.test for a token/
+  for (const mistake of [
+    { Parents: [{ Name: 'egde' }] },
+    { Hostnames: ['shop.tset'] },
+    { Rules: [under('/admin', {})] },
+    { Rules: [under('/admin/*', needs())] },
+  ]) {
+    await write(admin)
+    t.notMatch(await notes(admin), /token/)
+    t.match(await notes({ ...admin, ...mistake }), lost)
+  }
+  await write(admin)
+  const renamed = await notes({ Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'other', Port: port, Protocol: 'http' }] })
+  t.match(renamed, lost)
+  t.match(renamed, /http-route\/admin had a listener of edge, and now none fits/)
+  t.match((await api('PUT', '/v1/config', { ...admin, Rules: [under('/', { JWT: { Providers: [] } })] })).text, /JWT has no Providers/)
 })

@@ -1,12 +1,15 @@
 /** Reads what the entries of ingress and API gateways refer to, and tells their state: as conditions to readers, and as notes to writers. */
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
-import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
+import type { ApiGateway, IngressGateway } from '../../mesh/config/gateway-entry.ts'
 import { rulesOf } from '../../mesh/edge/api-gateway.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { Route } from '../../mesh/edge/binding.ts'
 import { gatewayConditions, isFault, routeConditions, type Condition } from '../../mesh/edge/conditions.ts'
+import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { protocolProblem, tlsOf, tlsSettingsOf } from '../../mesh/edge/ingress.ts'
+import { lossNotes, type GatewayState } from '../../mesh/edge/losses.ts'
 import type { EdgeSources } from '../../mesh/edge/sources.ts'
+import { isSameName } from '../../mesh/service-name.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
 
@@ -46,10 +49,27 @@ export function shownEntry(entry: ConfigEntry, tables: EntryTables, reads: ReadS
 
 /** What an entry that is being written does not serve, and why. */
 export function edgeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
-  return (entry.kind === 'ingress-gateway' ? ingressNotes(entry, tables) : [...faultNotes(entry, tables), ...settingNotes(entry)]).slice(
-    0,
-    maxNotes,
-  )
+  return (
+    entry.kind === 'ingress-gateway'
+      ? ingressNotes(entry, tables)
+      : [...changeNotes(entry, tables), ...faultNotes(entry, tables), ...settingNotes(entry)]
+  ).slice(0, maxNotes)
+}
+
+/** Must be called before the entry is written. */
+function changeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
+  if (entry.kind !== 'api-gateway' && entry.kind !== 'http-route') return []
+  const reads = new ReadSet()
+  const routes = allRoutes(tables, reads)
+  const notes = (gateway: ApiGateway | undefined, after: GatewayState) =>
+    lossNotes(gateway && { gateway, routes }, after, `${entry.kind}/${entry.name}`, edgeSources(tables, reads))
+  if (entry.kind === 'api-gateway') return notes(tables.configEntry('api-gateway', entry.name).value, { gateway: entry, routes })
+  const others = routes.filter(each => each.kind !== entry.kind || !isSameName(each.name, entry.name))
+  const versions = [entry, tables.configEntry('http-route', entry.name).value ?? entry]
+  if (versions.every(each => providersOfEntry(each).length === 0)) return []
+  const parents = versions.flatMap(each => each.parents ?? [])
+  const gateways = new Set(parents.flatMap(({ name }) => tables.configEntry('api-gateway', name).value ?? []))
+  return [...gateways].flatMap(gateway => notes(gateway, { gateway, routes: [...others, entry] }))
 }
 
 function faultNotes(entry: ConfigEntry, tables: EntryTables): string[] {

@@ -41,6 +41,7 @@ function first(problems: Iterable<string>): string | undefined {
   return undefined
 }
 
+const noProviders = 'JWT has no Providers, so it would ask for nothing: name one, or leave JWT out'
 const ingressProtocols = new Set(['tcp', 'http', 'http2', 'grpc'])
 
 function* ingressProblems({ listeners, tls }: IngressGateway): Iterable<string> {
@@ -91,6 +92,8 @@ function* apiGatewayProblems({ listeners, meta }: ApiGateway): Iterable<string> 
     if (protocol !== '' && protocol !== 'http' && protocol !== 'tcp') yield `unsupported listener protocol: ${JSON.stringify(protocol)}`
     if (protocol === 'tcp' && [listener.default, listener.override].some(each => each?.jwt?.providers.length))
       yield `the listener ${JSON.stringify(name)} asks for a JWT, which needs the protocol http`
+    if ([listener.default, listener.override].some(each => each?.jwt?.providers.length === 0))
+      yield `listener ${JSON.stringify(name)}, ${noProviders}`
     if (port < 1 || port > 65535) yield `listener port ${port} not in the range 1-65535`
   }
 }
@@ -111,6 +114,7 @@ function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
   }
   for (const host of route.hostnames ?? []) if (host.includes('*')) yield `host ${JSON.stringify(host)} must not be a wildcard`
   for (const [i, { matches, filters, services }] of (route.rules ?? []).entries()) {
+    if (filters.jwt?.providers.length === 0) yield `Rule[${i}], ${noProviders}`
     if (services.some(each => each.filters.jwt?.providers.length))
       yield `Rule[${i}], JWT belongs in the Filters of the rule, not of a service`
     for (const { retryFilter = {}, timeoutFilter = {} } of [filters, ...services.map(each => each.filters)]) {

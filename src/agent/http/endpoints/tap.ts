@@ -45,7 +45,7 @@ function tap(call: Call): Reply {
   const pathPrefix = byteString(query.get('path-prefix'))
   if (!/^(?:\/[^?]*)?$/.test(pathPrefix) || pathPrefix.length > tapLimits.textLength)
     throw badRequest(`The path is not valid: write up to ${tapLimits.textLength} characters that begin with a slash, without a query`)
-  const proxies = [...unfiltered.connectInstances(service).value, ...unfiltered.gateways().value].filter(
+  const proxies = [...unfiltered.connectInstances(service).value, ...unfiltered.instances(service).value].filter(
     ({ service: { kind, proxy, service: name } }) =>
       (kind === 'connect-proxy' || kind?.endsWith('-gateway')) && isSameName(proxy.destinationServiceName || name, service),
   )

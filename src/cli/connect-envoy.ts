@@ -135,8 +135,10 @@ async function runEnvoy(bootstrap: string, [program, ...more]: readonly string[]
   const file = join(folder, 'bootstrap.json')
   writeFileSync(file, bootstrap, { mode: 0o600 })
   const restartsHot = more.some(each => /^--(?:disable-hot-restart|restart-epoch|base-id|parent-shutdown-time-s)/.test(each))
+  // By default, Envoy takes minutes to ask the callers of a replaced listener to connect again.
+  const drains = more.some(each => each.startsWith('--drain-strategy')) ? [] : ['--drain-strategy', 'immediate']
   const envoy = new Child(
-    [program!, '--config-path', file, ...(restartsHot ? [] : ['--disable-hot-restart']), ...more],
+    [program!, '--config-path', file, ...(restartsHot ? [] : ['--disable-hot-restart']), ...drains, ...more],
     { shell: false, env: {}, stdin: 'ignore' },
     context,
   )

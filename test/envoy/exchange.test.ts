@@ -19,6 +19,7 @@ function scene(isDelta: boolean) {
     isDelta,
     clock,
     onAnswer: () => {},
+    noEndpoints: name => ({ name, version: `${name}@none`, bytes: new Uint8Array() }),
     send({ typeName, nonce, resources: sent, removed }) {
       nonces.set(typeName, nonce)
       client.lines.push([...sent.map(each => each.version), ...(isDelta ? removed.map(name => `-${name}`) : [])].join(' '))
@@ -85,4 +86,28 @@ t.test('routes wait for an answer only so long, and a client that does not read 
   t.same(sent(), ['r@9'])
   const names = Array.from({ length: 2 * exchangeLimits.names + 1 }, (_, i) => String(i))
   t.throws(() => ask('endpoints', { names }), /may ask for/)
+})
+
+t.test('a cluster stays for as long as a replaced listener may use it', async t => {
+  const { exchange, clock, ask, accept, sent } = scene(true)
+  ask('cluster', { held: { a: 'a@1' } })
+  ask('listener', { held: { l: 'l@1' } })
+  exchange.update(resources({ listener: ['l@2'] }))
+  accept('cluster')
+  accept('listener')
+  await clock.advance(exchangeLimits.drainMs - 1)
+  t.same(sent(), ['', 'l@2'])
+  await clock.advance(2)
+  t.same(sent(), ['-a'])
+})
+
+t.test('a client that returns while it warms a cluster that is gone gets an answer for that, and routes after its clusters', async t => {
+  const { exchange, ask, accept, sent } = scene(true)
+  ask('endpoints', { names: ['gone'] })
+  ask('routes', { names: ['r'] })
+  exchange.update(resources(first))
+  t.same(sent(), ['gone@none'])
+  ask('cluster')
+  accept('cluster')
+  t.same(sent(), ['a@1', 'r@1'])
 })

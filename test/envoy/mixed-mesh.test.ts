@@ -127,6 +127,12 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
     }
     t.equal((await ask(toApi, '/v2/admin')).status, 403)
     t.equal((await ask(ownToApi, '/v2/admin')).status, 200)
+    const updates = () => envoys[0].count('listener_manager.listener_modified')
+    const [before, failures] = [await updates(), keepAsking(toApi)]
+    await west.cluster.api('DELETE', '/v1/config/service-router/api')
+    await until('the gateway passes TLS on again', async () => (await updates()) > before)
+    for (let i = 0; i < 50; i++) await ask(toApi)
+    t.same(await failures(), [], 'the connections that it routes keep their clusters')
   })
 
   await t.test('routes, splits and failover to a peer lose no request while they change', async t => {
@@ -202,4 +208,14 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
   })
 
   t.same(await Promise.all(envoys.map(each => each.count('update_rejected'))), [0, 0, 0, 0, 0], 'no Envoy has refused anything')
+
+  await t.test('an access log that an Envoy refuses does not hold up its intentions', async t => {
+    await allow('db', { Name: 'web', Action: 'allow' })
+    await until('bytes cross', async () => (await exchange(toDb, 'x').catch(() => '')) === 'X')
+    await inWest({ Kind: 'proxy-defaults', Name: 'global', AccessLogs: { Enabled: true, TextFormat: '%RESPONSE_COD%' } })
+    await until('it is refused', async () => (await envoys[2].count('lds.update_rejected')) > 0)
+    await allow('db', { Name: 'web', Action: 'deny' })
+    t.ok(await until('bytes are denied', async () => (await exchange(toDb, 'x').catch(() => '')) === ''))
+    t.match(west.cluster.agent.log(), /gets no access log until AccessLogs changes/)
+  })
 })

@@ -11,6 +11,7 @@ import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/fo
 import type { TokenSurroundings } from '../../mesh/envoy/tokens.ts'
 import { envoyProblem, translate } from '../../mesh/envoy/translate.ts'
 import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
+import type { Self } from '../../mesh/snapshot.ts'
 import type { AgentClient } from '../../proxy/control/agent-client.ts'
 import { Leaf } from '../../proxy/control/leaf.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
@@ -39,6 +40,9 @@ export class EnvoyPlan {
   readonly #leaf: Leaf
   #plan: Plan | undefined
   #configuration: Configuration | undefined
+  /** The settings for access logs with which the Envoy has refused a listener, as text. */
+  #refusedLogs: string | undefined
+  #withoutLogs: { of: Self; self: Self } | undefined
 
   constructor(options: EnvoyPlanOptions) {
     const { agent, proxyId, logger } = (this.#options = options)
@@ -55,6 +59,22 @@ export class EnvoyPlan {
       validUntil: () => this.#configuration && {},
     })
     this.#snapshots.start()
+  }
+
+  /** A listener has the intentions for TCP. So it is sent again without what only the Envoy can check: the format and the file of its access log. */
+  listenerRefused(error: string): void {
+    const logs = this.#plan?.self.accessLogs
+    if (
+      logs === undefined ||
+      this.#refusedLogs === JSON.stringify(logs) ||
+      /^[^\n]*(?:cannot bind|duplicate address)[^\n]*\n?$/.test(error)
+    )
+      return
+    this.#refusedLogs = JSON.stringify(logs)
+    this.#options.logger.warn(
+      'this Envoy gets no access log until AccessLogs changes or it connects again, because it has refused a listener',
+    )
+    this.#translate()
   }
 
   close(): void {
@@ -77,16 +97,26 @@ export class EnvoyPlan {
     this.#translate()
   }
 
+  #usable(self: Self): Self {
+    if (self.accessLogs === undefined || JSON.stringify(self.accessLogs) !== this.#refusedLogs) return self
+    if (this.#withoutLogs?.of !== self) this.#withoutLogs = { of: self, self: { ...self, accessLogs: undefined } }
+    return this.#withoutLogs.self
+  }
+
   #translate(): void {
     const { identity } = this.#leaf
     if (identity === undefined || identity.uri !== this.#plan?.self.spiffeId) return
     try {
-      this.#configuration = translate(this.#plan, identity, surroundings, this.#configuration)
+      this.#configuration = translate({ ...this.#plan, self: this.#usable(this.#plan.self) }, identity, surroundings, this.#configuration)
       this.#options.onResources(encoded(this.#configuration))
     } catch (error) {
       this.#options.onFailure(new MeshError('invalid', `cannot make the configuration of this Envoy: ${messageOf(error)}`))
     }
   }
+}
+
+export function noEndpoints(name: string): Versioned {
+  return { name, version: 'none', bytes: bytesOf(resourceTypes.endpoints, { cluster_name: name }) }
 }
 
 const known = new WeakMap<Json, Versioned>()

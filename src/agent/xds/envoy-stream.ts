@@ -11,7 +11,7 @@ import { AgentClient } from '../../proxy/control/agent-client.ts'
 import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
 import type { DiscoveryCall } from '../../wire/envoy/service.ts'
 import { internalApi } from '../../wire/internal-api.ts'
-import { EnvoyPlan } from './envoy-plan.ts'
+import { EnvoyPlan, noEndpoints } from './envoy-plan.ts'
 import { Exchange } from './exchange.ts'
 import { socketPair } from './socket-pair.ts'
 
@@ -47,6 +47,7 @@ export class EnvoyStream {
     this.#exchange = new Exchange({
       isDelta,
       clock: systemClock,
+      noEndpoints,
       send: response => call.write(writeResponse(response, isDelta)),
       onAnswer: (type, error) => this.#answered(type, error),
     })
@@ -90,7 +91,12 @@ export class EnvoyStream {
   #answered(type: ResourceType, error: string | undefined): void {
     if (error !== undefined) {
       const facts = { type, error: error.slice(0, limits.errorLength) }
-      return this.#logger.error(facts, 'an Envoy has refused a part of its configuration, and goes on with the former one')
+      this.#logger.error(
+        facts,
+        'an Envoy has refused a part of its configuration, and goes on with the former one, which may have older intentions',
+      )
+      if (type === 'listener') this.#proxy!.plan.listenerRefused(facts.error)
+      return
     }
     if (type !== 'listener' || this.#isServing) return
     this.#isServing = true

@@ -12,6 +12,8 @@ export const exchangeLimits = {
   names: 100_000,
   /** Longest wait for the client's answer to one step. It withholds that while a cluster is warming, and new intentions must not wait for long. */
   stepMs: 2000,
+  /** Envoy serves the connections of a replaced listener for ten minutes, by the routes and clusters that they had. */
+  drainMs: 660_000,
 } as const
 
 export type Resources = Readonly<Record<ResourceType, ReadonlyMap<string, Versioned>>>
@@ -21,6 +23,8 @@ export interface ExchangeOptions {
   clock: Clock
   /** Returns false if the client does not read; nothing more is sent until `resume`. */
   send(response: DiscoveryResponse): boolean
+  /** An assignment without endpoints. */
+  noEndpoints(cluster: string): Versioned
   onAnswer(type: ResourceType, error: string | undefined): void
 }
 
@@ -45,6 +49,12 @@ export class Exchange {
   #nonce = 0
   #isBlocked = false
   #timer: Timer | undefined
+  /** When the first resources came, and when a listener was last replaced or removed. */
+  #beganMs: number | undefined
+  #replacedMs = -Infinity
+  /** When each cluster that is gone may be removed. */
+  readonly #removals = new Map<string, number>()
+  #removalTimer: Timer | undefined
 
   constructor(options: ExchangeOptions) {
     this.#options = options
@@ -66,6 +76,8 @@ export class Exchange {
 
   update(resources: Resources): void {
     this.#resources = resources
+    this.#beganMs ??= this.#options.clock.monotonicMs()
+    for (const name of this.#removals.keys()) if (resources.cluster.has(name)) this.#removals.delete(name)
     this.#flush()
   }
 
@@ -76,6 +88,7 @@ export class Exchange {
 
   close(): void {
     this.#resources = undefined
+    this.#removalTimer?.cancel()
     this.#timer?.cancel()
   }
 
@@ -83,6 +96,8 @@ export class Exchange {
     const subscription = new Subscription()
     subscription.isWildcard = subscription.isOwed = isListed(type) && (names.length === 0 || names.includes('*'))
     for (const [name, version] of Object.entries(held)) subscription.held.set(name, { version })
+    // The earlier stream may have replaced one.
+    if (type === 'listener' && subscription.held.size > 0) this.#replacedMs = this.#options.clock.monotonicMs()
     this.#subscriptions.set(type, subscription)
     return subscription
   }
@@ -115,7 +130,9 @@ export class Exchange {
 
   #awaits(type: ResourceType): boolean {
     const { clock } = this.#options
-    const sinceMs = this.#subscriptions.get(type)?.awaited?.sinceMs ?? -Infinity
+    const subscription = this.#subscriptions.get(type)
+    // An Envoy that connects while a cluster is warming asks for clusters only after that.
+    const sinceMs = subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription ? this.#beganMs! : -Infinity)
     const leftMs = sinceMs + exchangeLimits.stepMs - clock.monotonicMs()
     if (leftMs <= 0) return false
     this.#timer?.cancel()
@@ -134,13 +151,17 @@ export class Exchange {
     const present = this.#resources![type]
     const changed: Versioned[] = []
     for (const name of isWildcard ? present.keys() : names) {
-      const resource = present.get(name)
+      // Without an answer, a cluster that is gone would warm for 15 s and hold up the others.
+      const resource = present.get(name) ?? (type === 'endpoints' && !held.has(name) ? this.#options.noEndpoints(name) : undefined)
       if (resource === undefined || held.get(name)?.version === resource.version) continue
       if (step === 'parts' && resource.isComposed && !subscription.isOwed) continue
+      if (type === 'listener' && held.has(name)) this.#replacedMs = this.#options.clock.monotonicMs()
       changed.push(resource)
       held.set(name, resource)
     }
-    const removed = step === 'removals' ? [...held.keys()].filter(name => !present.has(name)) : []
+    const gone = step === 'removals' ? [...held.keys()].filter(name => !present.has(name)) : []
+    if (type === 'listener' && gone.length > 0) this.#replacedMs = this.#options.clock.monotonicMs()
+    const removed = type === 'cluster' && gone.length > 0 ? this.#unused(gone) : gone
     for (const name of removed) held.delete(name)
     if (changed.length + removed.length === 0 && !subscription.isOwed) return changed
     subscription.isOwed = false
@@ -153,5 +174,18 @@ export class Exchange {
       if (!this.#options.send({ typeName: resourceTypes[type], nonce, resources, removed })) this.#isBlocked = true
     }
     return changed
+  }
+
+  /** Those of the clusters that no connection of a replaced listener can still need. */
+  #unused(clusters: readonly string[]): string[] {
+    const { clock } = this.#options
+    const nowMs = clock.monotonicMs()
+    for (const name of clusters) if (!this.#removals.has(name)) this.#removals.set(name, this.#replacedMs + exchangeLimits.drainMs)
+    const unused = clusters.filter(name => this.#removals.get(name)! <= nowMs)
+    for (const name of unused) this.#removals.delete(name)
+    const nextMs = [...this.#removals.values()].reduce((first, each) => Math.min(first, each), Infinity)
+    this.#removalTimer?.cancel()
+    if (nextMs > nowMs && nextMs < Infinity) this.#removalTimer = clock.after(nextMs - nowMs + 1, () => this.#flush())
+    return unused
   }
 }

@@ -24,7 +24,7 @@ export function extension(name: string, type: string, members?: Json): Json {
 }
 
 export function seconds(ms: number | undefined): string | undefined {
-  return ms === undefined ? undefined : `${(ms / 1000).toFixed(3)}s`
+  return ms === undefined || ms < 0 ? undefined : `${(ms / 1000).toFixed(3)}s`
 }
 
 export interface Place {

@@ -171,6 +171,10 @@ export class Cluster {
   #shared: { store: Store; tables: Tables; election: ElectionTable } | undefined
   /** By address: those that run, and undefined for those that do not. */
   readonly #servers = new Map<string, Process | undefined>()
+  /** A server is not started twice: a real one refuses to run beside its namesake. */
+  readonly #opening = new Set<string>()
+  /** Servers that are cut off from the store. */
+  cuts = 0
   diskIsSlow = false
   #roots = 0
   #replaced = false
@@ -205,13 +209,14 @@ export class Cluster {
 
   async start(): Promise<void> {
     if (this.#options.servers > 1 && !this.#shared) await this.#openShared()
-    const ended = [...this.#servers].filter(([, process]) => !process)
+    const ended = [...this.#servers].filter(([address, process]) => !process && !this.#opening.has(address))
     await Promise.all(ended.map(([address]) => this.#start(address)))
   }
 
   async #start(address: string): Promise<void> {
     const { dice, network, onOpen, onChange, onBatch } = this.#options
     const shared = this.#shared
+    if (shared) this.#opening.add(address)
     const process = shared
       ? await Process.openMember(this.#options, address, shared.store)
       : await Process.open(this.#options, this.#disk, () => writeMs(dice, this.diskIsSlow))
@@ -222,6 +227,7 @@ export class Cluster {
     // Registered after the watch of the tables, which are therefore up to date when it runs.
     process.store.watch('', process.tables.revision, { onBatch: heard, onCompacted: () => undefined })
     this.#servers.set(address, process)
+    this.#opening.delete(address)
     if (!shared) onOpen(this)
     if (this.#roots === 0) await this.addRoot()
     await process.begin(network)
@@ -271,8 +277,11 @@ export class Cluster {
     const store = this.#any()?.store
     if (!(store instanceof ServerStore)) return
     store.cut(true)
+    this.cuts += 1
     await this.#options.timeline.wait(ms)
     store.cut(false)
+    // A write that was held back may still arrive.
+    void this.#options.timeline.wait(1000).then(() => (this.cuts -= 1))
   }
 
   /** Often the one that leads. */

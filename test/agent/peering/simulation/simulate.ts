@@ -187,6 +187,7 @@ class Simulation {
     const { clusters, pairs, operators, network, timeline } = this.#world
     for (const { acceptor, dialer } of pairs) network.heal(acceptor.name, dialer.name)
     await Promise.all(clusters.map(each => each.start()))
+    while (clusters.some(each => each.cuts > 0)) await timeline.wait(1000)
     this.#trace('everything is whole')
     const endMs = timeline.monotonicMs() + restMs
     let rightSinceMs: number | undefined

@@ -92,7 +92,7 @@ export const whyRoutes: Route[] = [
     // It knows how fresh the data of peers is.
     atLeader: true,
     needs: permissions(everythingRead),
-    what: 'explains step by step what happens to a call; source and destination are SERVICE or SERVICE@PEER; for a gateway, url may stand for destination and path',
+    what: 'explains a call step by step: source to destination (SERVICE or SERVICE@PEER), or gateway to url',
     handler: why,
     takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url'],
   },

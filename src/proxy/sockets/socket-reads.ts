@@ -18,8 +18,11 @@ const slots = slotsOf(new Socket({ onread: { buffer: () => readBuffer, callback:
 
 /** Makes a socket read into the shared buffer. Must be called before anything was read from it. */
 export function useSharedBuffer<S extends Socket>(socket: S): S {
-  const { _handle: handle } = socket as unknown as { _handle?: { useUserBuffer?: (buffer: Buffer) => void } | null }
+  const { _handle: handle } = socket as unknown as { _handle?: { useUserBuffer?: (buffer: Buffer) => void; _parent?: object } | null }
   if (slots === undefined || typeof handle?.useUserBuffer !== 'function') return socket
+  // TLS over a stream of a session decrypts while the session is still reading the rest of its own bytes from the buffer.
+  const { _parent: below } = handle
+  if (below?.constructor.name === 'JSStream') return socket
   Object.assign(socket, { [slots.kBuffer]: true, [slots.kBufferGen]: () => readBuffer, [slots.kBufferCb]: onRead })
   handle.useUserBuffer(readBuffer)
   return socket

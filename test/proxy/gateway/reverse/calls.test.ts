@@ -46,6 +46,20 @@ t.test('TLS may end at the gateway that has dialled', async t => {
   )
 })
 
+t.test('TLS that ends there does not disturb the other streams of its session', async t => {
+  const scene = await startReverse(t)
+  endAtGateway(scene)
+  scene.dial()
+  await until(async () => (await scene.sessions()) === reverseLimits.sessionsPerGateway)
+  const body = 'x'.repeat(400_000)
+  const post = async () => (await call(scene.web.port('api?peer=west')!, '/', { method: 'POST', body })).status
+  const talk = async () => (await converse(scene.web.port('db?peer=west')!, body)).heard
+  for (let round = 0; round < 3; round++) {
+    const answers = await Promise.all(Array.from({ length: 8 }, () => Promise.all([post(), talk()])))
+    t.ok(answers.every(([status, heard]) => status === 200 && heard === `hello from db\n${body}`))
+  }
+})
+
 t.test('the TLS limits of the mesh entry hold for sessions at both ends', async t => {
   const scene = await startReverse(t)
   const { east, west, web, dial, mint, eastRoot, westRoot } = scene

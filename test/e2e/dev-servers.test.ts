@@ -1,7 +1,11 @@
 // One cluster of three servers with a real etcd, by one command: a killed server is replaced, and everything ends with the command.
-import { mkdtemp, readdir, rm } from 'node:fs/promises'
+import { once } from 'node:events'
+import { readdirSync } from 'node:fs'
+import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
+import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { cliPath, start, within } from '../support/processes.ts'
@@ -44,6 +48,29 @@ t.test('all of its processes end with it, also when it is killed', options, asyn
   t.equal(await (await fetch(`${servers[1]!.url}/v1/kv/a?raw`)).text(), '1')
   await dev.stop('SIGKILL')
   await eventually(() => servers.every(({ pid }) => !isRunning(pid)))
+})
+
+t.test('another agent that takes a chosen port is not taken for a server of the cluster', options, async t => {
+  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-dev-'))
+  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const dev = start(process.execPath, [cliPath, 'dev', '--servers', '2'], { TMPDIR: scratch })
+  t.teardown(() => dev.stop('SIGKILL'))
+  const file = () => readFile(join(scratch, readdirSync(scratch)[0]!, 'server-1.hcl'), 'utf8')
+  let port = NaN
+  while (Number.isNaN(port))
+    port = Number(
+      /http += (\d+)/.exec(
+        await delay(2)
+          .then(file)
+          .catch(() => ''),
+      )?.[1],
+    )
+  const other = createServer((_, response) => response.end('{"Config":{"NodeID":"x"},"Servers":[{"Node":"east-1","Leader":true}]}'))
+  await once(other.listen(port, '127.0.0.1'), 'listening')
+  t.teardown(() => other.close().closeAllConnections())
+  await until('it prints what to try', async () => /Ctrl-C ends all/.test(dev.log()))
+  t.match(dev.log(), /server-\d leads/)
+  t.notMatch(dev.log(), `:${port} `)
 })
 
 t.test('without etcd it says what to install', async t => {

@@ -2,7 +2,7 @@
  * `isthmus dev --servers 3`: one cluster of several servers, each a process of its own, with a real etcd for their store. One that is killed starts again
  * after a while, so that one can watch the others go on. Everything lies in a temporary directory.
  */
-import { randomBytes } from 'node:crypto'
+import { randomBytes, randomUUID } from 'node:crypto'
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
@@ -56,14 +56,63 @@ export async function startDevServers(count: number, context: CliContext, say: (
   try {
     const endpoint = await startEtcd(directory, run)
     const encrypt = randomBytes(32).toString('base64')
-    const servers = await Promise.all(
-      Array.from({ length: count }, async (_, i): Promise<DevServer> => {
-        const name = `server-${i + 1}`
-        const [http, dns, grpcTls, nodes, sidecars] = await Promise.all(
-          [8500, 8600, 8503, 8300, 21_000].map(port => freePort(port + 10 * i)),
-        )
-        const text = `server    = true
+    const shared = { directory, endpoint, encrypt }
+    let isUp = false
+    const start = (server: DevServer) => {
+      const config = join(directory, `${server.name}.hcl`)
+      const child = run(server.name, [process.execPath, process.argv[1]!, 'agent', '--config-file', config])
+      server.pid = child.pid
+      void child.exited.then(async () => {
+        server.pid = undefined
+        if (closed || !isUp) return
+        say(`${server.name} has ended, and starts again in ${awayMs / 1000} s`)
+        await delay(awayMs, undefined, { ref: false })
+        if (closed) return
+        start(server)
+        say(`${server.name} is back, with process ${server.pid}`)
+      })
+    }
+    // Another program may take a port between the choice and the start, and may be an agent that answers there.
+    const launch = async (i: number, isRetry = false): Promise<DevServer> => {
+      const nodeId = nodeIds[i]!
+      const server = await configure(`server-${i + 1}`, nodeId, port => freePort(isRetry ? 0 : port + 10 * i), shared)
+      const isRunning = () => server.pid !== undefined
+      const answers = async () => (await nodeIdAt(server.address)) === nodeId && (await leaderSeenBy(server.address)) !== undefined
+      if (closed) return server
+      start(server)
+      try {
+        await ready(join(directory, `${server.name}.log`), isRunning, answers)
+        return server
+      } catch (error) {
+        if (isRetry || isRunning()) throw error
+        return launch(i, true)
+      }
+    }
+    const nodeIds = Array.from({ length: count }, () => randomUUID())
+    const servers = await Promise.all(nodeIds.map((_, i) => launch(i)))
+    isUp = true
+    const leader = async () => {
+      const answers = await Promise.all(servers.map(({ address }) => leaderSeenBy(address)))
+      return answers.find(each => each !== undefined)
+    }
+    return { servers, directory, leader, close }
+  } catch (error) {
+    await close()
+    throw error
+  }
+}
+
+/** Writes the file of a server. `choose` turns a usual port into a free one. */
+async function configure(
+  name: string,
+  nodeId: string,
+  choose: (port: number) => Promise<number>,
+  { directory, endpoint, encrypt }: { directory: string; endpoint: string; encrypt: string },
+): Promise<DevServer> {
+  const [http, dns, grpcTls, nodes, sidecars] = await Promise.all([8500, 8600, 8503, 8300, 21_000].map(choose))
+  const text = `server    = true
 node_name = "${name}"
+node_id   = "${nodeId}"
 data_dir  = "${join(directory, name)}"
 bind_addr = "127.0.0.1"
 encrypt   = "${encrypt}"
@@ -74,41 +123,12 @@ ports {
   grpc_tls         = ${grpcTls}
   server           = ${nodes}
   sidecar_min_port = ${sidecars}
+  sidecar_max_port = ${Math.min(65_535, sidecars! + 255)}
 }
 store { etcd { endpoints = ["${endpoint}"] } }
 `
-        writeFileSync(join(directory, `${name}.hcl`), text, { mode: 0o600 })
-        return { name, address: `127.0.0.1:${http}`, pid: undefined }
-      }),
-    )
-    const start = (server: DevServer) => {
-      const config = join(directory, `${server.name}.hcl`)
-      const child = run(server.name, [process.execPath, process.argv[1]!, 'agent', '--config-file', config])
-      server.pid = child.pid
-      void child.exited.then(async () => {
-        server.pid = undefined
-        if (closed) return
-        say(`${server.name} has ended, and starts again in ${awayMs / 1000} s`)
-        await delay(awayMs, undefined, { ref: false })
-        if (closed) return
-        start(server)
-        say(`${server.name} is back, with process ${server.pid}`)
-      })
-    }
-    for (const server of servers) start(server)
-    const leader = async () => {
-      const answers = await Promise.all(servers.map(({ address }) => leaderSeenBy(address)))
-      return answers.find(each => each !== undefined)
-    }
-    for (const server of servers) {
-      const isRunning = () => server.pid !== undefined
-      await ready(join(directory, `${server.name}.log`), isRunning, async () => (await leaderSeenBy(server.address)) !== undefined)
-    }
-    return { servers, directory, leader, close }
-  } catch (error) {
-    await close()
-    throw error
-  }
+  writeFileSync(join(directory, `${name}.hcl`), text, { mode: 0o600 })
+  return { name, address: `127.0.0.1:${http}`, pid: undefined }
 }
 
 async function startEtcd(directory: string, run: (name: string, args: readonly string[]) => Child): Promise<string> {
@@ -144,6 +164,11 @@ async function ready(log: string, isRunning: () => boolean, answers: () => Promi
     if (isRunning() && Date.now() < end) await delay(50)
     else throw new CliError(`${basename(log, '.log')} did not start:\n${readFileSync(log, 'utf8').slice(-2000)}`)
   }
+}
+
+async function nodeIdAt(address: string): Promise<string> {
+  const response = await fetch(`http://${address}/v1/agent/self`, { signal: AbortSignal.timeout(1000) })
+  return ((await response.json()) as { Config: { NodeID: string } }).Config.NodeID
 }
 
 /** The name of the leader, as one server sees it. */

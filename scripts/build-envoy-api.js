@@ -36,6 +36,7 @@ export function buildEnvoyApi(dist) {
     mkdirSync(dirname(target), { recursive: true })
     const config = JSON.stringify({ version: 'v2', modules: modules.map(path => ({ path })) })
     const paths = files.flatMap(name => ['--path', `envoy-api/envoy/${name}.proto`])
+    paths.push('--path', 'xds/xds/type/v3/typed_struct.proto')
     const flags = ['--config', config, ...paths, '--exclude-source-info', '--as-file-descriptor-set', '-o', target]
     execFileSync(process.execPath, [require.resolve('@bufbuild/buf/bin/buf'), 'build', ...flags], { cwd: copy, stdio: 'inherit' })
     writeFileSync(join(dirname(target), 'NOTICE'), notice)

@@ -111,6 +111,7 @@ async function metrics(which) {
   const { storeMetrics } = await load('agent/store/metrics.js')
   const { apiMetrics } = await load('agent/http/metrics.js')
   const { measureLink } = await load('agent/client/link-metrics.js')
+  const { envoyMetrics } = await load('agent/xds/metrics.js')
   const agent = createRegistry('agent')
   peeringMetrics(agent, () => [])
   meshMetrics(agent, {})
@@ -121,6 +122,7 @@ async function metrics(which) {
   nameMetrics(agent, { ageMs: 0, cache: { size: 0 } })
   memberMetrics(agent, () => [])
   joinMetrics(agent)
+  envoyMetrics(agent)
   serverMetrics(agent, { servers: {} })
   expiryGauge(agent, () => 0)
   const registry = which === 'agent' ? agent : new ProxyMetrics('sidecar').registry

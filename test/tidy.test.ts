@@ -107,7 +107,7 @@ const table: Row[] = [
   {
     at: 'src/agent/xds',
     src: [...everyMesh, 'src/wire', 'src/proxy/control'],
-    packages: ['node:*', '@grpc/grpc-js'],
+    packages: ['node:*', '@grpc/grpc-js', 'lru-cache'],
     why: 'stands in for Envoys as a client of the API, with the code by which a proxy follows its agent',
   },
   {

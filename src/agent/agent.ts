@@ -26,7 +26,7 @@ import type { JoinSettings } from './config/join-settings.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { watchConfigFiles } from './config/watch-files.ts'
 import { startDnsServer, type DnsServerOptions, type VisibleTo } from './dns/server.ts'
-import { startGrpcServer } from './grpc/server.ts'
+import { startGrpcServer, type GrpcServer } from './grpc/server.ts'
 import { clusterHealth } from './http/endpoints/autopilot.ts'
 import { Coordinates } from './http/endpoints/coordinate.ts'
 import { UserEvents } from './http/endpoints/event.ts'
@@ -154,7 +154,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
 }
 
 /** What the listeners of an agent need of it. */
-interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns' | 'peerings'> {
+interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns' | 'peerings' | 'peerPort'> {
   left: Promise<void>
   grpcTlsPort?: number | undefined
   isNewCluster?: boolean
@@ -162,7 +162,7 @@ interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | '
 }
 
 async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
-  const { parts, names, peerings, grpcTlsPort, left } = await wireAgent(config, context)
+  const { parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(config, context)
   const { tables, metrics, resolver, defaultToken, ca, nodes } = parts
   const data = dataPlace(config)
   if (ca.isNew && data !== undefined) {
@@ -185,6 +185,7 @@ async function openServer(config: AgentConfig, context: WiringOptions): Promise<
     ca,
     grpcTlsPort,
     left,
+    peerPort,
     peerings: grpcTlsPort === undefined ? undefined : peerings,
     isNewCluster: ca.isNew,
     startDns: each => startDnsServer({ ...dns, ...each }),
@@ -233,6 +234,7 @@ export interface WiredAgent {
   names: Pick<DnsServerOptions, 'freshness' | 'query'>
   store: Store
   peerings: Peerings
+  peerPort: GrpcServer | undefined
   grpcTlsPort: number | undefined
   left: Promise<void>
   closing: Closing
@@ -285,7 +287,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     )
     const shared = servers.isAlone ? { store: upkeep } : { store, servers }
     const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
-    const { peerings, grpcTlsPort } = await openPeering(config, forPeers, closing)
+    const { peerings, peerPort } = await openPeering(config, forPeers, closing)
+    const grpcTlsPort = peerPort?.port
 
     const node = ownNode(config, localNode.id)
     const ownCatalog = new TokenCatalog({ catalog, tables, logger, mayRegister: (token, needed) => acl.mayRegister(token, needed) })
@@ -428,10 +431,11 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       closing.keep(whenReadAgain(store, storeAgain), each => each.close())
     }
     const mesh = { ca, peerings, snapshots, traffic }
-    const parts = { config: facts, nodes, roster, ...data, localAgent, ...memory, backup, ...mesh, ...serving, others }
+    const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
+    const parts = { config: facts, nodes, roster, ...data, localAgent, ...memory, backup, ...mesh, ...serving, others, centralConfig }
     meshMetrics(metrics, { tables, peerings, clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
-    return { parts, names, store, peerings, grpcTlsPort, left, closing }
+    return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()
     throw error
@@ -470,14 +474,14 @@ async function openPeering(
   config: AgentConfig,
   parts: Omit<PeeringsOptions, 'addresses' | 'locality' | 'enabled' | 'allowPlaintext' | 'ca'> & { ca: CertificateAuthority },
   closing: Closing,
-): Promise<{ peerings: Peerings; grpcTlsPort: number | undefined }> {
-  let grpcTlsPort: number | undefined
+): Promise<{ peerings: Peerings; peerPort: GrpcServer | undefined }> {
+  let peerPort: GrpcServer | undefined
   const { moreListeners } = config
   const { grpcTls } = config.listeners
   const peerings = new Peerings({
     ...parts,
     locality: config.locality,
-    addresses: () => (grpcTlsPort === undefined ? [] : [hostPort(config.advertiseAddrWan, grpcTlsPort)]),
+    addresses: () => (peerPort === undefined ? [] : [hostPort(config.advertiseAddrWan, peerPort.port)]),
     enabled: { peering: config.peering.enabled, connect: config.connect.enabled, grpcTls: grpcTls !== undefined },
     allowPlaintext: config.peering.allowPlaintext,
   })
@@ -494,9 +498,9 @@ async function openPeering(
       logger,
       clock,
     })
-    grpcTlsPort = closing.keep(server, each => each.close()).port
+    peerPort = closing.keep(server, each => each.close())
   }
-  return { peerings, grpcTlsPort }
+  return { peerings, peerPort }
 }
 
 /** Metadata of the `consul` service that Consul's own tools expect of a server. */

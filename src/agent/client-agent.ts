@@ -16,6 +16,7 @@ import { keys } from './catalog/keys.ts'
 import { openClusterStore } from './catalog/open-cluster-store.ts'
 import { ProxyNodes } from './catalog/proxy-nodes.ts'
 import { Tables } from './catalog/tables.ts'
+import { centralConfigOf } from './client/central-config.ts'
 import { ClientAccess, KeptClusterAcl } from './client/client-access.ts'
 import { Connection } from './client/connection.ts'
 import { RemoteNames } from './client/dns-names.ts'
@@ -192,6 +193,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     resolver: acl.resolver,
     acl,
     defaultToken,
+    centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
   const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, defaultToken, clock }), each => each.close())
   const reads = closing.keep(

@@ -6,6 +6,7 @@ import type { Closing } from '../lib/closing.ts'
 import type { Logger } from '../lib/log.ts'
 import type { ListenerAuthority } from './client/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
+import type { ListenerTls } from './config/tls-settings.ts'
 import { uiPathOf } from './config/ui-settings.ts'
 import type { AgentParts } from './http/parts.ts'
 import { startHttpServer, type HttpAddress, type HttpServer, type HttpServerOptions, type RelayRequest } from './http/server.ts'
@@ -34,7 +35,7 @@ interface Context {
 export async function startHttpApi(config: AgentConfig, { parts, ca, logger, clock, relay }: Context, closing: Closing): Promise<HttpApi> {
   const { listeners, moreListeners, limits } = config
   const { http, https } = listeners
-  const certificates = https && (await openCertificates(config, ca, logger, clock))
+  const certificates = https && (await openCertificates(config, config.tls.https, ca, logger, clock))
   if (certificates) {
     closing.keep(certificates, each => each.close())
     closing.keep(watchExpiry(certificates, { logger, clock, metrics: parts.metrics }), each => each.close())
@@ -105,15 +106,16 @@ function urlOf(scheme: 'http' | 'https', address: HttpAddress, port: number): st
   return 'socketPath' in address ? `unix://${address.socketPath}` : `${scheme}://${hostPort(address.host, port)}`
 }
 
-function openCertificates(
+export function openCertificates(
   config: AgentConfig,
+  settings: ListenerTls,
   ca: ListenerAuthority,
   logger: Logger,
   clock: Clock | undefined,
 ): Promise<ListenerCertificates> {
   const names = ownNames(config)
   return ListenerCertificates.open({
-    settings: config.tls.https,
+    settings,
     ca,
     issue: () => ca.issueServerCertificate(names),
     logger,

@@ -6,7 +6,8 @@ import type { ListenerAuthority } from './client/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
 import type { DnsServer } from './dns/server.ts'
 import type { DnsSettings } from './dns/listener.ts'
-import type { PlaintextOptions } from './grpc/plaintext.ts'
+import type { PeerHandlers } from './grpc/port.ts'
+import type { GrpcServer } from './grpc/server.ts'
 import { startHttpApi, type HttpApi } from './http-api.ts'
 import type { AgentParts } from './http/parts.ts'
 import type { RelayRequest } from './http/server.ts'
@@ -16,7 +17,9 @@ export interface ListenerOptions {
   parts: AgentParts
   ca: ListenerAuthority
   relay?: RelayRequest
-  peerings?: PlaintextOptions['peerings']
+  peerings?: PeerHandlers | undefined
+  /** A server's port with TLS. */
+  peerPort?: GrpcServer | undefined
   startDns: (listener: { address: string; port: number; config: DnsSettings }) => Promise<DnsServer>
   logger: Logger
   clock: Clock | undefined
@@ -44,20 +47,9 @@ export async function startListeners(config: AgentConfig, options: ListenerOptio
     parts.config.ports.dns = dnsPort
   }
   const api = await startHttpApi(config, options, closing)
-  const { grpc } = config.listeners
-  if (grpc) {
-    const serveEnvoy: PlaintextOptions['serveEnvoy'] = async (call, isDelta) => {
-      const { EnvoyStream } = await import('./xds/envoy-stream.ts')
-      void new EnvoyStream(call, { isDelta, serveApi: api.serve, logger })
-    }
-    const { startPlaintextGrpc } = await import('./grpc/plaintext.ts')
-    const server = await startPlaintextGrpc({
-      addresses: [grpc, ...config.moreListeners.grpc],
-      peerings: options.peerings,
-      serveEnvoy,
-      logger,
-    })
-    parts.config.ports.grpc = closing.keep(server, each => each.close()).port
+  if (config.listeners.grpc ?? config.listeners.grpcTls) {
+    const { startEnvoyPorts } = await import('./envoy-ports.ts')
+    await startEnvoyPorts(config, options, api, closing)
   }
   return {
     api,

@@ -1,132 +1,172 @@
-/** `isthmus connect envoy`: starts an Envoy as a sidecar or a mesh gateway, or prints its bootstrap. The flags are Consul's. */
+/** `isthmus connect envoy`: starts an Envoy as a sidecar or a gateway, or prints its bootstrap. The flags are Consul's. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Option, type Command } from 'commander'
-import { encode } from '../lib/shape.ts'
-import { ServiceDefinition } from '../mesh/service.ts'
+import { hostPort } from '../lib/address.ts'
 import { parseHostPort, type HostPort } from './address.ts'
 import { Child } from './child.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, doing, say } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
-import { gatewayDefinition } from './gateway.ts'
+import { agentPlace, authorities, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
+import { gatewayKindOf, registerEnvoyGateway, withGatewayFlags, type EnvoyGatewayFlags } from './envoy-gateway.ts'
 import { proxyIdOf } from './sidecar.ts'
 
-interface EnvoyFlags {
+interface EnvoyFlags extends GrpcFlags, EnvoyGatewayFlags {
   sidecarFor?: string
   proxyId?: string
-  gateway?: string
-  meshGateway?: boolean
-  register?: boolean
-  service?: string
-  address?: HostPort
-  wanAddress?: HostPort
+  nodeName?: string
   adminBind: HostPort
   adminAccessLogPath?: string
-  grpcAddr?: string
   envoyBinary: string
   bootstrap?: boolean
   centralConfig: boolean
+  envoyReadyBindAddress?: string
+  envoyReadyBindPort?: string
+  prometheusBackendPort?: string
+  prometheusScrapePath: string
+  prometheusCaFile?: string
+  prometheusCaPath?: string
+  prometheusCertFile?: string
+  prometheusKeyFile?: string
 }
 
 interface Registered {
+  ID: string
   Kind?: string
   Service: string
+  Address: string
+  Port: number
   Proxy?: { DestinationServiceName?: string; Config?: Record<string, unknown> }
 }
 
-interface AgentSelf {
-  Config: { Datacenter: string }
-  xDS?: { Ports: { Plaintext: number } }
-}
-
 export function registerEnvoy(connect: Command, context: CliContext): void {
-  agentCommand<EnvoyFlags>(connect, 'envoy', 'Run an Envoy as a sidecar or a mesh gateway', context, async ({ client, flags, args }) => {
-    const text = JSON.stringify(await bootstrapFor(await chooseProxy(flags, client, context), flags, client, context), undefined, 2)
-    if (flags.bootstrap) say(context, text)
-    else await runEnvoy(text, [flags.envoyBinary, ...args], context)
-  })
+  const command = agentCommand<EnvoyFlags>(
+    connect,
+    'envoy',
+    'Run an Envoy as a sidecar or a gateway',
+    context,
+    async ({ client, flags, args }) => {
+      const text = JSON.stringify(await bootstrapFor(await chooseProxy(flags, client, context), flags, client, context), undefined, 2)
+      if (flags.bootstrap) say(context, text)
+      else await runEnvoy(text, [flags.envoyBinary, ...args], context)
+    },
+  )
     .argument('[envoy-flags...]', 'after --: further flags of Envoy')
     .option('--sidecar-for <service-id>', 'id of a registered service')
     .option('--proxy-id <id>', 'id of the proxy')
-    .addOption(new Option('--gateway <kind>', 'run a gateway').choices(['mesh']))
-    .option('--mesh-gateway', 'the same as --gateway mesh')
-    .option('--register', 'register the gateway first; it stays registered')
-    .option('--service <name>', 'name of the gateway; default: mesh-gateway')
-    .option('--address <host:port>', 'with --register: address on which the gateway listens', parseHostPort)
-    .option('--wan-address <host:port>', 'with --register: address for peers; default: --address', parseHostPort)
+    .option('--node-name <name>', 'the node of a proxy that is registered in the catalog, and not with this agent')
+  withGatewayFlags(command)
+  withGrpcFlags(command, true)
+  command
     .addOption(
       new Option('--admin-bind <host:port>', "address of Envoy's admin server")
         .argParser(parseHostPort)
         .default({ host: '127.0.0.1', port: 19_000 }, '127.0.0.1:19000'),
     )
     .option('--admin-access-log-path <file>', 'where the admin server logs its requests')
-    .option('--grpc-addr <host:port>', "the agent's ports.grpc; default: $CONSUL_GRPC_ADDR, or as the agent says")
+    .option('--envoy-ready-bind-address <ip>', 'with the next flag: where /ready is served')
+    .option('--envoy-ready-bind-port <port>', 'its port')
+    .option('--prometheus-scrape-path <path>', 'path at envoy_prometheus_bind_addr', '/metrics')
+    .option('--prometheus-backend-port <port>', "serve there what this port of 127.0.0.1 has, in place of Envoy's metrics")
+    .option('--prometheus-cert-file <file>', 'serve it over TLS, with this certificate')
+    .option('--prometheus-key-file <file>', 'its key')
+    .option('--prometheus-ca-file <file>', 'CA of the certificates that clients show there')
+    .option('--prometheus-ca-path <directory>', 'the same as a directory')
     .option('--envoy-binary <file>', 'the program', 'envoy')
     .option('--bootstrap', 'print the bootstrap, with the token, instead of running Envoy')
-    .option('--no-central-config', 'leave out the Config of proxy-defaults')
+    .option('--no-central-config', 'leave out the Config of the registration and of proxy-defaults')
     .option('--envoy-version <version>', 'has no effect: all versions get the same')
     .option('--ignore-envoy-compatibility', 'has no effect')
     .option('--omit-deprecated-tags', 'has no effect: there are none')
+    .option('--enable-config-gen-logging', 'has no effect')
 }
 
 async function chooseProxy(flags: EnvoyFlags, client: AgentClient, { env }: CliContext): Promise<string> {
-  const {
-    proxyId = env['CONNECT_PROXY_ID'],
-    sidecarFor = env['CONNECT_SIDECAR_FOR'],
-    service: name = 'mesh-gateway',
-    address,
-    wanAddress,
-  } = flags
-  if (flags.gateway === undefined && !flags.meshGateway) {
-    if (flags.register) throw new CliError('--register is for --gateway mesh; register a service with isthmus services register')
-    if (!proxyId && !sidecarFor) throw new CliError('give --sidecar-for SERVICE_ID, --proxy-id PROXY_ID or --gateway mesh')
+  const { proxyId = env['CONNECT_PROXY_ID'], sidecarFor = env['CONNECT_SIDECAR_FOR'] } = flags
+  const kind = gatewayKindOf(flags)
+  if (flags.nodeName !== undefined && (!proxyId || flags.register))
+    throw new CliError('--node-name needs --proxy-id, of a proxy that is registered')
+  if (kind === undefined) {
+    if (flags.register) throw new CliError('--register is for --gateway; register a service with isthmus services register')
+    if (!proxyId && !sidecarFor) throw new CliError('give --sidecar-for SERVICE_ID, --proxy-id PROXY_ID or --gateway KIND')
     return proxyId || proxyIdOf(client, { for: sidecarFor! })
   }
-  const id = proxyId || name
-  if (!flags.register) return id
-  if (address === undefined) throw new CliError('--register needs --address HOST:PORT')
-  const body = encode(ServiceDefinition, { ...gatewayDefinition('mesh', name, address, wanAddress), id }) as object
-  await doing('registering the gateway', client.call('PUT', '/v1/agent/service/register', { body }))
-  return id
+  if (flags.register) return registerEnvoyGateway(kind, proxyId, flags, client)
+  if (proxyId) return proxyId
+  const all = Object.values(
+    await doing('retrieving the services of the agent', client.json<Record<string, Registered>>('GET', '/v1/agent/services')),
+  )
+  const found = all.filter(each => each.Kind === `${kind}-gateway` && (flags.service ?? each.Service) === each.Service).map(each => each.ID)
+  if (found.length === 1) return found[0]!
+  throw new CliError(
+    found.length === 0
+      ? `this agent has no ${kind} gateway; add --register`
+      : `this agent has several: ${found.join(', ')}; choose one by --proxy-id`,
+  )
 }
 
-async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentClient, { env }: CliContext): Promise<object> {
-  const registered = await doing(
-    `reading the proxy ${proxyId}`,
-    client.json<Registered>('GET', `/v1/agent/service/${encodeURIComponent(proxyId)}`),
+async function registrationOf(proxyId: string, { nodeName }: EnvoyFlags, client: AgentClient): Promise<Registered> {
+  if (nodeName === undefined) return client.json<Registered>('GET', `/v1/agent/service/${encodeURIComponent(proxyId)}`)
+  const node = await client.json<{ Services: Registered[] | null } | null>(
+    'GET',
+    `/v1/catalog/node-services/${encodeURIComponent(nodeName)}`,
   )
-  if (registered.Kind !== 'connect-proxy' && registered.Kind !== 'mesh-gateway')
-    throw new CliError(`${proxyId} is no sidecar and no mesh gateway; an Envoy can be only these`)
-  const defaults = flags.centralConfig ? await client.call('GET', '/v1/config/proxy-defaults/global', {}, [404]) : undefined
-  const central = defaults?.status === 200 ? (client.parse(defaults.body) as { Config?: object }).Config : undefined
+  const found = node?.Services?.find(each => each.ID === proxyId)
+  if (found === undefined) throw new CliError(`the node ${nodeName} has no such service; register it by /v1/catalog/register`)
+  const { status, body } = await client.call('GET', '/v1/config/proxy-defaults/global', {}, [404])
+  const central = status === 200 ? (client.parse(body) as { Config?: object }).Config : undefined
+  return { ...found, Proxy: { ...found.Proxy, Config: { ...central, ...found.Proxy?.Config } } }
+}
+
+async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentClient, context: CliContext): Promise<object> {
+  const registered = await doing(`reading the proxy ${proxyId}`, registrationOf(proxyId, flags, client))
+  if (!registered.Kind) throw new CliError(`${proxyId} is no sidecar and no gateway; for the sidecar of a service, give --sidecar-for`)
   // The token of a service may not read the agent.
   const self = await client.json<AgentSelf>('GET', '/v1/agent/self').catch(() => undefined)
   const [datacenter = ''] = self ? [self.Config.Datacenter] : await client.json<string[]>('GET', '/v1/catalog/datacenters')
-  const placeOf = ({ host, port }: HostPort) => ({ address: host === 'localhost' ? '127.0.0.1' : host, port })
+  const { host, port } = flags.adminBind
+  const ready = readyAddress(flags, registered)
   const { bootstrapOf } = await import('../mesh/envoy/bootstrap.ts')
   return bootstrapOf({
     proxyId,
+    nodeName: flags.nodeName,
     service: registered.Proxy?.DestinationServiceName || registered.Service,
     datacenter,
     token: client.token ?? '',
-    agent: placeOf(grpcAddress(flags.grpcAddr ?? env['CONSUL_GRPC_ADDR'], self, client)),
-    admin: placeOf(flags.adminBind),
+    agent: agentPlace(flags, self, client, context),
+    admin: { address: host === 'localhost' ? '127.0.0.1' : host, port },
     adminLog: flags.adminAccessLogPath,
-    config: { ...central, ...registered.Proxy?.Config },
-    env,
+    config: { ...(flags.centralConfig && registered.Proxy?.Config), ...(ready && { envoy_ready_bind_addr: ready }) },
+    prometheus: prometheusOf(flags),
+    env: context.env,
   })
 }
 
-function grpcAddress(given: string | undefined, self: AgentSelf | undefined, client: AgentClient): HostPort {
-  if (given && /^(?:https|unix):/.test(given))
-    throw new CliError(`${given}: Envoys are served only at ports.grpc of the agent, over TCP and without TLS`)
-  if (given) return parseHostPort(given.replace(/^http:\/\//, ''))
-  const port = self === undefined ? 8502 : (self.xDS?.Ports.Plaintext ?? -1)
-  if (port < 0) throw new CliError('the agent serves no Envoys: set ports { grpc = 8502 } in its configuration, and restart it')
-  const { url } = client.endpoint
-  return { host: url.startsWith('unix:') ? '127.0.0.1' : new URL(url).hostname.replace(/^\[|\]$/g, ''), port }
+/** An ingress or API gateway has no listener at its registered port, and its check dials that. */
+function readyAddress(
+  { envoyReadyBindAddress: host, envoyReadyBindPort: port }: EnvoyFlags,
+  { Kind, Address, Port }: Registered,
+): string | undefined {
+  if (!host !== !port) throw new CliError('give both --envoy-ready-bind-address and --envoy-ready-bind-port')
+  if (host) return hostPort(host, portOf(port!, '--envoy-ready-bind-port'))
+  return (Kind === 'ingress-gateway' || Kind === 'api-gateway') && Port > 0 ? hostPort(Address || '127.0.0.1', Port) : undefined
+}
+
+function prometheusOf(flags: EnvoyFlags) {
+  const { prometheusScrapePath: path, prometheusBackendPort: port, prometheusCertFile: certFile, prometheusKeyFile: keyFile } = flags
+  if (!path.startsWith('/')) throw new CliError('--prometheus-scrape-path must begin with /')
+  const ca = flags.prometheusCaFile ?? flags.prometheusCaPath
+  if ((certFile ?? keyFile ?? ca) !== undefined && !(certFile && keyFile))
+    throw new CliError('metrics over TLS need --prometheus-cert-file and --prometheus-key-file')
+  const tls = certFile && keyFile ? { certFile, keyFile, caPem: ca && authorities(ca) } : undefined
+  return { path, backendPort: port === undefined ? undefined : portOf(port, '--prometheus-backend-port'), tls }
+}
+
+function portOf(text: string, flag: string): number {
+  if (!/^\d{1,5}$/.test(text) || Number(text) < 1 || Number(text) > 65_535) throw new CliError(`${flag} must be a number from 1 to 65535`)
+  return Number(text)
 }
 
 /** The bootstrap has the token, so it is in a file that only this user can read, and not among the arguments. */
@@ -137,19 +177,14 @@ async function runEnvoy(bootstrap: string, [program, ...more]: readonly string[]
   const restartsHot = more.some(each => /^--(?:disable-hot-restart|restart-epoch|base-id|parent-shutdown-time-s)/.test(each))
   // By default, Envoy takes minutes to ask the callers of a replaced listener to connect again.
   const drains = more.some(each => each.startsWith('--drain-strategy')) ? [] : ['--drain-strategy', 'immediate']
-  const envoy = new Child(
-    [program!, '--config-path', file, ...(restartsHot ? [] : ['--disable-hot-restart']), ...drains, ...more],
-    { shell: false, env: {}, stdin: 'ignore' },
-    context,
-  )
-  envoy.guard()
-  const passOn = (signal: NodeJS.Signals) => envoy.kill(signal)
-  for (const signal of passedOn) process.on(signal, passOn)
-  const { code, problem } = await envoy.exited
-  for (const signal of passedOn) process.off(signal, passOn)
-  rmSync(folder, { recursive: true, force: true })
-  if (problem !== undefined)
-    throw new CliError(code === 127 ? `${problem}; install Envoy, or name it by --envoy-binary` : `Envoy has ended: ${problem}`, code)
+  const args = [program!, '--config-path', file, ...(restartsHot ? [] : ['--disable-hot-restart']), ...drains, ...more]
+  try {
+    await runToItsEnd(
+      new Child(args, { shell: false, env: {}, stdin: 'ignore' }, context),
+      'Envoy',
+      '; install Envoy, or name it by --envoy-binary',
+    )
+  } finally {
+    rmSync(folder, { recursive: true, force: true })
+  }
 }
-
-const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const

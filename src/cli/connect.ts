@@ -1,10 +1,11 @@
-/** `isthmus connect`: runs an Envoy, and reads and changes the CA configuration. */
+/** `isthmus connect`: runs an Envoy or a gRPC client, and reads and changes the CA configuration. */
 import type { Command } from 'commander'
 import { messageOf } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, doing, readText, say } from './command.ts'
 import { registerEnvoy } from './connect-envoy.ts'
+import { registerGrpc } from './connect-grpc.ts'
 import { CliError, type CliContext } from './context.ts'
 
 const configuration = '/v1/connect/ca/configuration'
@@ -12,6 +13,7 @@ const configuration = '/v1/connect/ca/configuration'
 export function registerConnect(program: Command, context: CliContext): void {
   const connect = program.command('connect').description('Manage the mesh')
   registerEnvoy(connect, context)
+  registerGrpc(connect, context)
   const ca = connect.command('ca').description("Manage the cluster's CA")
   agentCommand(ca, 'get-config', 'Show the CA configuration', context, async call => {
     const found = await doing('querying CA configuration', call.client.json<unknown>('GET', configuration))

@@ -17,13 +17,13 @@ import { chooseRegistration, isElsewhere } from './registration/choose.ts'
 import { NodeRegistration } from './registration/node-registration.ts'
 import type { Registration } from './registration/registration.ts'
 
-const kinds = ['mesh', 'ingress', 'api', 'terminating'] as const
+export const gatewayKinds = ['mesh', 'ingress', 'api', 'terminating'] as const
 const checkNames = { mesh: 'Mesh', ingress: 'Ingress', api: 'API', terminating: 'Terminating' } as const
 
 interface GatewayFlags extends ProxyFlags {
   address?: HostPort
   wanAddress?: HostPort
-  kind: (typeof kinds)[number]
+  kind: (typeof gatewayKinds)[number]
   name?: string
   lanOnWan?: boolean
   service?: string
@@ -64,7 +64,7 @@ export function registerGateway(program: Command, context: CliContext): void {
   })
   withProxyFlags(
     command
-      .addOption(new Option('--kind <kind>', 'between clusters, into the mesh, or out of it').choices(kinds).default('mesh'))
+      .addOption(new Option('--kind <kind>', 'between clusters, into the mesh, or out of it').choices(gatewayKinds).default('mesh'))
       .option(
         '--address <host:port>',
         'address on which it listens for this cluster; for ingress and api, the port is that of its health check',

@@ -4,6 +4,7 @@
  */
 import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from './balance/config.ts'
+import { EnvoySettings } from './config/envoy-keys.ts'
 import { JwtProviderResource } from './config/jwt-provider.ts'
 import { EdgeListener } from './edge/listener.ts'
 import { TlsLimits } from './config/mesh-tls.ts'
@@ -83,6 +84,8 @@ export const Self = z.object({
   outgoingTls: TlsLimits.optional(),
   /** The app gets no X-Forwarded-Client-Cert. */
   hidesClientCert: z.boolean().optional(),
+  /** Absent if none is set. The proxies of isthmus ignore them. */
+  envoy: EnvoySettings.optional(),
 })
 export type Self = z.infer<typeof Self>
 

@@ -13,8 +13,7 @@ import { envoyBin, skip, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
 
-/** Consul's command does not see the Config of proxy-defaults. */
-async function startScene(t: Test, isForConsul = false) {
+async function startScene(t: Test) {
   const { cluster } = await startHost(t, 'dc1')
   const app = createServer(echo('api')).listen(0, '127.0.0.1').unref()
   await once(app, 'listening')
@@ -34,7 +33,7 @@ async function startScene(t: Test, isForConsul = false) {
     Name: 'web',
     Port: 9,
     Connect: {
-      SidecarService: { Proxy: { Upstreams: [{ DestinationName: 'api', LocalBindPort: upstream }], Config: isForConsul ? Config : {} } },
+      SidecarService: { Proxy: { Upstreams: [{ DestinationName: 'api', LocalBindPort: upstream }] } },
     },
   })
   await cluster.proxy('api', 'sidecar', '--for', 'api')
@@ -78,9 +77,9 @@ t.test('it registers a mesh gateway, and says what is missing', { skip }, async 
   )
   const failure = async (...flags: string[]) => (await cluster.cli('connect', 'envoy', ...flags)).stderr
   t.match(await failure(), /give --sidecar-for/)
-  t.match(await failure('-proxy-id', 'web'), /web is no sidecar and no mesh gateway/)
+  t.match(await failure('-proxy-id', 'web'), /web is no sidecar and no gateway/)
   t.match(await failure('-sidecar-for', 'web', '-envoy-binary', 'no-such-envoy'), /not found in \$PATH; install Envoy/)
-  t.match(await failure('-sidecar-for', 'web', '-grpc-addr', 'https://127.0.0.1:1'), /without TLS/)
+  t.match(await failure('-sidecar-for', 'web', '-grpc-addr', 'https://127.0.0.1:1'), /needs the CA of its certificate/)
   await cluster.api('PUT', '/v1/config', {
     Kind: 'proxy-defaults',
     Name: 'global',
@@ -93,7 +92,7 @@ t.test(
   "Consul's own commands work unchanged",
   { skip: skip || (consulBin === undefined && 'there is no Consul (CONSUL_BIN)') },
   async t => {
-    const { cluster, admin, metrics, run, crosses } = await startScene(t, true)
+    const { cluster, admin, metrics, run, crosses } = await startScene(t)
     await run([consulBin!], '-sidecar-for', 'web', '-admin-bind', `127.0.0.1:${admin}`)
     await crosses()
     t.match((await call(metrics, '/metrics')).text, /consul_destination_service="api"/)

@@ -14,7 +14,11 @@ function filtersOf(own: OwnJudge, sets: number): object[] {
   let filter: any
   const virtual_hosts = Array.from({ length: sets }, (_, set) =>
     (['allow', 'deny'] as const).map(action => {
-      const configuration = translate(own.plan(set, action), { certPem: '', keyPem: '' }, surroundings)
+      const configuration = translate(
+        own.plan(set, action),
+        { leaf: { certPem: '', keyPem: '' }, linked: () => undefined, inline: () => undefined },
+        surroundings,
+      )
       if (set === 0) encoded(configuration)
       filter ??= ([...configuration.all('listener')][0]![1] as any).filter_chains[0].filters[0]
       const [{ routes }] = ([...configuration.all('routes')][0]![1] as any).virtual_hosts

@@ -42,7 +42,7 @@ function isAddressKey(key: string): boolean {
 const isTemplate = (value: unknown) => typeof value === 'string' && value.includes('{{')
 
 /** Replaces each template in the text. Errors name `key`. */
-function expandAddressTemplate(text: string, key: string, addresses: () => readonly HostAddress[]): string {
+export function expandAddressTemplate(text: string, key: string, addresses: () => readonly HostAddress[]): string {
   if (!isTemplate(text)) return text.trim()
   const refuse = (why: string): never => {
     throw new MeshError(

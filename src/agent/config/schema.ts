@@ -18,8 +18,6 @@ import { tlsKeys } from './tls-settings.ts'
 import { uiKeys } from './ui-settings.ts'
 import type { UnservedConfig } from './unserved.ts'
 
-const noGrpc = 'the servers have this port for peers; Envoys use ports.grpc, without TLS'
-
 /** A negative number turns the server off. 0 means any free port. */
 const port = z.number().int().max(65_535)
 /** Checked after templates were expanded. */
@@ -112,7 +110,8 @@ export const FileConfig = z.object({
       https: port.default(-1),
       dns: port.default(8600),
       grpc: port.optional(),
-      grpcTls: ofServers(port.default(8503), noGrpc),
+      /** Default: 8503 on a server, closed on a client. */
+      grpcTls: port.optional(),
       /** For agents of other hosts. Default: 8300. On a client: the port of its servers. */
       server: port.optional(),
       sidecarMinPort: port.default(21_000),

@@ -114,16 +114,18 @@ export function settle(given: FileConfig, unserved: UnservedConfig, dev: boolean
     https: splitAddresses(addresses.https ?? file.clientAddr),
     dns: splitAddresses(addresses.dns ?? file.clientAddr),
     grpc: splitAddresses(addresses.grpc ?? file.clientAddr),
-    // Peers must reach this server. It uses TLS and asks for a secret, so its address follows bind_addr, not client_addr.
-    grpcTls: splitAddresses(addresses.grpcTls ?? bind),
+    // Peers must reach a server. It uses TLS and asks for a secret, so its address follows bind_addr, not client_addr.
+    grpcTls: splitAddresses(addresses.grpcTls ?? (join ? file.clientAddr : bind)),
   }
   const grpcPort = ports.grpc ?? (dev && !join ? 8502 : -1)
+  const grpcTlsPort = ports.grpcTls ?? (join ? -1 : 8503)
   const tls = settleTls(file, { https: ports.https >= 0, nodes: join === undefined }, warnings)
   const acl = aclSettings(file.acl)
   const open = {
     http: ports.http >= 0 && hosts.http,
     https: ports.https >= 0 && !tls.https.verifyIncoming && hosts.https,
     grpc: grpcPort >= 0 && hosts.grpc,
+    grpcTls: join !== undefined && grpcTlsPort >= 0 && hosts.grpcTls,
   }
   const beyondLoopback = file.allowUnauthenticatedClients ? undefined : openAddress(open, addresses)
   // A cluster that has data has an ACL mode of its own, which counts: AccessControl checks it before anything listens. A client asks its servers.
@@ -136,7 +138,7 @@ export function settle(given: FileConfig, unserved: UnservedConfig, dev: boolean
   const [https, ...moreHttps] = ports.https >= 0 ? hosts.https.map(httpAddress(ports.https)) : []
   const [dns, ...moreDns] = hosts.dns.map(each => tcpAddress(each, ports.dns))
   const [grpc, ...moreGrpc] = hosts.grpc.map(each => tcpAddress(each, grpcPort))
-  const [grpcTls, ...moreGrpcTls] = join ? [] : hosts.grpcTls.map(each => tcpAddress(each, ports.grpcTls))
+  const [grpcTls, ...moreGrpcTls] = hosts.grpcTls.map(each => tcpAddress(each, grpcTlsPort))
   const isThere = <Address>(each: Address | undefined): each is Address => each !== undefined
   return {
     ...without(rest, { ...tlsKeys, ...joinKeys }),
@@ -219,12 +221,12 @@ function nodePortOf(host: string, port: number | undefined, encryptKey: Buffer |
 
 /** The first address beyond loopback at which any client is served, with its key. */
 function openAddress(
-  open: Record<'http' | 'https' | 'grpc', readonly string[] | false>,
+  open: Record<'http' | 'https' | 'grpc' | 'grpcTls', readonly string[] | false>,
   addresses: FileConfig['addresses'],
 ): string | undefined {
-  for (const name of ['http', 'https', 'grpc'] as const) {
+  for (const name of ['http', 'https', 'grpc', 'grpcTls'] as const) {
     const host = (open[name] || []).find(each => !each.startsWith('unix://') && !isLoopbackHost(each))
-    if (host !== undefined) return `${addresses[name] === undefined ? 'client_addr' : `addresses.${name}`} ${host}`
+    if (host !== undefined) return `${addresses[name] === undefined ? 'client_addr' : `addresses.${name.replace('Tls', '_tls')}`} ${host}`
   }
   return undefined
 }

@@ -22,7 +22,7 @@ export const tlsKeys = {
     .object({
       defaults: part.prefault({}),
       https: part.prefault({}),
-      grpc: z.object(rules).prefault({}),
+      grpc: z.object({ ...rules, certFile: files.certFile, keyFile: files.keyFile }).prefault({}),
       internalRpc: z.object({ ...files, certFile: ofNodePort(), keyFile: ofNodePort() }).prefault({}),
     })
     .prefault({}),
@@ -33,7 +33,7 @@ export const tlsKeys = {
 }
 
 const always = 'agents and servers always use TLS and check each other, with certificates of the cluster'
-const peers = 'the gRPC port is for peers, which check a certificate of the cluster itself'
+const peers = 'peers and Envoys show no certificate at the gRPC port'
 
 /** Keys that are accepted without effect. */
 export const unservedTls = {
@@ -50,10 +50,8 @@ export const unservedTls = {
     grpc: block({
       caFile: noted(text, peers),
       caPath: noted(text, peers),
-      certFile: noted(text, peers),
-      keyFile: noted(text, peers),
       verifyIncoming: noted(flag, peers, false),
-      useAutoCert: noted(flag, peers, true),
+      useAutoCert: noted(flag, 'without cert_file, the gRPC port has a certificate of the cluster', true),
     }),
   }).optional(),
   tlsPreferServerCipherSuites: noted(flag, 'the order of the server always counts', true),
@@ -88,8 +86,10 @@ export interface ListenerTls extends TlsRules {
 
 export interface TlsSettings {
   https: ListenerTls
-  /** For the gRPC port; its certificate is always one of the cluster. */
+  /** For the gRPC port. Peers always get a certificate of the cluster there. */
   grpc: TlsRules
+  /** What Envoys get there. Undefined: one of the cluster, too. */
+  envoys: ListenerTls['pair']
   /** For agents that join by `ca_file`. Undefined: a server has no certificate that they accept. */
   internalRpc: Pick<ListenerTls, 'pair'>
 }
@@ -115,6 +115,7 @@ export function settleTls(keys: Keys, open: { https: boolean; nodes: boolean }, 
       verifyIncoming: https.verifyIncoming ?? false,
     },
     grpc: rulesOf('tls.grpc', tls.grpc, inherited, warnings),
+    envoys: pairOf({ ...defaults, ...given(tls.grpc) }),
     internalRpc: { pair: pairOf(internalRpc) },
   }
   if (open.https && settings.https.verifyIncoming && settings.https.authorities === undefined) {

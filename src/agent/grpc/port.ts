@@ -1,19 +1,36 @@
-/** What the two gRPC ports of an agent share: a server of grpc-js that is handed its connections, with limits for clients that are not known yet. */
+/** What the gRPC ports of an agent share: a server of grpc-js that is handed its connections, with limits for clients that are not known yet. */
 import { once } from 'node:events'
 import type { AddressInfo, Server as TcpServer, Socket } from 'node:net'
-import { Server, ServerCredentials } from '@grpc/grpc-js'
+import {
+  createServer as createTlsServer,
+  type SecureContextOptions,
+  type Server as TlsServer,
+  type TlsOptions,
+  type TLSSocket,
+} from 'node:tls'
+import { Server, ServerCredentials, status } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
+import { discoveryService, type DiscoveryCall } from '../../wire/envoy/service.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
 import type { Peerings } from '../peering/peerings.ts'
 
 export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'>
+export type ServeEnvoy = (call: DiscoveryCall, isDelta: boolean) => void
+
+/** What a port with TLS shows to Envoys. */
+export interface EnvoyCertificates {
+  context(): SecureContextOptions
+  onChange(listener: () => void): void
+}
 
 /** A dialer or an Envoy needs one connection with one stream. The product of both limits bounds what unknown clients can make the server buffer. */
 const maxConnections = 512
 const maxStreams = 4
 /** Connections without a call are closed after this time. Dialers open one for each call. */
 const maxIdleMs = 10_000
+/** A connection is closed when its handshake takes longer, or when it does not speak HTTP/2. */
+const handshakeTimeout = 10_000
 /** Time to send the final status of streams when the server closes. */
 const lastWordsMs = 30
 
@@ -42,6 +59,23 @@ export class GrpcPort {
     this.#injector.injectConnection(socket)
   }
 
+  serveEnvoys(serve: ServeEnvoy): void {
+    this.server.addService(discoveryService, {
+      delta: (call: DiscoveryCall) => serve(call, true),
+      whole: (call: DiscoveryCall) => serve(call, false),
+    })
+  }
+
+  /** A server that hands its connections to this port after their handshake. */
+  withTls(options: TlsOptions): TlsServer {
+    // Without `ca`, Node parses all public root certificates, which this server never uses.
+    return createTlsServer({ ca: [], ...options, ALPNProtocols: ['h2'], handshakeTimeout }).on('secureConnection', (socket: TLSSocket) => {
+      // node:http2 accepts a TLS socket only if h2 was negotiated. Clients without ALPN use HTTP/2 by prior knowledge.
+      socket.alpnProtocol = 'h2'
+      this.serve(socket)
+    })
+  }
+
   /** The listener and its connections are closed with this port. */
   follow<Listener extends TcpServer>(listener: Listener): Listener {
     listener.maxConnections = maxConnections
@@ -59,6 +93,10 @@ export class GrpcPort {
     this.#sockets.destroy()
     await Promise.all(closed)
   }
+}
+
+export function endCall(call: DiscoveryCall, code: keyof typeof status, details: string): void {
+  call.emit('error', { code: status[code], details })
 }
 
 /** Returns the port. `key` is its name in `ports`. */

@@ -4,15 +4,16 @@
  * offers h2, older clients nothing). No client certificate is requested.
  */
 import { createServer as createTcpServer } from 'node:net'
-import { createServer as createTlsServer, type TLSSocket } from 'node:tls'
+import { createSecureContext, type TlsOptions } from 'node:tls'
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { defaultTlsRules, ruleOptions, type TlsRules } from '../../lib/tls-suites.ts'
+import { isPeeringServerName } from '../../mesh/sni.ts'
 import { peerStreamService } from '../../wire/peer-stream.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../ca/fresh-certificate.ts'
-import { GrpcPort, listen, type PeerHandlers } from './port.ts'
+import { GrpcPort, listen, type EnvoyCertificates, type PeerHandlers, type ServeEnvoy } from './port.ts'
 
 export interface GrpcServerOptions {
   address: string
@@ -30,11 +31,10 @@ export interface GrpcServerOptions {
 
 export interface GrpcServer {
   port: number
+  /** Without `certificates`, Envoys get that of the cluster, too. */
+  serveEnvoys(serve: ServeEnvoy, certificates: EnvoyCertificates | undefined): void
   close(): Promise<void>
 }
-
-/** A connection is closed when its handshake takes longer, or when it does not speak HTTP/2. */
-const handshakeTimeoutMs = 10_000
 
 export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcServer> {
   const { address, port, more = [], rules = defaultTlsRules, ca, peerings, logger, clock = systemClock } = options
@@ -42,24 +42,27 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
   grpc.server.addService(peerStreamService, { ...peerings.handlers })
 
   const first = await ca.issueServerCertificate()
-  // Without `ca`, Node parses all public root certificates, which this server never uses.
   const contextOf = ({ certPem, privateKeyPem }: ServerCertificate) => ({
     ...ruleOptions(rules),
     key: privateKeyPem,
     cert: certPem,
     ca: [],
   })
-  const tls = createTlsServer({ ...contextOf(first), ALPNProtocols: ['h2'], handshakeTimeout: handshakeTimeoutMs })
-  tls.on('secureConnection', (socket: TLSSocket) => {
-    // node:http2 accepts a TLS socket only if h2 was negotiated. Clients without ALPN use HTTP/2 by prior knowledge.
-    socket.alpnProtocol = 'h2'
-    grpc.serve(socket)
-  })
+  let ofPeers = contextOf(first)
+  let ofEnvoys: EnvoyCertificates | undefined
+  // A peer asks for the name in its token, and an Envoy for none.
+  const SNICallback: TlsOptions['SNICallback'] = (name, done) =>
+    done(null, ofEnvoys && isPeeringServerName(name) ? createSecureContext(ofPeers) : undefined)
+  const tls = grpc.withTls({ ...ofPeers, SNICallback })
+  const renew = () => tls.setSecureContext({ ca: [], ...(ofEnvoys?.context() ?? ofPeers) })
   tls.on('tlsClientError', error => logger.debug({ error: messageOf(error) }, 'grpc handshake failed'))
   const rotation = keepCertificateFresh(first, {
     ca,
     issue: () => ca.issueServerCertificate(),
-    use: next => tls.setSecureContext(contextOf(next)),
+    use(next) {
+      ofPeers = contextOf(next)
+      renew()
+    },
     server: 'gRPC',
     clock,
     logger,
@@ -74,7 +77,17 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     for (const host of more)
       await listen(grpc.follow(createTcpServer(socket => tls.emit('connection', socket))), host, boundPort, 'grpc_tls')
     logger.debug({ address, port: boundPort }, 'gRPC server is listening')
-    return { port: boundPort, close }
+    return {
+      port: boundPort,
+      close,
+      serveEnvoys(serve, certificates) {
+        grpc.serveEnvoys(serve)
+        if (certificates === undefined) return
+        ofEnvoys = certificates
+        certificates.onChange(renew)
+        renew()
+      },
+    }
   } catch (error) {
     // Open sockets would keep the process alive.
     await close()

@@ -94,6 +94,8 @@ export interface AgentParts {
   others?: OtherServers
   /** The agent's default token, used for requests without one and for DNS; empty if it has none. */
   defaultToken: () => string
+  /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
+  centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
 }
 
 export interface ServerParts extends AgentParts {
@@ -103,7 +105,18 @@ export interface ServerParts extends AgentParts {
 /** What the routes need that an agent without the cluster's data answers itself. */
 export type LocalParts = Pick<
   AgentParts,
-  'config' | 'tables' | 'localAgent' | 'proxyNodes' | 'coordinates' | 'metrics' | 'logs' | 'lifecycle' | 'resolver' | 'acl' | 'defaultToken'
+  | 'config'
+  | 'tables'
+  | 'localAgent'
+  | 'proxyNodes'
+  | 'coordinates'
+  | 'metrics'
+  | 'logs'
+  | 'lifecycle'
+  | 'resolver'
+  | 'acl'
+  | 'defaultToken'
+  | 'centralConfig'
 >
 
 /** The Consul version that the API is compatible with; clients adapt to it. */

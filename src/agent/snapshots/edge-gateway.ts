@@ -15,6 +15,7 @@ import { readChain } from '../catalog/chains.ts'
 import { allRoutes, edgeSources } from '../catalog/edge-sources.ts'
 import { addChain } from './chains.ts'
 import { localityOf } from './endpoints.ts'
+import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 import { localRoots } from './roots.ts'
@@ -98,5 +99,6 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
     ...(metrics && { metrics }),
     ...recordingOf(service, builder, context),
     ...meshSettingsOf(builder, context),
+    ...envoySettingsOf(instance, builder, context),
   }
 }

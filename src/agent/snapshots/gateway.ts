@@ -25,6 +25,7 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './sn
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { hasNoInstance, peerMetaOf } from './upstreams.ts'
+import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 
@@ -73,6 +74,7 @@ function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, conte
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
+    ...envoySettingsOf(instance, builder, context),
     ...(passesToPeers(builder, context) && { passesToPeers: true }),
   }
 }

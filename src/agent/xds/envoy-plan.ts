@@ -4,32 +4,44 @@
  */
 import { hash } from 'node:crypto'
 import { rootCertificates } from 'node:tls'
+import { LRUCache } from 'lru-cache'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Configuration } from '../../mesh/envoy/configuration.ts'
+import type { Configuration, Surroundings } from '../../mesh/envoy/configuration.ts'
 import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/forms.ts'
-import type { TokenSurroundings } from '../../mesh/envoy/tokens.ts'
-import { envoyProblem, translate } from '../../mesh/envoy/translate.ts'
+import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
+import { translate } from '../../mesh/envoy/translate.ts'
 import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import type { AgentClient } from '../../proxy/control/agent-client.ts'
-import { Leaf } from '../../proxy/control/leaf.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
-import { bytesOf } from '../../wire/envoy/messages.ts'
+import { bytesOf, readJson } from '../../wire/envoy/messages.ts'
 import { parseKeySet } from '../../wire/tokens.ts'
 import type { Resources } from './exchange.ts'
+import { Keyring } from './keyring.ts'
 
 export interface EnvoyPlanOptions {
   agent: AgentClient
   proxyId: string
+  /** Set for a gRPC client: the certificate providers that it has. It keeps its certificate itself. */
+  grpcProviders: readonly string[] | undefined
   logger: Logger
   onResources(resources: Resources): void
   /** Nothing more will come. */
   onFailure(error: MeshError): void
 }
 
-export const surroundings: TokenSurroundings = {
+/** Each change of a plan reads the texts of its operator again. */
+const readTexts = new LRUCache<string, Json>({ maxSize: 4_000_000, sizeCalculation: (_, key) => key.length })
+
+export const surroundings: Surroundings = {
+  read(typeName, text) {
+    const key = `${typeName} ${text}`
+    const json = readTexts.get(key) ?? (readJson(typeName, text) as Json)
+    readTexts.set(key, json)
+    return json
+  },
   publicRoots: () => rootCertificates.join('\n'),
   hasKeys: jwks => Boolean(parseKeySet(Buffer.from(jwks, 'base64').toString())?.keys.length),
 }
@@ -37,7 +49,8 @@ export const surroundings: TokenSurroundings = {
 export class EnvoyPlan {
   readonly #options: EnvoyPlanOptions
   readonly #snapshots: SnapshotClient
-  readonly #leaf: Leaf
+  readonly #keyring: Keyring | undefined
+  #soon: NodeJS.Immediate | undefined
   #plan: Plan | undefined
   #configuration: Configuration | undefined
   /** The settings for access logs with which the Envoy has refused a listener, as text. */
@@ -46,19 +59,25 @@ export class EnvoyPlan {
 
   constructor(options: EnvoyPlanOptions) {
     const { agent, proxyId, logger } = (this.#options = options)
-    const isDeregistered = () => this.#plan?.self.deregistered === true
-    this.#leaf = new Leaf({ agent, proxyId, logger, isDeregistered, onLeaf: () => this.#translate() })
+    // The certificates of a terminating gateway arrive together.
+    const onChange = () => void (this.#soon ??= setImmediate(() => this.#translate()))
+    if (options.grpcProviders === undefined) this.#keyring = new Keyring({ agent, proxyId, logger, onChange })
     this.#snapshots = new SnapshotClient({
       agent,
       proxyId,
       logger,
       onSnapshot: (snapshot, revision) => this.#compile(snapshot, revision),
-      onSync: () => this.#leaf.checkExpiry(),
-      onServersReturned: () => this.#leaf.serversReturned(),
+      onSync: () => this.#keyring?.checkExpiry(),
+      onServersReturned: () => this.#keyring?.serversReturned(),
       onRefused: error => options.onFailure(error),
       validUntil: () => this.#configuration && {},
     })
     this.#snapshots.start()
+  }
+
+  /** Settings that could not be used. */
+  get problems(): number {
+    return this.#configuration?.problems.size ?? 0
   }
 
   /** A listener has the intentions for TCP. So it is sent again without what only the Envoy can check: the format and the file of its access log. */
@@ -79,21 +98,22 @@ export class EnvoyPlan {
 
   close(): void {
     this.#snapshots.close()
-    this.#leaf.close()
+    this.#keyring?.close()
+    clearImmediate(this.#soon)
   }
 
   #compile(snapshot: Snapshot, revision: number): void {
     const before = this.#plan
     const plan = (this.#plan = compile(snapshot, before, revision))
     if (plan === undefined) return
-    const problem = envoyProblem(plan)
-    if (problem !== undefined) return this.#options.onFailure(new MeshError('unsupported', problem))
-    const { self, roots, problems } = plan
+    if (this.#keyring === undefined && plan.self.kind !== 'sidecar')
+      return this.#options.onFailure(new MeshError('unsupported', 'node.id of a gRPC client must be the id of a sidecar'))
+    const { self, problems } = plan
     const { logger } = this.#options
     if (problems.length > 0 && problems.join() !== before?.problems.join()) logger.warn({ problems }, 'ignored invalid parts of a snapshot')
     if (self.missingRules !== undefined && self.missingRules !== before?.self.missingRules)
       logger.warn({ rules: self.missingRules }, 'the token of this Envoy lacks rules, so it cannot call some services')
-    this.#leaf.setIdentity(self.spiffeId, roots.get(self.trustDomain)?.pems ?? [])
+    this.#keyring?.follow(plan)
     this.#translate()
   }
 
@@ -104,14 +124,26 @@ export class EnvoyPlan {
   }
 
   #translate(): void {
-    const { identity } = this.#leaf
-    if (identity === undefined || identity.uri !== this.#plan?.self.spiffeId) return
+    clearImmediate(this.#soon)
+    this.#soon = undefined
+    const before = this.#configuration
     try {
-      this.#configuration = translate({ ...this.#plan, self: this.#usable(this.#plan.self) }, identity, surroundings, this.#configuration)
-      this.#options.onResources(encoded(this.#configuration))
+      const made = this.#plan && this.#configure(this.#plan)
+      if (made === undefined) return
+      this.#configuration = made
+      for (const problem of made.problems)
+        if (!before?.problems.has(problem)) this.#options.logger.error({ problem }, 'a setting of an Envoy cannot be used')
+      this.#options.onResources(encoded(made))
     } catch (error) {
       this.#options.onFailure(new MeshError('invalid', `cannot make the configuration of this Envoy: ${messageOf(error)}`))
     }
+  }
+
+  #configure(plan: Plan): Configuration | undefined {
+    const { grpcProviders } = this.#options
+    if (grpcProviders && plan.kind === 'sidecar') return translateForGrpc(plan, grpcProviders, surroundings, this.#configuration)
+    const keys = this.#keyring?.keys
+    return keys && translate({ ...plan, self: this.#usable(plan.self) }, keys, surroundings, this.#configuration)
   }
 }
 

@@ -12,13 +12,17 @@ import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/en
 import type { DiscoveryCall } from '../../wire/envoy/service.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import { EnvoyPlan, noEndpoints } from './envoy-plan.ts'
-import { Exchange } from './exchange.ts'
+import { Exchange, type Resources } from './exchange.ts'
+import type { EnvoyMetrics, EnvoyState } from './metrics.ts'
 import { socketPair } from './socket-pair.ts'
 
 export interface EnvoyStreamOptions {
   isDelta: boolean
   /** Serves the HTTP API of this agent on a connection. */
   serveApi(connection: Duplex, origin: Origin): void
+  /** Why Envoys are not served at this port now; undefined if they are. */
+  refusal(): string | undefined
+  metrics: EnvoyMetrics
   logger: Logger
 }
 
@@ -37,7 +41,7 @@ export class EnvoyStream {
   readonly #abort = new AbortController()
   readonly #silence: NodeJS.Timeout
   #logger: Logger
-  #proxy: { id: string; agent: AgentClient; plan: EnvoyPlan } | undefined
+  #proxy: (EnvoyState & { agent: AgentClient; plan: EnvoyPlan }) | undefined
   #isServing = false
 
   constructor(call: DiscoveryCall, options: EnvoyStreamOptions) {
@@ -74,8 +78,9 @@ export class EnvoyStream {
     if (!node?.id || node.id.length + node.nodeName.length > limits.nameLength)
       throw new MeshError('invalid', 'node.id of the bootstrap must be the id of a registered proxy')
     clearTimeout(this.#silence)
-    const { id, nodeName } = node
-    const [token] = this.#call.metadata.get('x-consul-token')
+    const { id: proxyId, nodeName, grpc } = node
+    if (grpc) this.#exchange.asksForListenersFirst = true
+    const token = grpc?.token || this.#call.metadata.get('x-consul-token')[0]
     const address = plainAddress(this.#call.getPeer().replace(/:\d+$/, ''))
     const connect = () => {
       const [ours, theirs] = socketPair()
@@ -83,9 +88,22 @@ export class EnvoyStream {
       return ours
     }
     const agent = new AgentClient({ url: 'http://localhost', token: token?.toString(), node: nodeName || undefined }, { connect })
-    const logger = (this.#logger = this.#options.logger.child({ envoy: id }))
-    const onResources = this.#exchange.update.bind(this.#exchange)
-    this.#proxy = { id, agent, plan: new EnvoyPlan({ agent, proxyId: id, logger, onResources, onFailure: error => this.#fail(error) }) }
+    const logger = (this.#logger = this.#options.logger.child({ envoy: proxyId }))
+    const onResources = (resources: Resources) => {
+      const refusal = this.#options.refusal()
+      if (refusal === undefined) this.#exchange.update(resources)
+      else this.#fail(new MeshError('permission-denied', refusal))
+    }
+    const plan = new EnvoyPlan({
+      agent,
+      proxyId,
+      grpcProviders: grpc?.providers,
+      logger,
+      onResources,
+      onFailure: error => this.#fail(error),
+    })
+    this.#proxy = { proxyId, agent, plan, problems: () => plan.problems + this.#exchange.refused }
+    this.#options.metrics.add(this.#proxy)
   }
 
   #answered(type: ResourceType, error: string | undefined): void {
@@ -101,7 +119,7 @@ export class EnvoyStream {
     if (type !== 'listener' || this.#isServing) return
     this.#isServing = true
     // Its checks run now. If this fails, they run at their next interval.
-    this.#proxy!.agent.put(internalApi.serving(this.#proxy!.id), {}, this.#abort.signal).catch(() => {})
+    this.#proxy!.agent.put(internalApi.serving(this.#proxy!.proxyId), {}, this.#abort.signal).catch(() => {})
   }
 
   #fail({ code, message }: MeshError): void {
@@ -116,5 +134,6 @@ export class EnvoyStream {
     clearTimeout(this.#silence)
     this.#exchange.close()
     this.#proxy?.plan.close()
+    this.#options.metrics.delete(this.#proxy!)
   }
 }

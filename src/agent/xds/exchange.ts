@@ -10,6 +10,8 @@ import type { DiscoveryRequest, DiscoveryResponse, Versioned } from '../../wire/
 export const exchangeLimits = {
   /** Of one type. */
   names: 100_000,
+  /** Responses of one type that are remembered until their answer. */
+  unanswered: 1000,
   /** Longest wait for the client's answer to one step. It withholds that while a cluster is warming, and new intentions must not wait for long. */
   stepMs: 2000,
   /** Envoy serves the connections of a replaced listener for ten minutes, by the routes and clusters that they had. */
@@ -37,12 +39,18 @@ class Subscription {
   isOwed = false
   /** Of the last response, until it is answered. */
   awaited: { nonce: string; sinceMs: number } | undefined
+  /** The names in each response that is not answered yet, by its nonce. */
+  readonly sent = new Map<string, readonly string[]>()
+  /** Those in a response that was refused, until one with them is accepted. */
+  readonly refused = new Set<string>()
 }
 
 const types = new Map<string, ResourceType>(Object.entries(resourceTypes).map(([type, name]) => [name, type as ResourceType]))
 const isListed = (type: ResourceType) => type === 'cluster' || type === 'listener'
 
 export class Exchange {
+  /** A gRPC client asks for a cluster only when a route leads to it. */
+  asksForListenersFirst = false
   readonly #options: ExchangeOptions
   readonly #subscriptions = new Map<ResourceType, Subscription>()
   #resources: Resources | undefined
@@ -70,6 +78,9 @@ export class Exchange {
     if (subscription.names.size + subscription.held.size > 2 * exchangeLimits.names)
       throw new MeshError('invalid', `a stream may ask for ${exchangeLimits.names} resources of a type`)
     if (request.nonce === subscription.awaited?.nonce) subscription.awaited = undefined
+    for (const name of subscription.sent.get(request.nonce) ?? [])
+      subscription.refused[request.error === undefined ? 'delete' : 'add'](name)
+    subscription.sent.delete(request.nonce)
     if (request.nonce !== '') this.#options.onAnswer(type, request.error)
     this.#flush()
   }
@@ -79,6 +90,12 @@ export class Exchange {
     this.#beganMs ??= this.#options.clock.monotonicMs()
     for (const name of this.#removals.keys()) if (resources.cluster.has(name)) this.#removals.delete(name)
     this.#flush()
+  }
+
+  /** The number of resources that the client has refused, or that came with such a one. */
+  get refused(): number {
+    const present = (type: ResourceType, { refused }: Subscription) => [...refused].filter(name => this.#resources?.[type].has(name)).length
+    return [...this.#subscriptions].reduce((sum, each) => sum + present(...each), 0)
   }
 
   resume(): void {
@@ -132,7 +149,8 @@ export class Exchange {
     const { clock } = this.#options
     const subscription = this.#subscriptions.get(type)
     // An Envoy that connects while a cluster is warming asks for clusters only after that.
-    const sinceMs = subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription ? this.#beganMs! : -Infinity)
+    const sinceMs =
+      subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription && !this.asksForListenersFirst ? this.#beganMs! : -Infinity)
     const leftMs = sinceMs + exchangeLimits.stepMs - clock.monotonicMs()
     if (leftMs <= 0) return false
     this.#timer?.cancel()
@@ -166,11 +184,17 @@ export class Exchange {
     if (changed.length + removed.length === 0 && !subscription.isOwed) return changed
     subscription.isOwed = false
     const isWhole = !this.#options.isDelta && isListed(type)
-    // Envoy stops at the first route table that it refuses, and one of them has the intentions.
-    const parts = isWhole ? [[...held.values()] as Versioned[]] : type === 'routes' ? changed.map(each => [each]) : [changed]
+    // Envoy stops at the first route table or secret that it refuses, and another one has the intentions or its certificate.
+    const goesAlone = type === 'routes' || type === 'secret'
+    const parts = isWhole ? [[...held.values()] as Versioned[]] : goesAlone ? changed.map(each => [each]) : [changed]
     for (const resources of parts) {
       const nonce = String((this.#nonce += 1))
       subscription.awaited = { nonce, sinceMs: subscription.awaited?.sinceMs ?? this.#options.clock.monotonicMs() }
+      if (subscription.sent.size < exchangeLimits.unanswered)
+        subscription.sent.set(
+          nonce,
+          resources.map(each => each.name),
+        )
       if (!this.#options.send({ typeName: resourceTypes[type], nonce, resources, removed })) this.#isBlocked = true
     }
     return changed

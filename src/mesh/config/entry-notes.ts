@@ -2,7 +2,7 @@
 import { auditMeta, auditNote } from '../intention-sources.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import type { HttpRoute } from './gateway-entry.ts'
-import { envoyKeyNote, notForEnvoys } from './envoy-keys.ts'
+import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from './envoy-keys.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
@@ -130,27 +130,27 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
       }),
       ...names
         .slice(0, maxKeyNotes)
-        .map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyKeyNote(name) : notCentral]),
+        .map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyKeyNote(name, entry.config![name]) : notCentral]),
     ]
   }
   const { upstreamConfig, destination, balanceInboundConnections } = entry
   const upstreams = [upstreamConfig?.defaults, ...(upstreamConfig?.overrides ?? [])]
   return [
     ...shared,
-    ['BalanceInboundConnections', balanceInboundConnections, 'workers share connections evenly'],
+    ['BalanceInboundConnections', balanceInboundConnections, `workers share connections evenly; ${onlyForEnvoys}`],
     ['Destination', destination, 'it needs a transparent proxy; register the address as a service and link that to a terminating gateway'],
     [
       'UpstreamConfig.Protocol',
       upstreams.some(each => each?.protocol),
       'set Protocol in the service-defaults of the upstream, or Config.protocol of the upstream in the registration',
     ],
-    ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, notForEnvoys],
+    ['UpstreamConfig.EnvoyListenerJSON', upstreams.find(each => each?.envoyListenerJson)?.envoyListenerJson, onlyForEnvoys],
     [
       'UpstreamConfig.BalanceOutboundConnections',
       upstreams.find(each => each?.balanceOutboundConnections)?.balanceOutboundConnections,
-      'workers share connections evenly',
+      `workers share connections evenly; ${onlyForEnvoys}`,
     ],
-    ['UpstreamConfig.EnvoyClusterJSON', upstreams.find(each => each?.envoyClusterJson)?.envoyClusterJson, notForEnvoys],
+    ['UpstreamConfig.EnvoyClusterJSON', upstreams.find(each => each?.envoyClusterJson)?.envoyClusterJson, onlyForEnvoys],
   ]
 }
 

@@ -10,7 +10,7 @@ import { isAnyAddress } from '../registration.ts'
 import type { ProxyConfig, ServiceDefinition, Upstream } from '../service.ts'
 import { PassiveHealthCheck, UpstreamLimits } from './config-entry.ts'
 import { notesOfRows, recordingNotes, sharedRows } from './entry-notes.ts'
-import { envoyKeyNote, notForEnvoys } from './envoy-keys.ts'
+import { envoyKeyNote, onlyForEnvoys } from './envoy-keys.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import { isTracingKey } from '../records/tracing-settings.ts'
 
@@ -27,7 +27,7 @@ const fits =
     const decoded = decode(schema, value, { weak: true })
     return decoded.ok ? undefined : decoded.issues.map(issue => `${issue.path} ${issue.message}`.trim()).join(', ')
   }
-const ofEnvoy: Judge = () => notForEnvoys
+const ofEnvoy: Judge = () => onlyForEnvoys
 
 const upstreamSettings: Readonly<Record<string, Judge>> = {
   protocol: isText,
@@ -101,7 +101,7 @@ function notesOf(config: Settings | undefined, known: Readonly<Record<string, Ju
     const judge = Object.hasOwn(known, name)
       ? known[name]!
       : name.startsWith('envoy_')
-        ? () => envoyKeyNote(name)
+        ? () => envoyKeyNote(name, value, known === upstreamSettings)
         : () => `it is none of ${served(known)}`
     const problem = judge(value)
     return problem === undefined ? [] : [`${path}.${name} changes nothing here: ${problem}`]

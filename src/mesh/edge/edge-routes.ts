@@ -135,10 +135,14 @@ function compileRule({ entry, match: { path }, targets, jwt = [] }: EdgeRule, is
       weight,
       requestHeaders: requestHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
       responseHeaders: responseHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
-      // Whatever is no part of a path would change the request line.
-      rewrite: rewrite === undefined ? undefined : { length, to: rewrite.replace(/[^!"$->@-~]+/gu, text => escaped(text)) },
+      rewrite: rewrite === undefined ? undefined : { length, to: escapedRewrite(rewrite) },
     })),
   }
+}
+
+/** Whatever is no part of a path would change the request line. */
+export function escapedRewrite(rewrite: string): string {
+  return rewrite.replace(/[^!"$->@-~]+/gu, text => escaped(text))
 }
 
 function escaped(text: string): string {

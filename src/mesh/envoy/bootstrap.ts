@@ -3,45 +3,60 @@ import { splitHostPort } from '../../lib/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
 import { appCluster } from './clusters.ts'
+import { routerFilter } from './filters.ts'
 import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'
 import { routeTable } from './routes.ts'
 
 export interface BootstrapFacts {
   proxyId: string
+  /** Set for a proxy that is registered on another node than the agent's. */
+  nodeName?: string | undefined
   /** That of the app, or the gateway's own. */
   service: string
   datacenter: string
   token: string
-  agent: Place
+  /** With `caPem`, over TLS. */
+  agent: Place & { caPem?: string }
   admin: Place
   adminLog: string | undefined
   /** Of proxy-defaults and the registration. */
   config: Readonly<Record<string, unknown>>
+  /** What is served at `envoy_prometheus_bind_addr`. */
+  prometheus: {
+    path: string
+    backendPort: number | undefined
+    tls: { certFile: string; keyFile: string; caPem: string | undefined } | undefined
+  }
   env: Readonly<Record<string, string | undefined>>
 }
 
-/** For each key with an address: the path that is served there, and that of the admin server behind it. */
-const outlets = {
-  envoy_prometheus_bind_addr: { match: { path: '/metrics' }, to: '/stats/prometheus' },
-  envoy_stats_bind_addr: { match: { prefix: '/stats' }, to: '/stats' },
-  envoy_ready_bind_addr: { match: { path: '/ready' }, to: '/ready' },
-} as const
+const upToTls13 = { tls_maximum_protocol_version: 'TLSv1_3' } as const
 
 /** Throws for a key that cannot be read. */
 export function bootstrapOf(facts: BootstrapFacts): Json {
   const { proxyId, service, token, config, admin, adminLog } = facts
+  if (config['envoy_bootstrap_json_tpl'])
+    throw new MeshError(
+      'unsupported',
+      'envoy_bootstrap_json_tpl is a template of Go; start this Envoy with consul connect envoy, or remove the key',
+    )
   const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
   const initial_metadata = token === '' ? [] : [{ key: 'x-consul-token', value: token }]
   const agent = { envoy_grpc: { cluster_name: 'local_agent' }, initial_metadata }
-  const listeners = outletsOf(config)
+  const listeners = outletsOf(facts)
+  const { caPem } = facts.agent
+  const common_tls_context = { alpn_protocols: ['h2'], tls_params: upToTls13, validation_context: { trusted_ca: { inline_string: caPem } } }
+  const transport_socket = caPem && extension('tls', 'transport_sockets.tls.v3.UpstreamTlsContext', { common_tls_context })
+  const { backendPort: port } = facts.prometheus
   const self = { ...admin, address: admin.address === '0.0.0.0' ? '127.0.0.1' : admin.address === '::' ? '::1' : admin.address }
   const clusters = [
-    appCluster('local_agent', facts.agent, 'grpc', 1000),
+    { ...appCluster('local_agent', facts.agent, 'grpc', 1000), transport_socket },
+    ...(port === undefined ? [] : [appCluster('prometheus_backend', { address: '127.0.0.1', port }, 'http', 5000)]),
     ...(listeners.length > 0 ? [appCluster('self_admin', self, 'http', 5000)] : []),
   ]
   const log = adminLog && extension('envoy.access_loggers.file', 'access_loggers.file.v3.FileAccessLog', { path: adminLog })
   return {
-    node: { id: proxyId, cluster: service, metadata: { namespace: 'default', partition: 'default' } },
+    node: { id: proxyId, cluster: service, metadata: { namespace: 'default', partition: 'default', node_name: facts.nodeName } },
     admin: { address: addressAt(admin), access_log: log ? [log] : undefined },
     static_resources: {
       clusters: [...clusters, ...listIn(config, 'envoy_extra_static_clusters_json')],
@@ -59,24 +74,43 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
   }
 }
 
-function outletsOf(config: BootstrapFacts['config']): Json[] {
-  return Object.entries(outlets).flatMap(([name, { match, to }]) => {
+function outletsOf({ config, prometheus: { path, backendPort, tls } }: BootstrapFacts): Json[] {
+  const toAdmin = (prefix_rewrite: string) => ({ cluster: 'self_admin', prefix_rewrite })
+  const outlets = {
+    envoy_prometheus_bind_addr: {
+      match: { path },
+      route:
+        backendPort === undefined ? toAdmin('/stats/prometheus') : { cluster: 'prometheus_backend', prefix_rewrite: '/stats/prometheus' },
+    },
+    envoy_stats_bind_addr: { match: { prefix: '/stats' }, route: toAdmin('/stats') },
+    envoy_ready_bind_addr: { match: { path: '/ready' }, route: toAdmin('/ready') },
+  }
+  return Object.entries(outlets).flatMap(([name, route]) => {
     if (!config[name]) return []
     const at = typeof config[name] === 'string' ? splitHostPort(config[name]) : undefined
     if (at === undefined) throw new MeshError('invalid', `${name} is no address: write ADDRESS:PORT`)
     const manager = extension(
       'envoy.filters.network.http_connection_manager',
       'filters.network.http_connection_manager.v3.HttpConnectionManager',
-      {
-        stat_prefix: name,
-        // The admin server can do much more than these paths.
-        normalize_path: true,
-        route_config: routeTable(name, [{ match, route: { cluster: 'self_admin', prefix_rewrite: to } }]),
-        http_filters: [extension('envoy.filters.http.router', 'filters.http.router.v3.Router')],
-      },
+      // The admin server can do much more than these paths.
+      { stat_prefix: name, normalize_path: true, route_config: routeTable(name, [route]), http_filters: [routerFilter] },
     )
-    return [{ name, address: addressAt({ address: at.host || '0.0.0.0', port: at.port }), filter_chains: [{ filters: [manager] }] }]
+    const transport_socket = name === 'envoy_prometheus_bind_addr' ? tls && scrapersTls(tls) : undefined
+    return [
+      {
+        name,
+        address: addressAt({ address: at.host || '0.0.0.0', port: at.port }),
+        filter_chains: [{ filters: [manager], transport_socket }],
+      },
+    ]
   })
+}
+
+/** As in Consul, a client need not show a certificate. */
+function scrapersTls({ certFile, keyFile, caPem }: NonNullable<BootstrapFacts['prometheus']['tls']>): Json {
+  const tls_certificates = [{ certificate_chain: { filename: certFile }, private_key: { filename: keyFile } }]
+  const validation_context = caPem && { trusted_ca: { inline_string: caPem } }
+  return extension('tls', 'transport_sockets.tls.v3.DownstreamTlsContext', { common_tls_context: { tls_certificates, validation_context } })
 }
 
 function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {

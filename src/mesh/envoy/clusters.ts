@@ -4,6 +4,7 @@ import { isHttp2 } from '../protocol.ts'
 import type { Endpoint, Self, UpstreamResource } from '../snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
+import { readOwn } from './own-json.ts'
 import { clientTls, verifiedBy } from './tls.ts'
 
 /** Has no endpoints: for a target that cannot be reached. */
@@ -36,6 +37,8 @@ export class Clusters {
       this.#into.add('cluster', nowhere, () => ({ name: nowhere, type: 'STATIC', load_assignment: { cluster_name: nowhere } }), [])
       return nowhere
     }
+    const own = this.#own(first)
+    if (own !== undefined) return own
     const name = this.#nameOf(usable)
     if (usable.length === 1) return this.#add(name, first)
     const clusters = usable.map((each, i) => this.#add(`failover-target~${i}~${name}`, each))
@@ -44,9 +47,34 @@ export class Clusters {
     return name
   }
 
-  /** Passes bytes on to the endpoints. */
-  plain(name: string, endpoints: readonly Endpoint[]): string {
-    return this.#withEndpoints(name, endpoints, () => ({ connect_timeout: '5s', outlier_detection: {} }), undefined)
+  /** Passes bytes on to the endpoints. `isFar`: they are in another cluster. */
+  plain(name: string, endpoints: readonly Endpoint[], isFar: boolean): string {
+    const { timeS, intervalS, probes } = this.#self.envoy?.keepalive ?? {}
+    const tcp_keepalive = {
+      keepalive_time: timeS || undefined,
+      keepalive_interval: intervalS || undefined,
+      keepalive_probes: probes || undefined,
+    }
+    const upstream_connection_options = isFar && timeS !== undefined ? { tcp_keepalive } : undefined
+    return this.#withEndpoints(name, endpoints, () => ({ connect_timeout: '5s', outlier_detection: {}, upstream_connection_options }), [])
+  }
+
+  /** A service behind a terminating gateway. `from` has all that its TLS depends on. */
+  outside(resource: UpstreamResource, endpoints: readonly Endpoint[], transport_socket: Json | undefined, from: unknown): string {
+    return this.#withEndpoints(resource.sni, endpoints, () => ({ ...meshCluster(resource, ''), transport_socket }), [resource, from])
+  }
+
+  /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
+  #own({ name: upstream, resource, endpoints, trustDomain }: UpstreamPlan): string | undefined {
+    const text = resource.listen && this.#self.envoy?.upstreams?.[upstream]?.clusterJson
+    const own = readOwn(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
+    if (own === undefined) return undefined
+    const name = own['name'] as string
+    const make = () => ({ ...own, transport_socket: meshCluster(resource, trustDomain, this.#self.outgoingTls)['transport_socket'] })
+    this.#into.add('cluster', name, make, [this.#self, resource])
+    const asked = (own['eds_cluster_config'] as { service_name?: string } | undefined)?.service_name ?? name
+    this.#into.add('endpoints', asked, () => assignment(asked, endpoints), [endpoints])
+    return name
   }
 
   /** Two upstreams may lead to one target with different settings. */
@@ -60,25 +88,28 @@ export class Clusters {
   }
 
   #add(name: string, { resource, endpoints, trustDomain }: UpstreamPlan): string {
-    return this.#withEndpoints(name, endpoints, () => meshCluster(resource, trustDomain, this.#self.outgoingTls), resource)
+    return this.#withEndpoints(name, endpoints, () => meshCluster(resource, trustDomain, this.#self.outgoingTls), [resource])
   }
 
-  #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, from: unknown): string {
-    const assignment = () => ({ cluster_name: name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }] })
+  #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, made: readonly unknown[]): string {
+    const from = [...made, this.#self]
     const common = () => ({ name, alt_stat_name: name, common_lb_config: { healthy_panic_threshold: {} }, ...settings() })
     // Envoy looks up host names only in a cluster that has its endpoints in itself.
     if (endpoints.some(({ address }) => !isIpAddress(address))) {
-      const byName = { type: 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
-      this.#into.add('cluster', name, () => ({ ...common(), ...byName, load_assignment: assignment() }), [from, this.#self, endpoints])
+      const first = this.#self.envoy?.isLogicalDns ? endpoints.find(each => each.healthy) : undefined
+      const byName = { type: first ? 'LOGICAL_DNS' : 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
+      const load_assignment = assignment(name, first ? [first] : endpoints)
+      this.#into.add('cluster', name, () => ({ ...common(), ...byName, load_assignment }), [...from, JSON.stringify(load_assignment)])
       return name
     }
-    this.#into.add('cluster', name, () => ({ ...common(), type: 'EDS', eds_cluster_config: { eds_config: sameStream } }), [
-      from,
-      this.#self,
-    ])
-    this.#into.add('endpoints', name, assignment, [endpoints])
+    this.#into.add('cluster', name, () => ({ ...common(), type: 'EDS', eds_cluster_config: { eds_config: sameStream } }), from)
+    this.#into.add('endpoints', name, () => assignment(name, endpoints), [endpoints])
     return name
   }
+}
+
+function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
+  return { cluster_name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }] }
 }
 
 export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number): Json {
@@ -141,7 +172,7 @@ function ejectionsOf({ passiveHealthCheck: check, peer }: UpstreamResource): Jso
   }
 }
 
-function balanceOf({ balance }: UpstreamResource): Json {
+export function balanceOf({ balance }: Pick<UpstreamResource, 'balance'>): Json {
   const slow_start_config = balance?.slowStartMs ? { slow_start_window: seconds(balance.slowStartMs) } : undefined
   switch (balance?.policy) {
     case undefined:

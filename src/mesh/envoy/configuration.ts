@@ -1,16 +1,30 @@
 /** All resources of one Envoy. What is made from the same objects as last time is the same object, and is not encoded again. */
 import type { Json, ResourceType } from './forms.ts'
 
+/** What a translation needs and cannot compute. */
+export interface Surroundings {
+  /** The CAs that verify a key server without a `TrustedCA`, as PEM. */
+  publicRoots(): string
+  /** Whether the text is a key set with a key. Envoy refuses a listener with any other. */
+  hasKeys(jwks: string): boolean
+  /** Reads an operator's JSON as such a message, and spells its members as they are here. Throws if it is none. */
+  read(typeName: string, text: string): Json
+}
+
 interface Made {
   from: readonly unknown[]
   json: Json
 }
 
 export class Configuration {
+  readonly around: Surroundings
+  /** Settings that could not be used, for the log. */
+  readonly problems = new Set<string>()
   readonly #made = new Map<ResourceType, Map<string, Made>>()
   #before: Configuration | undefined
 
-  constructor(before?: Configuration) {
+  constructor(around: Surroundings, before?: Configuration) {
+    this.around = around
     this.#before = before
     // Only one step back is kept.
     if (before) before.#forget()
@@ -22,6 +36,11 @@ export class Configuration {
     const isSame = known && known.from.length === from.length && known.from.every((each, i) => each === from[i])
     if (!this.#made.has(type)) this.#made.set(type, new Map())
     this.#made.get(type)!.set(name, isSame ? known : { from: from ?? [{}], json: make() })
+  }
+
+  /** For a resource that is cheap to make, and depends on much. */
+  put(type: ResourceType, json: Json): void {
+    this.add(type, json['name'] as string, () => json, [JSON.stringify(json)])
   }
 
   *all(type: ResourceType): Iterable<[name: string, json: Json]> {

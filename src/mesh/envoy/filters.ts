@@ -1,9 +1,37 @@
-/** The filters with which a listener of an Envoy ends: for requests or for bytes, with their access logs. */
+/** The filters with which a listener of an Envoy ends, for requests or for bytes, with their access logs; and the listeners of gateways. */
 import { isHttp2 } from '../protocol.ts'
 import type { Self } from '../snapshot.ts'
-import { extension, sameStream, type Json } from './forms.ts'
+import type { Configuration } from './configuration.ts'
+import { extension, listenerAt, sameStream, type Json } from './forms.ts'
+import { readOwn } from './own-json.ts'
 
 export const rbacFilter = 'envoy.filters.http.rbac'
+export const routerFilter = extension('envoy.filters.http.router', 'filters.http.router.v3.Router')
+export const readsServerName = extension('envoy.filters.listener.tls_inspector', 'filters.listener.tls_inspector.v3.TlsInspector')
+
+/** The addresses of a gateway, without duplicates. */
+export function bindsOf({ envoy, listen }: Self): { name: string; address: string; port: number }[] {
+  const all = envoy?.binds ?? [{ name: 'default', ...listen }]
+  return all.filter((each, i) => all.findIndex(({ address, port }) => address === each.address && port === each.port) === i)
+}
+
+/** The listeners of a gateway that has a filter chain for each server name. `from` has all that the chains depend on. */
+export function addByServerName(into: Configuration, self: Self, chains: ReadonlyMap<string, () => Json>, from: readonly unknown[]): void {
+  const members = () => ({
+    listener_filters: [readsServerName],
+    filter_chains: [...chains].map(([name, make]) => ({ filter_chain_match: { server_names: [name] }, ...make() })),
+    // It closes connections for other names.
+    default_filter_chain: {},
+  })
+  for (const { name, ...place } of bindsOf(self))
+    into.add('listener', listenerAt(name, place, {}).name, () => listenerAt(name, place, members()), [self, ...from])
+}
+
+/** Members of an HTTP connection manager, by `envoy_listener_tracing_json`. */
+export function tracingOf(into: Configuration, { envoy }: Self): Json | undefined {
+  const tracing = readOwn(into, 'envoy_listener_tracing_json', envoy?.listenerTracingJson, 'tracing')
+  return tracing && { tracing }
+}
 
 /** The protocols that a server offers in its handshake. */
 export function alpnOf(protocol: string): string[] {
@@ -24,7 +52,7 @@ export function httpManager(self: Self, stat_prefix: string, routes: string, fil
   return extension('envoy.filters.network.http_connection_manager', 'filters.network.http_connection_manager.v3.HttpConnectionManager', {
     stat_prefix,
     rds: { route_config_name: routes, config_source: sameStream },
-    http_filters: [...filters, extension('envoy.filters.http.router', 'filters.http.router.v3.Router')],
+    http_filters: [...filters, routerFilter],
     upgrade_configs: [{ upgrade_type: 'websocket' }],
     // The tracer is that of the bootstrap. Traces are continued, and none is begun.
     tracing: { random_sampling: {} },

@@ -45,6 +45,11 @@ export function listenerAt(name: string, place: Place, members: Json): Json & { 
   return { name: `${name}:${place.socketPath || `${place.address}:${place.port}`}`, address: addressAt(place), ...members }
 }
 
+/** Members of a listener whose threads get the same number of connections. */
+export function balanced(isWanted: boolean | undefined): Json {
+  return isWanted ? { connection_balance_config: { exact_balance: {} } } : {}
+}
+
 /** Matches the whole text. */
 export function regex(pattern: string): Json {
   return { safe_regex: { regex: pattern } }

@@ -1,39 +1,33 @@
-/** An Envoy as a mesh gateway: a filter chain for each server name. It has one address, so it serves the names that callers of any cluster may use. */
+/** An Envoy as a mesh gateway: a filter chain for each server name. At each address, it serves the names that callers of any cluster may use. */
 import type { GatewayPlan, GatewayRoute } from '../plan.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
-import { alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'
-import { extension, listenerAt, quoted, regex, type Json } from './forms.ts'
+import { addByServerName, alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'
+import { extension, quoted, regex, type Json } from './forms.ts'
 import { Called, routeTable } from './routes.ts'
 import { serverTls, verifiedBy } from './tls.ts'
-
-const readsServerName = extension('envoy.filters.listener.tls_inspector', 'filters.listener.tls_inspector.v3.TlsInspector')
 
 export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
   const { self } = plan
   const clusters = new Clusters(into, self, 'exported~')
-  const chains: (() => Json)[] = []
-  const from: unknown[] = [self]
+  const chains = new Map<string, () => Json>()
+  const from: unknown[] = []
   for (const route of plan.shared.values()) {
-    const { sni, upstream } = route
-    const filter_chain_match = { server_names: [sni] }
+    const { sni, upstream, scope } = route
     if (upstream === undefined) {
-      clusters.plain(sni, route.endpoints)
-      chains.push(() => ({ filter_chain_match, filters: [tcpProxy(self, statsOf(route), sni)] }))
-      from.push(sni, route.scope)
+      clusters.plain(sni, route.endpoints, scope === 'imported' || scope === 'peer-server')
+      chains.set(sni, () => ({ filters: [tcpProxy(self, statsOf(route), sni)] }))
+      from.push(sni, scope)
       continue
     }
     const trustDomain = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.trustDomain
     if (trustDomain === undefined) continue
     const called = new Called(upstream, plan, clusters)
-    const table = routeTable(upstream, called.routes())
-    into.add('routes', upstream, () => table, [JSON.stringify(table)])
-    chains.push(() => ({ filter_chain_match, ...endingTls(plan, route, called.protocol, trustDomain) }))
+    into.put('routes', routeTable(upstream, called.routes()))
+    chains.set(sni, () => endingTls(plan, route, called.protocol, trustDomain))
     from.push(sni, upstream, called.protocol, trustDomain)
   }
-  // The default chain closes connections for other names.
-  const members = () => ({ listener_filters: [readsServerName], filter_chains: chains.map(make => make()), default_filter_chain: {} })
-  into.add('listener', listenerAt('default', self.listen, {}).name, () => listenerAt('default', self.listen, members()), from)
+  addByServerName(into, self, chains, from)
 }
 
 function statsOf({ scope, service, peer }: GatewayRoute): string {

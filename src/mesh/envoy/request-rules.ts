@@ -101,6 +101,10 @@ function readableHeaders(permissions: readonly Permission[]): Condition[] {
   )
 }
 
+export function hasTokens(requirements: readonly JwtRequirement[]): Condition {
+  return all(...requirements.map(hasToken))
+}
+
 function hasToken({ providers }: JwtRequirement): Condition {
   return any(
     ...providers.map(({ name, verifyClaims = [] }) => {

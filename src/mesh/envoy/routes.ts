@@ -31,11 +31,11 @@ export function routeTable(name: string, routes: readonly Json[]): Json {
 export class Called {
   readonly #name: string
   readonly #targets: Targets
-  readonly #clusters: Clusters
+  readonly #clusters: Pick<Clusters, 'of'>
   readonly #chain: ChainPlan['resource'] | undefined
 
   /** `name` is that of a chain or an upstream. */
-  constructor(name: string, targets: Targets, clusters: Clusters) {
+  constructor(name: string, targets: Targets, clusters: Pick<Clusters, 'of'>) {
     this.#name = name
     this.#targets = targets
     this.#clusters = clusters
@@ -52,14 +52,24 @@ export class Called {
   }
 
   routes(): Json[] {
+    return this.branches().map(({ match, destination, action }) => ({
+      match: matchOf(match),
+      route: action(destination),
+      ...editsOf(destination),
+    }))
+  }
+
+  /** The routes of its router, in their order. */
+  branches(): { match: RouteMatch; destination: RouteDestination; action(settings: RouteDestination): Json }[] {
     const start = this.#chain?.chain.startNode ?? ''
     const routes: { definition: Route; nextNode: string }[] = this.#chain?.chain.nodes[start]?.routes ?? [
       { definition: {}, nextNode: start },
     ]
-    return routes.map(({ definition, nextNode }) => {
-      const { match, destination = {} } = definition
-      return { match: matchOf(match?.http ?? {}), route: this.#action(nextNode, destination), ...editsOf(destination) }
-    })
+    return routes.map(({ definition: { match, destination = {} }, nextNode }) => ({
+      match: match?.http ?? {},
+      destination,
+      action: settings => this.#action(nextNode, settings),
+    }))
   }
 
   #action(key: string, destination: RouteDestination): Json {
@@ -92,7 +102,7 @@ export class Called {
   }
 }
 
-function matchOf({ pathExact, pathPrefix, pathRegex, header = [], methods = [], queryParam = [] }: RouteMatch): Json {
+export function matchOf({ pathExact, pathPrefix, pathRegex, header = [], methods = [], queryParam = [] }: RouteMatch): Json {
   return {
     ...(pathExact ? { path: pathExact } : pathRegex ? regex(pathRegex) : { prefix: pathPrefix || '/' }),
     headers: [...header.map(headerMatcher), ...(methods.length > 0 ? [methodMatcher(methods)] : [])],
@@ -118,7 +128,7 @@ function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryO
   }
 }
 
-function hashPolicyOf({ field, name, terminal, generate }: HashPolicy): Json {
+export function hashPolicyOf({ field, name, terminal, generate }: HashPolicy): Json {
   const policies = {
     header: { header: { header_name: name } },
     cookie: { cookie: { name, ttl: seconds(generate?.ttlMs), path: generate?.path } },
@@ -129,18 +139,22 @@ function hashPolicyOf({ field, name, terminal, generate }: HashPolicy): Json {
 }
 
 function editsOf({ requestHeaders, responseHeaders }: Pick<RouteDestination, 'requestHeaders' | 'responseHeaders'>): Json {
-  return { ...headerEdits('request', requestHeaders), ...headerEdits('response', responseHeaders) }
+  return { ...headerEdits('request', [requestHeaders]), ...headerEdits('response', [responseHeaders]) }
 }
 
-function headerEdits(message: string, { add = {}, set = {}, remove = [] }: HeaderModifiers = {}): Json {
+/** The edits apply one after the other. Envoy removes before it adds, so what a later edit removes is not added. */
+export function headerEdits(message: string, edits: readonly (HeaderModifiers | undefined)[], removed: readonly string[] = []): Json {
+  let added: { header: { key: string; value: string }; append_action: string }[] = []
   const entries = (fields: Record<string, string>, append_action: string) =>
     Object.entries(fields)
       .filter(([key, value]) => isEditable(key.toLowerCase()) && !/[\0\r\n]/.test(value))
       .map(([key, value]) => ({ header: { key, value: withPlainPercent(value) }, append_action }))
-  return {
-    [`${message}_headers_to_add`]: [...entries(set, 'OVERWRITE_IF_EXISTS_OR_ADD'), ...entries(add, 'APPEND_IF_EXISTS_OR_ADD')],
-    [`${message}_headers_to_remove`]: remove.filter(name => isEditable(name.toLowerCase())),
+  for (const { add = {}, set = {}, remove = [] } of edits.flatMap(each => each ?? [])) {
+    const kept = added.filter(({ header }) => !remove.some(name => name.toLowerCase() === header.key.toLowerCase()))
+    added = [...kept, ...entries(set, 'OVERWRITE_IF_EXISTS_OR_ADD'), ...entries(add, 'APPEND_IF_EXISTS_OR_ADD')]
   }
+  const names = [...removed, ...edits.flatMap(each => each?.remove ?? [])]
+  return { [`${message}_headers_to_add`]: added, [`${message}_headers_to_remove`]: names.filter(name => isEditable(name.toLowerCase())) }
 }
 
 /** Envoy fills in variables such as `%HOSTNAME%`, and refuses a route with any other `%` that is not doubled. */

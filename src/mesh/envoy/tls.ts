@@ -1,5 +1,6 @@
 /** The TLS of an Envoy. Certificates and roots are secrets of their own, so that a renewal closes no connection. */
 import { noTlsLimits, type TlsLimits } from '../config/mesh-tls.ts'
+import type { EdgeCertificate } from '../edge/listener.ts'
 import type { RootsPlan } from '../plan.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, sameStream, type Json } from './forms.ts'
@@ -9,26 +10,38 @@ export interface EnvoyLeaf {
   keyPem: string
 }
 
-const secret = (name: string) => ({ name, sds_config: sameStream })
+/** The certificates of an Envoy, with their keys. Each is the same object until it changes. */
+export interface EnvoyKeys {
+  leaf: EnvoyLeaf
+  /** That of a service behind a terminating gateway. */
+  linked(service: string): EnvoyLeaf | undefined
+  inline(certificate: EdgeCertificate): EnvoyLeaf | undefined
+}
+
+export const secret = (name: string): Json => ({ name, sds_config: sameStream })
 const bundle = ({ pems }: RootsPlan) => ({ inline_string: pems.map(pem => `${pem.trim()}\n`).join('') })
 
-export function addSecrets(into: Configuration, leaf: EnvoyLeaf, roots: Iterable<RootsPlan>): void {
+export function addLeaf(into: Configuration, name: string, leaf: EnvoyLeaf): void {
   const tls_certificate = { certificate_chain: { inline_string: leaf.certPem }, private_key: { inline_string: leaf.keyPem } }
-  into.add('secret', 'leaf', () => ({ name: 'leaf', tls_certificate }), [leaf])
+  into.add('secret', name, () => ({ name, tls_certificate }), [leaf])
+}
+
+export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void {
   for (const each of roots) {
     const name = `roots:${each.trustDomain}`
     into.add('secret', name, () => ({ name, validation_context: { trusted_ca: bundle(each) } }), [each])
   }
 }
 
-/** Each caller is verified by the roots of the trust domain that it claims. */
-export function addCallerRoots(into: Configuration, roots: readonly RootsPlan[]): void {
+/** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. */
+export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[]): Json {
   const make = () => {
     const trust_domains = roots.map(each => ({ name: each.trustDomain, trust_bundle: bundle(each) }))
     const validator = extension('envoy.tls.cert_validator.spiffe', 'transport_sockets.tls.v3.SPIFFECertValidatorConfig', { trust_domains })
-    return { name: 'callers', validation_context: { custom_validator_config: validator } }
+    return { name, validation_context: { custom_validator_config: validator } }
   }
-  into.add('secret', 'callers', make, roots)
+  into.add('secret', name, make, roots)
+  return { validation_context_sds_secret_config: secret(name) }
 }
 
 /** Accepts the URIs that one of the matchers names, signed by the roots of this trust domain. */
@@ -41,22 +54,20 @@ export function verifiedBy(trustDomain: string, matchers: readonly Json[]): Json
   }
 }
 
-export const verifiedAsCaller: Json = { validation_context_sds_secret_config: secret('callers') }
-
 export function clientTls(sni: string, verification: Json, limits: TlsLimits | undefined): Json {
-  return extension('tls', 'transport_sockets.tls.v3.UpstreamTlsContext', { sni, common_tls_context: common(verification, limits) })
+  return extension('tls', 'transport_sockets.tls.v3.UpstreamTlsContext', { sni, common_tls_context: common(verification, 'leaf', limits) })
 }
 
-export function serverTls(protocols: readonly string[], verification: Json, limits: TlsLimits | undefined): Json {
-  const common_tls_context = { ...common(verification, limits), alpn_protocols: protocols }
+export function serverTls(protocols: readonly string[], verification: Json, limits: TlsLimits | undefined, leaf = 'leaf'): Json {
+  const common_tls_context = { ...common(verification, leaf, limits), alpn_protocols: protocols }
   return extension('tls', 'transport_sockets.tls.v3.DownstreamTlsContext', { common_tls_context, require_client_certificate: true })
 }
 
-function common(verification: Json, { minVersion, maxVersion, ciphers } = noTlsLimits): Json {
+function common(verification: Json, leaf: string, { minVersion, maxVersion, ciphers } = noTlsLimits): Json {
   const tls_params = {
     tls_minimum_protocol_version: minVersion.replace('.', '_'),
     tls_maximum_protocol_version: maxVersion.replace('.', '_'),
     cipher_suites: ciphers,
   }
-  return { tls_params, tls_certificate_sds_secret_configs: [secret('leaf')], ...verification }
+  return { tls_params, tls_certificate_sds_secret_configs: [secret(leaf)], ...verification }
 }

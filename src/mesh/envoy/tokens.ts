@@ -1,9 +1,9 @@
-/** Envoy's filter for JWTs. It refuses nothing: it notes the valid tokens of a request, and the rules of RBAC ask for them. */
+/** Envoy's filter for JWTs, with the keys of each provider. */
 import type { KeySource } from '../config/key-source.ts'
 import type { JwtProviderResource } from '../snapshot.ts'
 import { appCluster } from './clusters.ts'
-import type { Configuration } from './configuration.ts'
-import { extension, isIpAddress, seconds, type Json } from './forms.ts'
+import type { Configuration, Surroundings } from './configuration.ts'
+import { extension, isIpAddress, seconds, typed, type Json } from './forms.ts'
 import { anyPath } from './routes.ts'
 
 type Remote = NonNullable<KeySource['remote']>
@@ -14,30 +14,50 @@ export function tokenMetadata(provider: string): { filter: string; header: strin
   return { filter, header: `jwt_header_${provider}`, claims: `jwt_payload_${provider}` }
 }
 
-export interface TokenSurroundings {
-  /** The CAs that verify a key server without a `TrustedCA`, as PEM. */
-  publicRoots(): string
-  /** Whether the text is a key set with a key. Envoy refuses a listener with any other. */
-  hasKeys(jwks: string): boolean
+/** Envoy's form of those that can have keys, by name. */
+export type Providers = ReadonlyMap<string, Json>
+
+/** Adds the clusters of key servers. */
+export function tokenProviders(into: Configuration, given: ReadonlyMap<string, JwtProviderResource>): Providers {
+  return new Map(
+    [...given].flatMap(([name, provider]) => {
+      const keys = keysOf(into, name, provider)
+      return keys ? [[name, { ...providerOf(name, provider), ...keys }] as const] : []
+    }),
+  )
 }
 
-/** Empty without a provider that can have keys. Adds the clusters of key servers. */
-export function tokenFilters(into: Configuration, given: ReadonlyMap<string, JwtProviderResource>, around: TokenSurroundings): Json[] {
-  const usable = [...given].flatMap(([name, provider]) => {
-    const keys = keysOf(into, name, provider, around)
-    return keys ? [[name, { ...providerOf(name, provider), ...keys }] as const] : []
-  })
-  if (usable.length === 0) return []
-  const requirements = usable.map(([provider_name]) => ({
-    requires_any: { requirements: [{ provider_name }, { allow_missing_or_failed: {} }] },
-  }))
-  const requires = requirements.length === 1 ? requirements[0] : { requires_all: { requirements } }
-  return [
-    extension(filter, 'filters.http.jwt_authn.v3.JwtAuthentication', {
-      providers: Object.fromEntries(usable),
-      rules: [{ match: anyPath, requires }],
-    }),
-  ]
+const joined = (how: 'requires_any' | 'requires_all', requirements: readonly Json[]) =>
+  requirements.length === 1 ? requirements[0]! : { [how]: { requirements } }
+
+function filterOf(providers: Providers, members: Json): Json {
+  return extension(filter, 'filters.http.jwt_authn.v3.JwtAuthentication', { providers: Object.fromEntries(providers), ...members })
+}
+
+/** A filter that refuses nothing: it notes the valid tokens of a request, and the rules of RBAC ask for them. */
+export function notingTokens(providers: Providers): Json[] {
+  const each = [...providers.keys()].map(provider_name => joined('requires_any', [{ provider_name }, { allow_missing_or_failed: {} }]))
+  return each.length === 0 ? [] : [filterOf(providers, { rules: [{ match: anyPath, requires: joined('requires_all', each) }] })]
+}
+
+/** Of each group, one provider must have signed a token. */
+type Groups = readonly (readonly string[])[]
+
+/** A filter that answers 401 where a route has a `tokenDemand` that is not met. */
+export function demandingTokens(providers: Providers, demands: readonly Groups[]): Json[] {
+  const anyOf = (group: readonly string[]) =>
+    joined(
+      'requires_any',
+      group.map(provider_name => ({ provider_name })),
+    )
+  const entries = demands.map(groups => [JSON.stringify(groups), joined('requires_all', groups.map(anyOf))] as const)
+  return entries.length === 0
+    ? []
+    : [filterOf(providers, { requirement_map: Object.fromEntries(entries.sort(([a], [b]) => (a < b ? -1 : 1))) })]
+}
+
+export function tokenDemand(groups: Groups): Json {
+  return { [filter]: typed('filters.http.jwt_authn.v3.PerRouteConfig', { requirement_name: JSON.stringify(groups) }) }
 }
 
 function providerOf(name: string, { issuer, audiences, locations, clockSkewSeconds, forwarding }: JwtProviderResource): Json {
@@ -58,7 +78,8 @@ function providerOf(name: string, { issuer, audiences, locations, clockSkewSecon
   }
 }
 
-function keysOf(into: Configuration, name: string, provider: JwtProviderResource, around: TokenSurroundings): Json | undefined {
+function keysOf(into: Configuration, name: string, provider: JwtProviderResource): Json | undefined {
+  const { around } = into
   const { file, remote } = provider.keySource ?? {}
   if (file) return { local_jwks: { filename: file } }
   if (remote === undefined) return around.hasKeys(provider.jwks) ? { local_jwks: { inline_bytes: provider.jwks } } : undefined
@@ -77,7 +98,7 @@ function keysOf(into: Configuration, name: string, provider: JwtProviderResource
   }
 }
 
-function keyServer(name: string, url: URL, { trustedCa, timeoutMs }: Remote, around: TokenSurroundings): Json {
+function keyServer(name: string, url: URL, { trustedCa, timeoutMs }: Remote, around: Surroundings): Json {
   const address = url.hostname.replace(/^\[|\]$/g, '')
   const isSecure = url.protocol === 'https:'
   const cluster = appCluster(name, { address, port: Number(url.port) || (isSecure ? 443 : 80) }, 'http', timeoutMs)

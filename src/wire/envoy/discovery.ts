@@ -2,6 +2,13 @@
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
 import { schemaOf } from './messages.ts'
 
+export interface DiscoveryNode {
+  id: string
+  nodeName: string
+  /** Set for a gRPC client, which cannot send a header: the token and the certificate providers of its bootstrap. */
+  grpc?: { token: string; providers: string[] }
+}
+
 export interface DiscoveryRequest {
   typeName: string
   /** Of the response that it answers; empty if it answers none. */
@@ -9,7 +16,7 @@ export interface DiscoveryRequest {
   /** Why that response was refused. */
   error: string | undefined
   /** Usually only in the first request of a stream. */
-  node: { id: string; nodeName: string } | undefined
+  node: DiscoveryNode | undefined
   /** Delta: the names that are added. Otherwise all names. */
   names: readonly string[]
   dropped: readonly string[]
@@ -37,7 +44,7 @@ interface Decoded {
   typeUrl: string
   responseNonce: string
   errorDetail?: { message: string }
-  node?: { id: string; metadata?: Record<string, unknown> }
+  node?: { id: string; userAgentName: string; metadata?: Record<string, unknown> }
   resourceNames?: string[]
   resourceNamesSubscribe?: string[]
   resourceNamesUnsubscribe?: string[]
@@ -51,16 +58,21 @@ const messageOf = (isDelta: boolean, name: string) => schemaOf(`envoy.service.di
 export function readRequest(bytes: Uint8Array, isDelta: boolean): DiscoveryRequest {
   const request = fromBinary(messageOf(isDelta, 'Request'), bytes, { readUnknownFields: false }) as unknown as Decoded
   const { node } = request
-  const nodeName = node?.metadata?.['node_name']
   return {
     typeName: request.typeUrl.slice(urlPrefix.length),
     nonce: request.responseNonce,
     error: request.errorDetail?.message,
-    node: node && { id: node.id, nodeName: typeof nodeName === 'string' ? nodeName : '' },
+    node: node && nodeOf(node),
     names: request.resourceNamesSubscribe ?? request.resourceNames ?? [],
     dropped: request.resourceNamesUnsubscribe ?? [],
     held: request.initialResourceVersions ?? {},
   }
+}
+
+function nodeOf({ id, userAgentName, metadata = {} }: NonNullable<Decoded['node']>): DiscoveryNode {
+  const text = (key: string) => (typeof metadata[key] === 'string' ? metadata[key] : '')
+  const grpc = /^grpc/i.test(userAgentName) && { token: text('token'), providers: text('certificate_providers').split(' ') }
+  return { id, nodeName: text('node_name'), ...(grpc && { grpc }) }
 }
 
 export function writeResponse({ typeName, nonce, resources, removed }: DiscoveryResponse, isDelta: boolean): Buffer {

@@ -28,6 +28,40 @@ export function bytesOf(typeName: string, json: object): Uint8Array {
   return toBinary(schema, fromJson(schema, JSON.parse(JSON.stringify(json)) as JsonValue, { registry: registry() }))
 }
 
+/**
+ * Reads an operator's JSON, in which members may be spelt in either of protobuf's ways. An extension that is not known here, or has newer members, becomes a
+ * TypedStruct, which Envoy reads by itself. Throws for what is no such message.
+ */
+export function readJson(typeName: string, text: string): JsonValue {
+  const parsed: unknown = JSON.parse(text)
+  if (!isObject(parsed)) throw new Error('it is no object')
+  const { '@type': type = typeName, ...members } = parsed
+  if (typeof type !== 'string' || type.split('/').at(-1) !== typeName) throw new Error(`its @type is not type.googleapis.com/${typeName}`)
+  return jsonOf(typeName, bytesOf(typeName, withKnownTypes(members, 0) as object))
+}
+
+const isObject = (value: unknown): value is Record<string, unknown> => typeof value === 'object' && value !== null && !Array.isArray(value)
+const maxDepth = 50
+
+function withKnownTypes(value: unknown, depth: number): unknown {
+  if (depth > maxDepth) throw new Error(`it is nested more than ${maxDepth} levels deep`)
+  if (Array.isArray(value)) return value.map(each => withKnownTypes(each, depth + 1))
+  if (!isObject(value)) return value
+  const { '@type': type_url, ...members } = value
+  const inner = () => Object.fromEntries(Object.entries(members).map(([key, each]) => [key, withKnownTypes(each, depth + 1)]))
+  if (typeof type_url !== 'string') return inner()
+  if (type_url.includes('/google.protobuf.')) return value
+  try {
+    const known = inner()
+    bytesOf(type_url.split('/').at(-1)!, known)
+    return { '@type': type_url, ...known }
+  } catch (error) {
+    // The intentions go into this one, so it must be understood.
+    if (type_url.endsWith('.HttpConnectionManager')) throw error
+    return { '@type': 'type.googleapis.com/xds.type.v3.TypedStruct', type_url, value: members }
+  }
+}
+
 export function jsonOf(typeName: string, bytes: Uint8Array): JsonValue {
   const schema = schemaOf(typeName)
   return toJson(schema, fromBinary(schema, bytes), { registry: registry(), useProtoFieldName: true })

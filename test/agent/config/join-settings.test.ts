@@ -92,7 +92,7 @@ t.test('client files as they are written for Consul mean the same', t => {
       ca_file = "/etc/consul.d/ca.pem"
       auto_encrypt = { tls = true }`,
       { ...at('server-1', 'server-2'), encryptKey: key, caFiles: ['/etc/consul.d/ca.pem'] },
-      [/ports\.grpc_tls has no meaning here: the servers have this port/, /^start_join is the former name of retry_join/],
+      [/^start_join is the former name of retry_join/],
     ],
     [
       'ACLs as before Consul 1.4',

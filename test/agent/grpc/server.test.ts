@@ -1,7 +1,7 @@
 /** The gRPC server: which clients it accepts, what it serves, and how a new certificate affects open connections. */
 import { connect } from 'node:net'
 import t, { type Test } from 'tap'
-import { startPlaintextGrpc } from '../../../src/agent/grpc/plaintext.ts'
+import { startEnvoyPort } from '../../../src/agent/grpc/envoy-port.ts'
 import { startGrpcServer } from '../../../src/agent/grpc/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { decodeToken } from '../../../src/mesh/peering-token.ts'
@@ -52,7 +52,7 @@ void t.test('it listens on several addresses with one port', async t => {
   const logger = silentLogger()
   const server = await startGrpcServer({ address: '127.0.0.1', port: 0, more: ['127.0.0.2'], ca, peerings, logger })
   const addresses = ['127.0.0.1', '127.0.0.3'].map(host => ({ host, port: 0 }))
-  const plaintext = await startPlaintextGrpc({ addresses, peerings, serveEnvoy: async () => {}, logger })
+  const plaintext = await startEnvoyPort({ addresses, peerings, serveEnvoy: () => {} })
   t.teardown(() => Promise.all([server.close(), plaintext.close()]))
   const alpns = ['127.0.0.1', '127.0.0.2'].map(host => {
     return handshake(server.port, { host, servername: serverName, ca: roots(), ALPNProtocols: ['h2'] })

@@ -9,7 +9,7 @@ import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
-import { startPlaintextGrpc } from '../../../src/agent/grpc/plaintext.ts'
+import { startEnvoyPort } from '../../../src/agent/grpc/envoy-port.ts'
 import { startGrpcServer, type GrpcServer } from '../../../src/agent/grpc/server.ts'
 import { Peerings, type PeeringsOptions } from '../../../src/agent/peering/peerings.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
@@ -34,7 +34,7 @@ export class Cluster {
   peerings!: Peerings
   metrics = new Registry()
   grpcServer: GrpcServer | undefined
-  plaintext: GrpcServer | undefined
+  plaintext: Pick<GrpcServer, 'port' | 'close'> | undefined
   /** Kept across restarts. */
   #port = 0
 
@@ -83,7 +83,7 @@ export class Cluster {
     })
     this.#port = this.grpcServer.port
     const addresses = [{ host: '127.0.0.1', port: 0 }]
-    this.plaintext = await startPlaintextGrpc({ addresses, peerings: this.peerings, serveEnvoy: async () => {}, logger: silentLogger() })
+    this.plaintext = await startEnvoyPort({ addresses, peerings: this.peerings, serveEnvoy: () => {} })
     await this.peerings.start()
   }
 

@@ -34,7 +34,21 @@ async function service(call: Call): Promise<Reply> {
   const changed = (reading: ReturnType<typeof read>) => hash === '' || reading.value?.hash !== hash
   const reading = await blockUntil(call, read, changed, waitMs)
   if (!reading.value) return text(`unknown service ID: ${call.rest}`, 404)
-  return json(reading.value.wire, { 'X-Consul-Contenthash': reading.value.hash })
+  return json(await withEnvoyKeys(reading.value.wire as Registered, call), { 'X-Consul-Contenthash': reading.value.hash })
+}
+
+interface Registered {
+  Kind?: string
+  Proxy?: { Config?: object }
+}
+
+/** `consul connect envoy` makes its bootstrap from this answer, so a proxy gets the keys `envoy_*` of proxy-defaults. */
+async function withEnvoyKeys(service: Registered, call: Call): Promise<Registered> {
+  const central = service.Kind ? Object.entries((await call.agent.centralConfig(call.token)) ?? {}) : []
+  const keys = central.filter(([name]) => name.startsWith('envoy_'))
+  return keys.length === 0
+    ? service
+    : { ...service, Proxy: { ...service.Proxy, Config: { ...Object.fromEntries(keys), ...service.Proxy?.Config } } }
 }
 
 async function register(call: Call): Promise<Reply> {

@@ -19,8 +19,8 @@ function self(call: Call): Reply {
   const { isServer } = config
   const ports = config.ports
   const checks = [...localAgent.checks().values()]
-  // `consul connect envoy` prefers the port with TLS, which serves only peers.
-  const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined ? (ports.grpcTls ?? -1) : -1 }
+  // `consul connect envoy` prefers the port with TLS, which at a server serves Envoys only under ACLs.
+  const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined || !isServer ? (ports.grpcTls ?? -1) : -1 }
   const hasGrpc = ports.grpc !== undefined || ports.grpcTls !== undefined
   return json({
     Config: {

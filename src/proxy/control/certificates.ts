@@ -10,7 +10,7 @@ import type { Logger } from '../../lib/log.ts'
 import { decode, encode } from '../../lib/shape.ts'
 import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
 import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/edge-keys.ts'
-import type { AgentClient } from '../control/agent-client.ts'
+import type { AgentClient } from './agent-client.ts'
 
 export const certificateLimits = { checkEveryMs: 2000, fileBytes: 1024 * 1024 } as const
 
@@ -50,7 +50,7 @@ export class Certificates {
   }
 
   /** Resolves after the first attempt to get each. */
-  update(certificates: readonly EdgeCertificate[], own: KeyPair): Promise<void> {
+  update(certificates: readonly EdgeCertificate[], own: KeyPair | undefined): Promise<void> {
     this.#own = own
     const wanted = new Map(certificates.flatMap(each => (each.source === 'mesh' ? [] : [[keyOf(each), each] as const])))
     for (const key of this.#held.keys()) if (!wanted.has(key)) this.#held.delete(key)

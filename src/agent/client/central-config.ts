@@ -1,0 +1,33 @@
+/** Asks a server for the `Config` of proxy-defaults, for an agent that has none of the cluster's data. */
+import { once } from 'node:events'
+import type { ClientRequest, IncomingMessage } from 'node:http'
+import { json } from 'node:stream/consumers'
+
+type Config = Readonly<Record<string, unknown>> | undefined
+
+/** The services of a host are answered without a server, too. */
+const patienceMs = 1000
+
+export function centralConfigOf(
+  request: (path: string, headers: Record<string, string>) => ClientRequest,
+): (token: string) => Promise<Config> {
+  let known: Config
+  const ask = async (sent: ClientRequest) => {
+    const [answer] = (await once(sent.on('error', () => {}).end(), 'response')) as [IncomingMessage]
+    if (answer.statusCode === 200) return void (known = ((await json(answer)) as { Config?: Config }).Config)
+    if (answer.resume().statusCode === 404) known = undefined
+  }
+  return token =>
+    new Promise(resolve => {
+      const sent = request('/v1/config/proxy-defaults/global', token === '' ? {} : { 'x-consul-token': token })
+      const timer = setTimeout(() => {
+        sent.destroy()
+        resolve(known)
+      }, patienceMs)
+      const done = () => {
+        clearTimeout(timer)
+        resolve(known)
+      }
+      ask(sent).then(done, done)
+    })
+}

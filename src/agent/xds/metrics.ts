@@ -1,0 +1,32 @@
+/** The metrics of the streams of Envoys. */
+import { Gauge, type Registry } from '../../lib/metrics.ts'
+
+export interface EnvoyState {
+  proxyId: string
+  /** The names of what it has refused, or did not get because a setting cannot be used. */
+  problems(): number
+}
+
+/** The streams that are open. Each adds and removes itself. */
+export type EnvoyMetrics = Set<EnvoyState>
+
+export function envoyMetrics(registry: Registry): EnvoyMetrics {
+  const streams: EnvoyMetrics = new Set()
+  const open: Gauge = new Gauge({
+    name: 'isthmus_xds_streams',
+    help: 'Envoys and gRPC clients that follow this agent.',
+    registers: [registry],
+    collect: () => open.set(streams.size),
+  })
+  const problems: Gauge = new Gauge({
+    name: 'isthmus_xds_problems',
+    help: 'Parts of its configuration that an Envoy has refused, and settings for it that cannot be used. The log of the agent names them.',
+    labelNames: ['proxy'],
+    registers: [registry],
+    collect() {
+      problems.reset()
+      for (const each of streams) if (each.problems() > 0) problems.set({ proxy: each.proxyId }, each.problems())
+    },
+  })
+  return streams
+}

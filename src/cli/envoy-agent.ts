@@ -1,0 +1,84 @@
+/** What `connect envoy` and `connect grpc` share: where the agent serves xDS, and running the program that follows it. */
+import { readdirSync, readFileSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import type { Command } from 'commander'
+import { messageOf } from '../lib/errors.ts'
+import { parseHostPort } from './address.ts'
+import type { Child } from './child.ts'
+import type { AgentClient } from './client.ts'
+import { CliError, type CliContext } from './context.ts'
+
+export interface GrpcFlags {
+  grpcAddr?: string
+  grpcCaFile?: string
+  grpcCaPath?: string
+}
+
+export interface AgentSelf {
+  Config: { Datacenter: string }
+  xDS?: { Ports: { Plaintext: number; TLS: number } }
+}
+
+export function withGrpcFlags(command: Command, hasTls: boolean): void {
+  const over = hasTls ? ', or with https:// its ports.grpc_tls' : ''
+  command.option('--grpc-addr <host:port>', `the agent's ports.grpc${over}; default: $CONSUL_GRPC_ADDR, or as the agent says`)
+  if (!hasTls) return
+  command
+    .option('--grpc-ca-file <file>', 'CA of the certificate at that port; default: $CONSUL_GRPC_CACERT, or --ca-file')
+    .option('--grpc-ca-path <directory>', 'the same as a directory; default: $CONSUL_GRPC_CAPATH, or --ca-path')
+}
+
+/** `caPem` is set for TLS. `self` is undefined if the token may not read the agent. */
+export function agentPlace(
+  flags: GrpcFlags,
+  self: AgentSelf | undefined,
+  client: AgentClient,
+  { env }: CliContext,
+): { address: string; port: number; caPem?: string } {
+  const given = flags.grpcAddr ?? env['CONSUL_GRPC_ADDR']
+  const { url, tls } = client.endpoint
+  const ownCa = flags.grpcCaFile || flags.grpcCaPath || env['CONSUL_GRPC_CACERT'] || env['CONSUL_GRPC_CAPATH']
+  const place = (host: string, port: number, isTls: boolean) => ({
+    address: host === 'localhost' ? '127.0.0.1' : host,
+    port,
+    ...(isTls && { caPem: authorities(ownCa || tls?.caFile || tls?.caPath) }),
+  })
+  if (given?.startsWith('unix:')) throw new CliError(`${given}: the agent serves xDS only over TCP; give HOST:PORT`)
+  if (given) {
+    const { host, port } = parseHostPort(given.replace(/^https?:\/\//, ''))
+    return place(host, port, given.startsWith('https:') || (!given.startsWith('http:') && Boolean(ownCa)))
+  }
+  const host = url.startsWith('unix:') ? '127.0.0.1' : new URL(url).hostname.replace(/^\[|\]$/g, '')
+  const { Plaintext = -1, TLS = -1 } = self === undefined ? { Plaintext: ownCa ? -1 : 8502, TLS: 8503 } : (self.xDS?.Ports ?? {})
+  if (TLS > 0 && (ownCa || (Plaintext < 0 && (tls?.caFile || tls?.caPath)))) return place(host, TLS, true)
+  if (Plaintext < 0)
+    throw new CliError('the agent has no port for xDS without TLS: set ports { grpc = 8502 } in its configuration, or give --grpc-ca-file')
+  return place(host, Plaintext, false)
+}
+
+/** The certificates in a file, or in the files of a directory. */
+export function authorities(path: string | undefined): string {
+  if (!path) throw new CliError('TLS to the agent needs the CA of its certificate: give --grpc-ca-file, or set CONSUL_GRPC_CACERT')
+  let text: string
+  try {
+    const files = statSync(path).isDirectory() ? readdirSync(path).map(name => join(path, name)) : [path]
+    text = files.map(each => (statSync(each).isFile() ? readFileSync(each, 'utf8') : '')).join('\n')
+  } catch (error) {
+    throw new CliError(`cannot read the CA: ${messageOf(error)}`)
+  }
+  const certificates = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g)
+  if (certificates === null) throw new CliError(`${path} holds no certificate in PEM; give the file of a CA`)
+  return `${certificates.join('\n')}\n`
+}
+
+const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const
+
+/** Passes signals on, and fails with the exit code of the program. `ifMissing` is the next step for one that cannot be started. */
+export async function runToItsEnd(child: Child, name: string, ifMissing = ''): Promise<void> {
+  child.guard()
+  const passOn = (signal: NodeJS.Signals) => child.kill(signal)
+  for (const signal of passedOn) process.on(signal, passOn)
+  const { code, problem } = await child.exited
+  for (const signal of passedOn) process.off(signal, passOn)
+  if (problem !== undefined) throw new CliError(code === 127 ? problem + ifMissing : `${name} has ended: ${problem}`, code)
+}

@@ -1,0 +1,122 @@
+/** How an Envoy takes calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and the way on to a cluster. */
+import type { SidecarPlan } from '../plan.ts'
+import type { Self } from '../snapshot.ts'
+import type { Configuration } from './configuration.ts'
+import { alpnOf, httpManager, rbacFilter, tcpProxy, tracingOf } from './filters.ts'
+import { extension, regex, seconds, typed, type Json } from './forms.ts'
+import type { Guards } from './own-json.ts'
+import { pathScript, plainPath } from './path-forms.ts'
+import { rbacRules, type Judged } from './rbac.ts'
+import { anyPath, routeTable } from './routes.ts'
+import { addCallerRoots, serverTls } from './tls.ts'
+import { notingTokens, tokenProviders } from './tokens.ts'
+
+const scriptFilter = 'envoy.filters.http.lua'
+
+/** Where allowed calls go. */
+export interface Onward {
+  cluster: string
+  /** The name of its route table. */
+  routes: string
+  stats: string
+  /** Further members of the action of its routes. */
+  action?: Json
+}
+
+export class Callers {
+  /** All that its filters depend on. */
+  readonly from: readonly unknown[]
+  readonly #into: Configuration
+  readonly #plan: SidecarPlan
+  readonly #tls: Json
+  readonly #tokens: Json[]
+  readonly #tracing: Json | undefined
+
+  /** `suffix` is that of the secrets `leaf` and `callers`. */
+  constructor(into: Configuration, plan: SidecarPlan, suffix = '') {
+    const { self, authorizer, jwtProviders } = plan
+    this.#into = into
+    this.#plan = plan
+    const roots = [...plan.inboundTrustDomains].flatMap(each => plan.roots.get(each) ?? [])
+    this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots), self.incomingTls, `leaf${suffix}`)
+    this.#tokens = plan.l7 ? notingTokens(tokenProviders(into, jwtProviders)) : []
+    this.#tracing = tracingOf(into, self)
+    this.from = [self, authorizer, ...jwtProviders.values()]
+  }
+
+  /** Adds its routes at once. The filter chain is made on demand. */
+  chain(onward: Onward): () => Json {
+    const { self, authorizer, l7 } = this.#plan
+    if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
+    return () => ({
+      filters: [...limitOf(self), ...(l7 ? this.#forRequests(onward) : this.#forBytes(onward))],
+      transport_socket: this.#tls,
+    })
+  }
+
+  /** For a listener with routes of its own: the rules are in its filters, and the script reads every path. */
+  guards(): Guards {
+    const { authorizer, l7 } = this.#plan
+    const ofRequests = () => [
+      ...this.#tokens,
+      extension(scriptFilter, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: pathScript } }),
+      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual') }),
+    ]
+    return {
+      transport_socket: this.#tls,
+      ofConnections: this.#ofConnections(),
+      ofRequests: l7 ? ofRequests() : undefined,
+      manager: this.#naming(),
+    }
+  }
+
+  #ofConnections(): Json {
+    const rules = rbacRules(this.#plan.authorizer.callerRules(), 'connection')
+    return extension('envoy.filters.network.rbac', 'filters.network.rbac.v3.RBAC', { stat_prefix: 'connect_authz', rules })
+  }
+
+  #forBytes({ stats, cluster }: Onward): Json[] {
+    const { self } = this.#plan
+    return [this.#ofConnections(), tcpProxy(self, stats, cluster, { idle_timeout: seconds(self.localIdleTimeoutMs) })]
+  }
+
+  #forRequests({ stats, routes }: Onward): Json[] {
+    // The routes have the script and the rules. A request that met none of them is denied.
+    const filters = [
+      ...this.#tokens,
+      extension(scriptFilter, 'filters.http.lua.v3.Lua'),
+      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: {} }),
+    ]
+    return [httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...this.#tracing })]
+  }
+
+  #naming(): Json {
+    return {
+      // Only a gateway that passes on the call of a peer has anything to say in this header.
+      forward_client_cert_details: this.#plan.inboundTrustDomains.size > 1 ? 'APPEND_FORWARD' : 'SANITIZE_SET',
+      set_current_client_cert_details: { subject: true, cert: true, chain: true, dns: true, uri: true },
+    }
+  }
+
+  #routes({ cluster, routes, action }: Onward): Json {
+    const { self, authorizer } = this.#plan
+    const sides = authorizer.callerRules()
+    const route = { cluster, timeout: seconds(self.localRequestTimeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
+    const rules = (judged: Judged) => ({
+      [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged) } }),
+    })
+    const script = { [scriptFilter]: typed('filters.http.lua.v3.LuaPerRoute', { source_code: { inline_string: pathScript } }) }
+    const request_headers_to_remove = self.hidesClientCert ? ['x-forwarded-client-cert'] : []
+    return routeTable(routes, [
+      { match: regex(plainPath), route, request_headers_to_remove, typed_per_filter_config: rules('plain') },
+      { match: anyPath, route, request_headers_to_remove, typed_per_filter_config: { ...script, ...rules('unusual') } },
+    ])
+  }
+}
+
+export function limitOf({ maxInboundConnections: max_connections }: Self): Json[] {
+  const members = { stat_prefix: 'inbound_connection_limit', max_connections }
+  return max_connections > 0
+    ? [extension('envoy.filters.network.connection_limit', 'filters.network.connection_limit.v3.ConnectionLimit', members)]
+    : []
+}

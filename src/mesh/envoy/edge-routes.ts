@@ -1,0 +1,172 @@
+/**
+ * The route table of a listener of an Envoy that is an ingress or API gateway. Envoy has one table for a request, so each rule of the gateway is combined with
+ * each route of its services. Their routers therefore see a request as its client has sent it.
+ */
+import type { JwtRequirement } from '../config/intention-entry.ts'
+import type { RouteDestination, RouteMatch } from '../config/routing-entry.ts'
+import { escapedRewrite, routeMatchOf } from '../edge/edge-routes.ts'
+import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule, EdgeTarget } from '../edge/listener.ts'
+import type { SidecarPlan } from '../plan.ts'
+import { isHttpLike } from '../protocol.ts'
+import type { Clusters } from './clusters.ts'
+import { rbacFilter } from './filters.ts'
+import { quoted, regex, typed, type Json } from './forms.ts'
+import { hasTokens } from './request-rules.ts'
+import { anyPath, Called, headerEdits, matchOf } from './routes.ts'
+import { demandingTokens, tokenDemand, type Providers } from './tokens.ts'
+
+const separator = String.raw`(?:[/\\]|%2f|%5c)`
+const dots = String.raw`(?:\.|%2e){1,2}(?:${separator}|;|$).*`
+/** Envoy has resolved the others. */
+const hasDotSegment = `(?is).*${separator}${dots}`
+/** Spellings that an app may read as another path. The second is for rules whose paths could have an escape themselves. */
+const misleading = {
+  some: String.raw`(?is).*(?://|[;\\]|%[3-7][0-9a-f]|%2[^05]).*`,
+  all: String.raw`(?s).*(?://|[^!-~]|[;\\%]).*`,
+} as const
+
+const refusal = (match: Json, status: number, text: string): Json => ({ match, direct_response: { status, body: { inline_string: text } } })
+const badPath = (pattern: string) => refusal(regex(pattern), 400, 'apps read this path in different ways')
+
+export class EdgeTable {
+  readonly json: Json
+  /** Empty unless a rule asks for a token. */
+  readonly tokenFilters: Json[]
+  readonly #plan: SidecarPlan
+  readonly #clusters: Clusters
+  readonly #providers: Providers
+  /** For each rule: groups of providers, of which one each must have signed a token. */
+  readonly #demands: string[][][] = []
+
+  constructor({ port, hosts, redirectPort }: EdgeListener, plan: SidecarPlan, clusters: Clusters, providers: Providers) {
+    this.#plan = plan
+    this.#clusters = clusters
+    this.#providers = providers
+    const namesPort = hosts.some(({ name }) => /:\d+$/.test(name))
+    const taken = new Set<string>()
+    const served = redirectPort !== undefined ? [] : hosts
+    const virtual_hosts: Json[] = served.flatMap(host => {
+      const domains = domainsOf(host.name, namesPort ? port : undefined).filter(each => !taken.has(each) && taken.add(each))
+      return domains.length === 0 ? [] : [{ name: host.name, domains, routes: this.#routesOf(host) }]
+    })
+    const redirect = {
+      https_redirect: true,
+      port_redirect: redirectPort === 443 ? undefined : redirectPort,
+      response_code: 'PERMANENT_REDIRECT',
+    }
+    if (redirectPort !== undefined) virtual_hosts.push({ name: 'https', domains: ['*'], routes: [{ match: anyPath, redirect }] })
+    this.json = { name: String(port), virtual_hosts, ignore_port_in_host_matching: !namesPort, most_specific_header_mutations_wins: true }
+    this.tokenFilters = demandingTokens(providers, this.#demands)
+  }
+
+  #routesOf({ rules }: EdgeHost): Json[] {
+    const guarded = rules.filter(({ jwt }) => jwt !== undefined).map(({ match }) => match.path)
+    const isPlain = guarded.every(({ match, value }) => match !== 'regex' && /^[!-$&-~]*$/.test(value))
+    return [
+      badPath(hasDotSegment),
+      ...(guarded.length > 0 ? [badPath(isPlain ? misleading.some : misleading.all)] : []),
+      ...rules.flatMap(rule => this.#routesOfRule(rule)),
+    ]
+  }
+
+  #routesOfRule({ entry, match: given, targets, jwt = [] }: EdgeRule): Json[] {
+    const own = routeMatchOf(given)
+    const groups = jwt.map(({ providers }) => providers.map(({ name }) => name).filter(name => this.#providers.has(name)))
+    if (groups.some(each => each.length === 0)) return [refusal(matchOf(own), 401, 'a valid token is needed')]
+    if (targets.length === 0) return [refusal(matchOf(own), 404, '')]
+    const common = { name: entry, ...this.#tokensOf(jwt, groups) }
+    const total = targets.reduce((sum, { weight }) => sum + weight, 0)
+    let sum = 0
+    return [
+      // The prefix `/api` leaves `../x` of `/api../x`.
+      ...(given.path.match === 'prefix' && targets.some(({ rewrite }) => rewrite?.endsWith('/'))
+        ? [badPath(`${quoted(given.path.value)}(?is:${dots})`)]
+        : []),
+      ...targets.flatMap(target => {
+        sum += target.weight
+        // Envoy compares one random number of a request with each of these.
+        const runtime_fraction =
+          sum < total ? { default_value: { numerator: Math.round((1e6 * sum) / total), denominator: 'MILLION' } } : undefined
+        return this.#routesOfTarget(given, target, common, runtime_fraction)
+      }),
+    ]
+  }
+
+  #routesOfTarget(given: EdgeMatch, target: EdgeTarget, common: Json, runtime_fraction: Json | undefined): Json[] {
+    const own = routeMatchOf(given)
+    const called = new Called(target.service, this.#plan, this.#clusters)
+    if (!isHttpLike(called.protocol))
+      return [{ ...common, match: { ...matchOf(own), runtime_fraction }, route: { cluster: this.#clusters.of([]) } }]
+    return called.branches().map(({ match, destination, action }) => {
+      const rewritten =
+        target.rewrite === undefined
+          ? rewriteOf(match, destination.prefixRewrite || undefined)
+          : rewriteOf(own, escapedRewrite(target.rewrite))
+      const request = headerEdits(
+        'request',
+        [...target.requestHeaders, destination.requestHeaders],
+        common['request_headers_to_remove'] as string[],
+      )
+      return {
+        ...common,
+        match: { ...both(own, match), runtime_fraction },
+        route: { ...action(withLimits(destination, target.limits)), prefix_rewrite: undefined, regex_rewrite: rewritten },
+        ...request,
+        ...headerEdits('response', [destination.responseHeaders, ...target.responseHeaders]),
+      }
+    })
+  }
+
+  #tokensOf(jwt: readonly JwtRequirement[], groups: string[][]): Json {
+    // Envoy replaces the headers with the claims only for the providers that it asks.
+    const others = [...this.#plan.jwtProviders].filter(([name]) => !groups.flat().includes(name))
+    const asked = groups.flat().map(name => this.#plan.jwtProviders.get(name)?.forwarding?.header)
+    const request_headers_to_remove = others.flatMap(([, { forwarding }]) =>
+      forwarding && !asked.includes(forwarding.header) ? [forwarding.header] : [],
+    )
+    if (jwt.length === 0) return { request_headers_to_remove }
+    this.#demands.push(groups)
+    const permissions = hasTokens(jwt)
+    const policies = permissions === false ? {} : { token: { principals: [{ any: true }], permissions: [permissions] } }
+    const claims = typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: { action: 'ALLOW', policies } } })
+    return { request_headers_to_remove, typed_per_filter_config: { ...tokenDemand(groups), [rbacFilter]: claims } }
+  }
+}
+
+/** `port` is given if Envoy compares the port, too. */
+function domainsOf(name: string, port: number | undefined): string[] {
+  if (port === undefined || name.endsWith('*') || /:\d+$/.test(name)) return [name]
+  return [name, name.startsWith('*') ? `${name}:${port}` : `${name}:*`]
+}
+
+/** A route has one condition for the path. That of the service becomes one for the header `:path`, which has the query, too. */
+function both(rule: RouteMatch, route: RouteMatch): Json {
+  const { pathExact, pathPrefix, pathRegex } = route
+  const [first, second] = [matchOf(rule), matchOf(route)] as { headers: Json[]; query_parameters: Json[] }[]
+  const whole = pathExact ? quoted(pathExact) : pathRegex?.replace(/(?<!\\)\$$/, '')
+  const path = whole ? regex(String.raw`(?:${whole})(?:\?.*)?`) : pathPrefix && pathPrefix !== '/' ? { prefix: pathPrefix } : undefined
+  return {
+    ...first,
+    headers: [...first!.headers, ...second!.headers, ...(path ? [{ name: ':path', string_match: path }] : [])],
+    query_parameters: [...first!.query_parameters, ...second!.query_parameters],
+  }
+}
+
+/** Replaces the prefix that has matched, or the whole path. */
+function rewriteOf({ pathExact, pathRegex, pathPrefix }: RouteMatch, to: string | undefined): Json | undefined {
+  if (to === undefined) return undefined
+  const start = to.startsWith('/') ? to : `/${to}`
+  const pattern = pathExact || pathRegex ? '^.*$' : `^${quoted(pathPrefix || '/')}${start.endsWith('/') ? '/?' : ''}`
+  return { pattern: { regex: pattern }, substitution: start.replaceAll('\\', '\\\\') }
+}
+
+function withLimits(destination: RouteDestination, limits: RouteDestination = {}): RouteDestination {
+  const { requestTimeoutMs, idleTimeoutMs, numRetries, retryOn, retryOnConnectFailure, retryOnStatusCodes } = limits
+  const hasRetries = numRetries || retryOn?.length || retryOnConnectFailure || retryOnStatusCodes?.length
+  return {
+    ...destination,
+    ...(requestTimeoutMs && { requestTimeoutMs }),
+    ...(idleTimeoutMs && { idleTimeoutMs }),
+    ...(hasRetries && { numRetries, retryOn, retryOnConnectFailure, retryOnStatusCodes }),
+  }
+}

@@ -1,0 +1,64 @@
+/** An Envoy as a terminating gateway: a filter chain for each server name of a linked service, with the certificate and the intentions of that service. */
+import type { SidecarPlan, UpstreamPlan } from '../plan.ts'
+import { isHttp2, isHttpLike } from '../protocol.ts'
+import type { Endpoint, LinkedService } from '../snapshot.ts'
+import { Callers } from './callers.ts'
+import { Clusters } from './clusters.ts'
+import type { Configuration } from './configuration.ts'
+import { addByServerName } from './filters.ts'
+import { extension, isIpAddress, seconds, type Json } from './forms.ts'
+import { hashPolicyOf } from './routes.ts'
+import { addLeaf, type EnvoyKeys } from './tls.ts'
+
+export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, keys: EnvoyKeys): void {
+  const clusters = new Clusters(into, plan.self)
+  const chains = new Map<string, () => Json>()
+  const from: unknown[] = []
+  for (const [service, { resource, plan: own }] of plan.linked) {
+    const leaf = keys.linked(service)
+    if (leaf === undefined) continue
+    addLeaf(into, `leaf:${service}`, leaf)
+    const callers = new Callers(into, own, `:${service}`)
+    from.push(resource, ...callers.from)
+    for (const { name, upstream: to } of resource.serverNames) {
+      const upstream = plan.upstreams.get(to)
+      if (upstream === undefined || chains.has(name)) continue
+      const { sni, requestTimeoutMs, balance } = upstream.resource
+      const endpoints = endpointsOf(upstream)
+      const action = {
+        ...(requestTimeoutMs !== undefined && { timeout: seconds(requestTimeoutMs) }),
+        ...(endpoints.some(hasName) && { auto_host_rewrite: true }),
+        hash_policy: balance?.hashPolicies.map(hashPolicyOf),
+      }
+      const cluster = clusters.outside(upstream.resource, endpoints, tlsOf(resource), resource)
+      const chain = callers.chain({ cluster, routes: sni, stats: `upstream.${service}.default.default.${plan.self.datacenter}`, action })
+      chains.set(name, chain)
+      from.push(name, cluster)
+    }
+  }
+  addByServerName(into, plan.self, chains, from)
+}
+
+const hasName = ({ address }: Endpoint) => !isIpAddress(address)
+
+/** Requests get the host name of their instance as their Host, so of several names only the first healthy one is used. */
+function endpointsOf({ endpoints, resource }: UpstreamPlan): readonly Endpoint[] {
+  const first = isHttpLike(resource.protocol) ? endpoints.find(each => each.healthy && hasName(each)) : undefined
+  return first === undefined ? endpoints : endpoints.filter(({ address }) => address === first.address)
+}
+
+function tlsOf({ tls, self: { protocol } }: LinkedService): Json | undefined {
+  if (tls === undefined) return undefined
+  const { caFile, certFile, keyFile, sni = '' } = tls
+  const isAddress = isIpAddress(sni)
+  const names = sni === '' ? [] : [{ san_type: isAddress ? 'IP_ADDRESS' : 'DNS', matcher: { exact: sni } }]
+  return extension('tls', 'transport_sockets.tls.v3.UpstreamTlsContext', {
+    sni: isAddress ? undefined : sni,
+    common_tls_context: {
+      tls_params: { tls_maximum_protocol_version: 'TLSv1_3' },
+      alpn_protocols: isHttp2(protocol) ? ['h2'] : isHttpLike(protocol) ? ['http/1.1'] : [],
+      tls_certificates: certFile && keyFile ? [{ certificate_chain: { filename: certFile }, private_key: { filename: keyFile } }] : [],
+      validation_context: { trusted_ca: { filename: caFile }, match_typed_subject_alt_names: names },
+    },
+  })
+}

@@ -49,7 +49,7 @@ export class Callers {
     const { self, authorizer, l7 } = this.#plan
     if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
     return () => ({
-      filters: [...limitOf(self), ...(l7 ? this.#forRequests(onward) : this.#forBytes(onward))],
+      filters: l7 ? [...limitOf(self), ...this.#forRequests(onward)] : this.#forBytes(onward),
       transport_socket: this.#tls,
     })
   }
@@ -77,7 +77,7 @@ export class Callers {
 
   #forBytes({ stats, cluster }: Onward): Json[] {
     const { self } = this.#plan
-    return [this.#ofConnections(), tcpProxy(self, stats, cluster, { idle_timeout: seconds(self.localIdleTimeoutMs) })]
+    return [this.#ofConnections(), ...limitOf(self), tcpProxy(self, stats, cluster, { idle_timeout: seconds(self.localIdleTimeoutMs) })]
   }
 
   #forRequests({ stats, routes }: Onward): Json[] {

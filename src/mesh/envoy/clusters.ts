@@ -40,8 +40,8 @@ export class Clusters {
     const own = this.#own(first)
     if (own !== undefined) return own
     const name = this.#nameOf(usable)
-    if (usable.length === 1) return this.#add(name, first)
-    const clusters = usable.map((each, i) => this.#add(`failover-target~${i}~${name}`, each))
+    if (usable.length === 1) return this.#add(name, first, first)
+    const clusters = usable.map((each, i) => this.#add(`failover-target~${i}~${name}`, each, first))
     const cluster_type = extension('envoy.clusters.aggregate', 'clusters.aggregate.v3.ClusterConfig', { clusters })
     this.#into.add('cluster', name, () => ({ name, alt_stat_name: name, lb_policy: 'CLUSTER_PROVIDED', cluster_type }), clusters)
     return name
@@ -79,16 +79,17 @@ export class Clusters {
 
   /** Two upstreams may lead to one target with different settings. */
   #nameOf(targets: readonly UpstreamPlan[]): string {
-    const { name: own, resource } = targets[0]!
+    const { name: own, resource, trustDomain } = targets[0]!
     const { service, peer, sni } = resource
-    const usual = this.#prefix + (peer === '' ? sni : `${service}.default.${peer}.external.${this.#self.trustDomain}`)
+    const usual = this.#prefix + (peer === '' ? sni : `${service}.default.${peer}.external.${trustDomain}`)
     const owner = this.#owners.get(usual) ?? targets
     this.#owners.set(usual, owner)
     return owner === targets || settingsOf(owner) === settingsOf(targets) ? usual : `${own}~${usual}`
   }
 
-  #add(name: string, { resource, endpoints, trustDomain }: UpstreamPlan): string {
-    return this.#withEndpoints(name, endpoints, () => meshCluster(resource, trustDomain, this.#self.outgoingTls), [resource])
+  #add(name: string, { resource, endpoints, trustDomain }: UpstreamPlan, first: UpstreamPlan): string {
+    const settings = () => meshCluster(behind(first, resource), trustDomain, this.#self.outgoingTls)
+    return this.#withEndpoints(name, endpoints, settings, [resource, first.resource])
   }
 
   #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, made: readonly unknown[]): string {
@@ -124,7 +125,12 @@ export function appCluster(name: string, app: Place, protocol: string, connectTi
 }
 
 function settingsOf(targets: readonly UpstreamPlan[]): string {
-  return JSON.stringify(targets.map(({ resource }) => [resource.endpoints, meshCluster(resource, '')]))
+  return JSON.stringify(targets.map(({ resource }) => [resource.endpoints, meshCluster(behind(targets[0]!, resource), '')]))
+}
+
+/** The balancing and the connect timeout of the first target apply to those that it fails over to. */
+function behind({ resource: { balance, connectTimeoutMs } }: UpstreamPlan, resource: UpstreamResource): UpstreamResource {
+  return { ...resource, balance, connectTimeoutMs }
 }
 
 function endpointOf(endpoint: Endpoint): Json {

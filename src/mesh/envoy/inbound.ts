@@ -17,7 +17,10 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   const { localClusterJson, publicListenerJson, isBalanced } = self.envoy ?? {}
   const ownApp = readOwn(into, 'envoy_local_cluster_json', localClusterJson, 'cluster')
   const cluster = (ownApp?.['name'] as string | undefined) ?? 'local_app'
-  into.add('cluster', cluster, () => ownApp ?? appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs), [self])
+  // Envoy's own limit for a cluster is 1,024 connections.
+  const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
+  const usualApp = () => ({ ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs), circuit_breakers })
+  into.add('cluster', cluster, () => ownApp ?? usualApp(), [self])
   const callers = new Callers(into, plan)
   // Its routes are sent in any case: an Envoy that refuses an operator's listener keeps the usual one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
@@ -32,7 +35,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
 function addExposed(into: Configuration, self: Self): void {
   for (const port of new Set(self.expose.map(each => each.listenerPort))) {
     const paths = self.expose.filter(each => each.listenerPort === port)
-    const name = `exposed_path_${paths[0]!.path.replace(/[^A-Za-z0-9]+/g, '')}`
+    const name = paths[0]!.path.replace(/[^A-Za-z0-9]+/g, '')
     const routes = paths.map(({ path, localPathPort, protocol = 'http' }) => {
       const cluster = `exposed_cluster_${localPathPort}`
       into.add(
@@ -46,9 +49,9 @@ function addExposed(into: Configuration, self: Self): void {
     const table = `?exposed:${port}`
     into.add('routes', table, () => routeTable(table, routes), [self])
     const listener = listenerAt(
-      name,
+      `exposed_path_${name}`,
       { ...self.listen, port },
-      { filter_chains: [{ filters: [httpManager(self, name, table)] }], traffic_direction: 'INBOUND' },
+      { filter_chains: [{ filters: [httpManager(self, `exposed_path_filter_${name}_${port}`, table)] }], traffic_direction: 'INBOUND' },
     )
     into.add('listener', listener.name, () => listener, [self])
   }

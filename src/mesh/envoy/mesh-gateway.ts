@@ -1,5 +1,7 @@
 /** An Envoy as a mesh gateway: a filter chain for each server name. At each address, it serves the names that callers of any cluster may use. */
 import type { GatewayPlan, GatewayRoute } from '../plan.ts'
+import type { Self } from '../snapshot.ts'
+import { internalSni } from '../sni.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { addByServerName, alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'
@@ -7,17 +9,19 @@ import { extension, quoted, regex, type Json } from './forms.ts'
 import { Called, routeTable } from './routes.ts'
 import { serverTls, verifiedBy } from './tls.ts'
 
+const exported = 'exported~'
+
 export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
   const { self } = plan
-  const clusters = new Clusters(into, self, 'exported~')
+  const clusters = new Clusters(into, self, exported)
   const chains = new Map<string, () => Json>()
   const from: unknown[] = []
   for (const route of plan.shared.values()) {
     const { sni, upstream, scope } = route
     if (upstream === undefined) {
-      clusters.plain(sni, route.endpoints, scope === 'imported' || scope === 'peer-server')
-      chains.set(sni, () => ({ filters: [tcpProxy(self, statsOf(route), sni)] }))
-      from.push(sni, scope)
+      const cluster = clusters.plain(passedTo(self, route), route.endpoints, scope === 'imported' || scope === 'peer-server')
+      chains.set(sni, () => ({ filters: [tcpProxy(self, statsOf(self, route), cluster)] }))
+      from.push(sni, scope, cluster)
       continue
     }
     const trustDomain = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.trustDomain
@@ -30,8 +34,14 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
   addByServerName(into, self, chains, from)
 }
 
-function statsOf({ scope, service, peer }: GatewayRoute): string {
-  return `mesh_gateway_${scope === 'exported' ? 'local_peered' : scope === 'imported' ? 'remote_peered' : 'local'}.${service || scope}.${peer}`
+/** Names the cluster for bytes that pass through. Consul's name for an HTTP export is that of a cluster with TLS, which a router may need. */
+function passedTo({ datacenter, trustDomain }: Self, { sni, scope, service, hasRequests }: GatewayRoute): string {
+  return scope === 'exported' && !hasRequests ? exported + internalSni(service, datacenter, trustDomain) : sni
+}
+
+function statsOf({ datacenter }: Self, { scope, service, peer }: GatewayRoute): string {
+  if (scope === 'exported') return `mesh_gateway_local_peered.${service}.default.default.${datacenter}`
+  return scope === 'server' || scope === 'peer-server' ? `mesh_gateway_local.${service}.${peer}` : 'mesh_gateway_local.default'
 }
 
 /** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer. */
@@ -46,7 +56,7 @@ function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string,
   })
   const naming = { forward_client_cert_details: 'SANITIZE_SET', set_current_client_cert_details: { cert: true, uri: true } }
   return {
-    filters: [httpManager(self, statsOf(route), route.upstream!, [guard], naming)],
+    filters: [httpManager(self, statsOf(self, route), route.upstream!, [guard], naming)],
     transport_socket: serverTls(alpnOf(protocol), verifiedBy(trustDomain, [{ prefix: `spiffe://${trustDomain}/` }]), self.incomingTls),
   }
 }

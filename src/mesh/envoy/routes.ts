@@ -98,7 +98,9 @@ export class Called {
     const ids = resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : []
     const targets = chain ? ids.map(id => upstreams.get(chain.targets[id] ?? '')) : [upstreams.get(this.#name)]
     const first = targets.find(each => each !== undefined)?.resource
-    return { cluster: this.#clusters.of(targets), timeoutMs: first?.requestTimeoutMs, hashPolicies: first?.balance?.hashPolicies ?? [] }
+    // Behind a router or splitter, the timeout of a resolver has no effect.
+    const timeoutMs = chain?.chain.startNode === key ? resolver?.requestTimeoutMs : first?.requestTimeoutMs
+    return { cluster: this.#clusters.of(targets), timeoutMs, hashPolicies: first?.balance?.hashPolicies ?? [] }
   }
 }
 
@@ -151,7 +153,7 @@ export function headerEdits(message: string, edits: readonly (HeaderModifiers | 
       .map(([key, value]) => ({ header: { key, value: withPlainPercent(value) }, append_action }))
   for (const { add = {}, set = {}, remove = [] } of edits.flatMap(each => each ?? [])) {
     const kept = added.filter(({ header }) => !remove.some(name => name.toLowerCase() === header.key.toLowerCase()))
-    added = [...kept, ...entries(set, 'OVERWRITE_IF_EXISTS_OR_ADD'), ...entries(add, 'APPEND_IF_EXISTS_OR_ADD')]
+    added = [...kept, ...entries(add, 'APPEND_IF_EXISTS_OR_ADD'), ...entries(set, 'OVERWRITE_IF_EXISTS_OR_ADD')]
   }
   const names = [...removed, ...edits.flatMap(each => each?.remove ?? [])]
   return { [`${message}_headers_to_add`]: added, [`${message}_headers_to_remove`]: names.filter(name => isEditable(name.toLowerCase())) }

@@ -18,7 +18,8 @@ function rewritten(value: any, change: (object: any) => any): any {
 export function reduced(resources: Resources, trustDomains: Record<string, string>): Resources {
   const urisIn = (pems: string) =>
     pems.match(/-----BEGIN[^]*?END CERTIFICATE-----/g)!.map(pem => /URI:([^,]+)/.exec(new X509Certificate(pem).subjectAltName!)![1])
-  const bare = rewritten(resources, ({ private_key: _, ...object }) => {
+  const bare = rewritten(resources, object => {
+    delete object.private_key
     if (object.certificate_chain) object.certificate_chain = { inline_string: urisIn(object.certificate_chain.inline_string)[0] }
     for (const key of ['trusted_ca', 'trust_bundle'])
       if (object[key]) object[key] = { inline_string: [...new Set(urisIn(object[key].inline_string))].join(' ') }

@@ -104,7 +104,8 @@ export class GrpcFiles {
       xds_servers: [
         { server_uri: hostPort(agent.address, agent.port), channel_creds: [{ type: 'insecure' }], server_features: ['xds_v3'] },
       ],
-      node: { id: proxyId, metadata: { token, certificate_providers: Object.keys(certificate_providers).join(' ') } },
+      // grpc-js demands a locality.
+      node: { id: proxyId, locality: {}, metadata: { token, certificate_providers: Object.keys(certificate_providers).join(' ') } },
       certificate_providers,
     }
   }

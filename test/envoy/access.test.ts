@@ -11,9 +11,10 @@ import { bytesOf, jsonOf } from '../../src/wire/envoy/messages.ts'
 import { discoveryService } from '../../src/wire/envoy/service.ts'
 import { echo } from '../edge/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { call, until } from '../support/processes.ts'
+import { Mint } from '../support/mint.ts'
+import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 import { restartAgent } from '../support/three-hosts.ts'
-import { skip, startEnvoy, startHost } from './envoy.ts'
+import { envoyBin, skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
 const same = (bytes: Buffer) => bytes
@@ -61,22 +62,79 @@ t.test('the token of the service decides, for as long as it lives', async t => {
   t.match(await ended, { code: status.PERMISSION_DENIED })
 })
 
-t.test('the port for peers serves no Envoy, and wrong requests are told what is wrong', async t => {
+t.test('without ACLs the port for peers serves no Envoy, and wrong requests are told what is wrong', async t => {
   const { cluster, grpcPort } = await startHost(t, 'dc1')
   await cluster.api('PUT', '/v1/agent/service/register', { Name: 'edge', Kind: 'api-gateway', Port: 9 })
   const { TrustDomain, Roots } = (await cluster.api('GET', '/v1/connect/ca/roots')).json as any
   const tls = { credentials: credentials.createSsl(Buffer.from(Roots[0].RootCert)), name: peeringServerName('dc1', TrustDomain) }
   t.match(await askForLeaf(t, cluster.ports.grpcTls, 'edge', undefined, tls).ended, {
-    code: status.UNIMPLEMENTED,
-    details: /does not implement/,
+    code: status.PERMISSION_DENIED,
+    details: /only while its ACLs deny by default/,
   })
-  t.match(await askForLeaf(t, grpcPort, 'edge').ended, { code: status.UNIMPLEMENTED, details: /run isthmus gateway --kind api/ })
   t.match(await askForLeaf(t, grpcPort, '').ended, { code: status.INVALID_ARGUMENT, details: /node\.id/ })
   t.match(await askForLeaf(t, grpcPort, Buffer.from([0x0a, 0xff])).ended, { code: status.INVALID_ARGUMENT, details: /no request of xDS/ })
   const early = askForLeaf(t, grpcPort, 'web-sidecar-proxy')
   await until('the agent says why it waits', async () => /web-sidecar-proxy is not registered/.test(cluster.agent.log()))
   await cluster.api('PUT', '/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: {} } })
   t.ok(await until('it is served once it is registered', async () => early.got[0]))
+})
+
+t.test("over TLS, Envoys get the operator's certificate, and peers that of the cluster", async t => {
+  const mint = new Mint()
+  t.teardown(() => mint.remove())
+  const ca = await mint.root('operator')
+  const { certPath: cert_file, keyPath: key_file } = await mint.leaf(ca, { san: 'DNS:localhost' })
+  const shared = { encrypt: randomBytes(32).toString('base64'), tls: { grpc: { cert_file, key_file } } }
+  const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root', agent: 'root' } }
+  const server = await ClusterProcess.start('dc1', { ...shared, server: true, acl })
+  t.teardown(() => server.stop())
+  const retry_join = [`127.0.0.1:${server.ports.server}`]
+  const host = await ClusterProcess.start('dc1', {
+    ...shared,
+    server: false,
+    node_name: 'host',
+    bind_addr: '127.0.0.2',
+    retry_join,
+    acl: { tokens: { agent: 'root' } },
+  })
+  t.teardown(() => host.stop())
+  const api = ({ ports }: ClusterProcess, method: string, path: string, body?: object) =>
+    call(ports.http, path, { method, body, headers: { 'x-consul-token': 'root' } })
+  await api(server, 'PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { envoy_stats_flush_interval: '7s' } })
+  const ofOperator = { credentials: credentials.createSsl(Buffer.from(ca.certPem)), name: 'localhost' }
+  for (const agent of [server, host]) {
+    await api(agent, 'PUT', '/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: {} } })
+    t.match(await askForLeaf(t, agent.ports.grpcTls, 'web-sidecar-proxy', undefined, ofOperator).ended, { details: /service:write/ })
+    const { got } = askForLeaf(t, agent.ports.grpcTls, 'web-sidecar-proxy', 'root', ofOperator)
+    t.match(await until('it has a leaf', async () => got[0]), /PRIVATE KEY/)
+    t.match((await api(agent, 'GET', '/v1/agent/service/web-sidecar-proxy')).json, {
+      Proxy: { Config: { envoy_stats_flush_interval: '7s' } },
+    })
+    if (skip) continue
+    const [admin] = (await freePorts(1)) as [number]
+    const flags = [
+      `-http-addr=127.0.0.1:${agent.ports.http}`,
+      '-token=root',
+      `-grpc-ca-file=${ca.certPath}`,
+      `-admin-bind=127.0.0.1:${admin}`,
+    ]
+    const envoy = start(process.execPath, [
+      cliPath,
+      'connect',
+      'envoy',
+      '-sidecar-for=web',
+      `-envoy-binary=${envoyBin}`,
+      ...flags,
+      '--',
+      '--concurrency',
+      '1',
+    ])
+    t.teardown(() => envoy.stop())
+    t.ok(await until('an Envoy has its listener', async () => (await call(admin, '/listeners')).text.includes('public_listener')))
+  }
+  const { TrustDomain, Roots } = (await api(server, 'GET', '/v1/connect/ca/roots')).json as any
+  const ofCluster = { credentials: credentials.createSsl(Buffer.from(Roots[0].RootCert)), name: peeringServerName('dc1', TrustDomain) }
+  t.match(await askForLeaf(t, server.ports.grpcTls, 'web-sidecar-proxy', undefined, ofCluster).ended, { details: /service:write/ })
 })
 
 t.test('the agent of another host serves its Envoys, which go on while it and the server are away', { skip }, async t => {

@@ -66,7 +66,7 @@ t.test('it runs a sidecar with metrics and an access log, and ends with it', { s
   t.same([running.child.exitCode, isAlive(envoy!), existsSync(file)], [0, false, false])
 })
 
-t.test('it registers a mesh gateway, and says what is missing', { skip }, async t => {
+t.test('it registers gateways, and says what is missing', { skip }, async t => {
   const { cluster, admin, gateway, run } = await startScene(t)
   await run(isthmus, '-gateway=mesh', '-register', '-address', `127.0.0.1:${gateway}`, '-admin-bind', `127.0.0.1:${admin}`)
   t.ok(
@@ -75,7 +75,22 @@ t.test('it registers a mesh gateway, and says what is missing', { skip }, async 
       async () => ((await cluster.api('GET', '/v1/health/service/mesh-gateway?passing')).json as object[]).length === 1,
     ),
   )
+  const [entry, outside, second] = (await freePorts(3)) as [number, number, number]
+  const template = `{{ GetAllInterfaces | include "network" "127.0.0.0/8" | attr "address" }}:${entry}`
+  await run(isthmus, '-gateway=ingress', '-register', '-address', template, '-admin-bind', `127.0.0.1:${second}`)
+  t.ok(await until('an ingress gateway says that it is ready', async () => (await call(entry, '/ready')).status === 200))
+  const binds = ['-bind-address', `inner=0.0.0.0:${outside}`, '-deregister-after-critical', '1h']
+  await cluster.cli('connect', 'envoy', '-gateway=terminating', '-register', '-address', '127.0.0.9', ...binds, '-bootstrap')
+  t.match((await cluster.api('GET', '/v1/agent/service/terminating-gateway')).json, {
+    Address: '127.0.0.9',
+    Port: 8443,
+    Proxy: {
+      Config: { envoy_gateway_no_default_bind: true, envoy_gateway_bind_addresses: { inner: { address: '0.0.0.0', port: outside } } },
+    },
+  })
   const failure = async (...flags: string[]) => (await cluster.cli('connect', 'envoy', ...flags)).stderr
+  t.match(await failure('-gateway=api'), /no api gateway; add --register/)
+  t.match(await failure('-gateway=mesh', '-expose-servers'), /WAN federation/)
   t.match(await failure(), /give --sidecar-for/)
   t.match(await failure('-proxy-id', 'web'), /web is no sidecar and no gateway/)
   t.match(await failure('-sidecar-for', 'web', '-envoy-binary', 'no-such-envoy'), /not found in \$PATH; install Envoy/)

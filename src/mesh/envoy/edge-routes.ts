@@ -51,7 +51,7 @@ export class EdgeTable {
     })
     const redirect = {
       https_redirect: true,
-      port_redirect: redirectPort === 443 ? undefined : redirectPort,
+      port_redirect: redirectPort === 443 && port === 80 ? undefined : redirectPort,
       response_code: 'PERMANENT_REDIRECT',
     }
     if (redirectPort !== undefined) virtual_hosts.push({ name: 'https', domains: ['*'], routes: [{ match: anyPath, redirect }] })

@@ -3,7 +3,8 @@
  * kind, calls, intentions, health, un-exports, CA rotations, gateways replaced and killed, agents restarted and killed, peerings deleted
  * and made again, each way. Needs CONSUL_BIN and ENVOY_BIN; without them nothing is tested, and that is said.
  * Arguments are parts of names of rows, for a run of those alone; ISTHMUS_LOGS names a directory that the logs of every process are kept in.
- * With ISTHMUS_TEST_PLANE=in-process, the apps of isthmus have the mesh in their process instead of sidecars.
+ * With ISTHMUS_TEST_PLANE=in-process, the apps of isthmus have the mesh in their process instead of sidecars. With ISTHMUS_TEST_PLANE=envoy, an
+ * agent of ours takes the place of Consul, with the same Envoys and commands.
  */
 import { setTimeout as pause } from 'node:timers/promises'
 import { tree } from '../../../bench/machine/process.ts'
@@ -22,7 +23,7 @@ const table = new Table(process.argv.slice(2))
 async function row(ways: Way[], what: string, look: (way: Way) => Promise<string>): Promise<void> {
   if (!table.isWanted(what)) return
   // Of one way only: in its own column.
-  const made: Row = { what, seen: ways.length === 1 && ways[0]!.caller.name === 'Consul' ? ['-'] : [], failed: false }
+  const made: Row = { what, seen: ways.length === 1 && ways[0]!.caller.name !== 'isthmus' ? ['-'] : [], failed: false }
   for (const way of ways) {
     try {
       made.seen.push(await look(way))
@@ -90,7 +91,7 @@ async function allowAll({ callee }: Way): Promise<string> {
 }
 
 /** A sidecar of Consul 1.16 drops the caller of a grpc request before it judges it: no rule for peers has an effect. */
-const judgesGrpc = (callee: Side) => callee.name === 'isthmus'
+const judgesGrpc = (callee: Side) => callee.name !== 'Consul'
 
 /** Every protocol is denied, and allowed again. */
 async function denyAndAllow(way: Way): Promise<string> {
@@ -257,7 +258,10 @@ async function deleteAndPeer(deleting: Side, other: Side, ways: Way[]): Promise<
 }
 
 async function suite(): Promise<void> {
-  const [isthmus, consul] = await Promise.all([Side.start('isthmus'), Side.start('Consul')])
+  const [isthmus, consul] = await Promise.all([
+    Side.start('isthmus'),
+    Side.start(process.env['ISTHMUS_TEST_PLANE'] === 'envoy' ? 'Envoys' : 'Consul'),
+  ])
   const ways: Way[] = [
     { caller: isthmus, callee: consul },
     { caller: consul, callee: isthmus },

@@ -46,7 +46,8 @@ interface Carrier {
 }
 
 export class Side {
-  readonly name: 'isthmus' | 'Consul'
+  /** `Envoys`: an agent of ours with Envoys, in Consul's place. */
+  readonly name: 'isthmus' | 'Consul' | 'Envoys'
   readonly cluster: ClusterProcess | ConsulProcess
   /** Its own name for the other side. */
   readonly peer: string
@@ -57,18 +58,29 @@ export class Side {
   #gateways = 0
   gateway = ''
 
-  private constructor(name: Side['name'], cluster: Side['cluster'], apps: Apps, ports: number[]) {
+  private constructor(name: Side['name'], cluster: Side['cluster'], apps: Apps, ports: number[], grpc: number) {
     this.name = name
     this.cluster = cluster
     this.peer = name === 'isthmus' ? 'the-consul' : 'the-isthmus'
     this.apps = apps
     this.upstreams = Object.fromEntries(names.map((each, i) => [each, ports[i]!])) as Record<ServiceName, number>
-    this.carrier = cluster instanceof ConsulProcess ? envoys(cluster) : ours(cluster)
+    this.carrier = name === 'isthmus' ? ours(cluster as ClusterProcess) : envoys(cluster, grpc)
   }
 
   static async start(name: Side['name']): Promise<Side> {
-    const cluster = name === 'isthmus' ? await ClusterProcess.start('alpha') : await ConsulProcess.start('omega')
-    const side = new Side(name, cluster, await startApps(name), await freePorts(names.length))
+    const [grpc] = (await freePorts(1)) as [number]
+    const cluster = await (name === 'Consul'
+      ? ConsulProcess.start('omega')
+      : name === 'Envoys'
+        ? ClusterProcess.start('omega', {}, { grpc })
+        : ClusterProcess.start('alpha'))
+    const side = new Side(
+      name,
+      cluster,
+      await startApps(name),
+      await freePorts(names.length),
+      cluster instanceof ConsulProcess ? cluster.ports.grpc : grpc,
+    )
     for (const service of names) {
       await side.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: service, Protocol: services[service] })
       const port = { http: side.apps.http, http2: side.apps.http2, grpc: side.apps.http2, tcp: side.apps.tcp }[services[service]]
@@ -218,10 +230,13 @@ function ours(cluster: ClusterProcess): Carrier {
 /** What a gateway of Consul's is given to end: as long as ours takes. */
 const envoyDrainMs = 10_000
 
-function envoys(consul: ConsulProcess): Carrier {
+function envoys(consul: Side['cluster'], grpc: number): Carrier {
   const running = new Map<string, EnvoyProcess>()
   const run = async (name: string, which: string[], port: () => Promise<number>) => {
-    running.set(name, await EnvoyProcess.start(consul, name, which, port))
+    running.set(
+      name,
+      await EnvoyProcess.start({ directory: consul.directory, ports: { http: consul.ports.http, grpc } }, name, which, port),
+    )
   }
   return {
     sidecar: (service, port) => run(service, ['-sidecar-for', service], port),

@@ -153,15 +153,27 @@ export function noEndpoints(name: string): Versioned {
 
 const known = new WeakMap<Json, Versioned>()
 
+function versioned(type: ResourceType, name: string, json: Json): Versioned {
+  const bytes = bytesOf(resourceTypes[type], json)
+  return { name, bytes, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
+}
+
+/** By their JSON, which has the name. All Envoys that call a service get the same bytes for a change of its health. */
+const recentEndpoints = new LRUCache<string, Versioned>({ maxSize: 2_000_000, sizeCalculation: (_, key) => key.length })
+
+function sharedEndpoints(name: string, json: Json): Versioned {
+  const key = JSON.stringify(json)
+  const resource = recentEndpoints.get(key) ?? versioned('endpoints', name, json)
+  recentEndpoints.set(key, resource)
+  return resource
+}
+
 /** A version depends only on the content, so an Envoy that connects again is sent only what differs. */
 export function encoded(configuration: Configuration): Resources {
   const ofType = (type: ResourceType) => {
     const resources = new Map<string, Versioned>()
     for (const [name, json] of configuration.all(type)) {
-      if (!known.has(json)) {
-        const bytes = bytesOf(resourceTypes[type], json)
-        known.set(json, { name, bytes, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) })
-      }
+      if (!known.has(json)) known.set(json, type === 'endpoints' ? sharedEndpoints(name, json) : versioned(type, name, json))
       resources.set(name, known.get(json)!)
     }
     return resources

@@ -66,7 +66,7 @@ export class EnvoyStream {
   #receive(bytes: Buffer): void {
     if (this.#abort.signal.aborted) return
     try {
-      const request = readRequest(bytes, this.#options.isDelta)
+      const request = readRequest(bytes, this.#options.isDelta, this.#proxy !== undefined)
       if (this.#proxy === undefined) this.#begin(request)
       this.#exchange.receive(request)
     } catch (error) {

@@ -65,7 +65,7 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
     dynamic_resources: {
       lds_config: source,
       cds_config: source,
-      ads_config: { api_type: 'DELTA_GRPC', transport_api_version: 'V3', grpc_services: [agent] },
+      ads_config: { api_type: 'DELTA_GRPC', transport_api_version: 'V3', grpc_services: [agent], set_node_on_first_message_only: true },
     },
     // Intentions are regexes, which exceed Envoy's default.
     layered_runtime: { layers: [{ name: 'base', static_layer: { 're2.max_program_size.error_level': 1_048_576 } }] },

@@ -1,5 +1,6 @@
 /** The requests and responses of xDS. The incremental protocol (`delta`) and that of whole states are read into, and written from, one form. */
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
+import { BinaryReader } from '@bufbuild/protobuf/wire'
 import { schemaOf } from './messages.ts'
 
 export interface DiscoveryNode {
@@ -54,9 +55,11 @@ interface Decoded {
 const urlPrefix = 'type.googleapis.com/'
 const messageOf = (isDelta: boolean, name: string) => schemaOf(`envoy.service.discovery.v3.${isDelta ? 'Delta' : ''}Discovery${name}`)
 
-/** Throws for bytes that are no request. */
-export function readRequest(bytes: Uint8Array, isDelta: boolean): DiscoveryRequest {
-  const request = fromBinary(messageOf(isDelta, 'Request'), bytes, { readUnknownFields: false }) as unknown as Decoded
+/** Throws for bytes that are no request. An Envoy may repeat its node in each one, with hundreds of extensions; `skipsNode` saves reading them. */
+export function readRequest(bytes: Uint8Array, isDelta: boolean, skipsNode = false): DiscoveryRequest {
+  const schema = messageOf(isDelta, 'Request')
+  const wanted = skipsNode ? without(bytes, schema.field['node']!.number) : bytes
+  const request = fromBinary(schema, wanted, { readUnknownFields: false }) as unknown as Decoded
   const { node } = request
   return {
     typeName: request.typeUrl.slice(urlPrefix.length),
@@ -67,6 +70,18 @@ export function readRequest(bytes: Uint8Array, isDelta: boolean): DiscoveryReque
     dropped: request.resourceNamesUnsubscribe ?? [],
     held: request.initialResourceVersions ?? {},
   }
+}
+
+/** The message without the first occurrence of a field. */
+function without(bytes: Uint8Array, field: number): Uint8Array {
+  const reader = new BinaryReader(bytes)
+  while (reader.pos < reader.len) {
+    const start = reader.pos
+    const [number, wireType] = reader.tag()
+    reader.skip(wireType, number)
+    if (number === field) return Buffer.concat([bytes.subarray(0, start), bytes.subarray(reader.pos)])
+  }
+  return bytes
 }
 
 function nodeOf({ id, userAgentName, metadata = {} }: NonNullable<Decoded['node']>): DiscoveryNode {

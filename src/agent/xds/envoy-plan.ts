@@ -10,6 +10,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { Configuration, Surroundings } from '../../mesh/envoy/configuration.ts'
 import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/forms.ts'
 import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
+import { takeNewEndpoints, type Compiled } from '../../mesh/envoy/new-endpoints.ts'
 import { translate } from '../../mesh/envoy/translate.ts'
 import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
 import type { Self } from '../../mesh/snapshot.ts'
@@ -52,7 +53,10 @@ export class EnvoyPlan {
   readonly #keyring: Keyring | undefined
   #soon: NodeJS.Immediate | undefined
   #plan: Plan | undefined
+  #snapshot: Snapshot = new Map()
   #configuration: Configuration | undefined
+  /** What the configuration of an Envoy was made from, and its bytes. */
+  #translated: (Compiled & { resources: Resources }) | undefined
   /** The settings for access logs with which the Envoy has refused a listener, as text. */
   #refusedLogs: string | undefined
   #withoutLogs: { of: Self; self: Self } | undefined
@@ -105,6 +109,7 @@ export class EnvoyPlan {
   #compile(snapshot: Snapshot, revision: number): void {
     const before = this.#plan
     const plan = (this.#plan = compile(snapshot, before, revision))
+    this.#snapshot = snapshot
     if (plan === undefined) return
     if (this.#keyring === undefined && plan.self.kind !== 'sidecar')
       return this.#options.onFailure(new MeshError('unsupported', 'node.id of a gRPC client must be the id of a sidecar'))
@@ -114,7 +119,7 @@ export class EnvoyPlan {
     if (self.missingRules !== undefined && self.missingRules !== before?.self.missingRules)
       logger.warn({ rules: self.missingRules }, 'the token of this Envoy lacks rules, so it cannot call some services')
     this.#keyring?.follow(plan)
-    this.#translate()
+    this.#translate(true)
   }
 
   #usable(self: Self): Self {
@@ -123,20 +128,36 @@ export class EnvoyPlan {
     return this.#withoutLogs.self
   }
 
-  #translate(): void {
+  /** `isForPlan`: nothing but the plan has changed, unless another translation is due. */
+  #translate(isForPlan = false): void {
+    const mayAmend = isForPlan && this.#soon === undefined && this.#keyring !== undefined
     clearImmediate(this.#soon)
     this.#soon = undefined
     const before = this.#configuration
     try {
+      if (mayAmend && this.#amend()) return
       const made = this.#plan && this.#configure(this.#plan)
       if (made === undefined) return
       this.#configuration = made
       for (const problem of made.problems)
         if (!before?.problems.has(problem)) this.#options.logger.error({ problem }, 'a setting of an Envoy cannot be used')
-      this.#options.onResources(encoded(made))
+      this.#publish(encoded(made))
     } catch (error) {
       this.#options.onFailure(new MeshError('invalid', `cannot make the configuration of this Envoy: ${messageOf(error)}`))
     }
+  }
+
+  /** Returns false if more than endpoints has changed. */
+  #amend(): boolean {
+    const [configuration, before] = [this.#configuration!, this.#translated]
+    if (before === undefined || !takeNewEndpoints(configuration, before, { snapshot: this.#snapshot, plan: this.#plan! })) return false
+    this.#publish({ ...before.resources, endpoints: encodedOf(configuration, 'endpoints') })
+    return true
+  }
+
+  #publish(resources: Resources): void {
+    this.#translated = { snapshot: this.#snapshot, plan: this.#plan!, resources }
+    this.#options.onResources(resources)
   }
 
   #configure(plan: Plan): Configuration | undefined {
@@ -168,16 +189,18 @@ function sharedEndpoints(name: string, json: Json): Versioned {
   return resource
 }
 
+function encodedOf(configuration: Configuration, type: ResourceType): Map<string, Versioned> {
+  const resources = new Map<string, Versioned>()
+  for (const [name, json] of configuration.all(type)) {
+    if (!known.has(json)) known.set(json, type === 'endpoints' ? sharedEndpoints(name, json) : versioned(type, name, json))
+    resources.set(name, known.get(json)!)
+  }
+  return resources
+}
+
 /** A version depends only on the content, so an Envoy that connects again is sent only what differs. */
 export function encoded(configuration: Configuration): Resources {
-  const ofType = (type: ResourceType) => {
-    const resources = new Map<string, Versioned>()
-    for (const [name, json] of configuration.all(type)) {
-      if (!known.has(json)) known.set(json, type === 'endpoints' ? sharedEndpoints(name, json) : versioned(type, name, json))
-      resources.set(name, known.get(json)!)
-    }
-    return resources
-  }
+  const ofType = (type: ResourceType) => encodedOf(configuration, type)
   return {
     secret: ofType('secret'),
     cluster: ofType('cluster'),

@@ -109,7 +109,7 @@ export class Clusters {
   }
 }
 
-function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
+export function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
   return { cluster_name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }] }
 }
 

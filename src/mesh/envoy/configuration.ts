@@ -43,6 +43,15 @@ export class Configuration {
     this.add(type, json['name'] as string, () => json, [JSON.stringify(json)])
   }
 
+  /** Makes those resources again that were made from a key of `replaced` alone, from its value. */
+  remake<T>(type: ResourceType, replaced: ReadonlyMap<T, T>, make: (name: string, from: T) => Json): void {
+    const made = this.#made.get(type)
+    for (const [name, { from }] of made ?? []) {
+      const now = replaced.get(from[0] as T)
+      if (now !== undefined) made!.set(name, { from: [now], json: make(name, now) })
+    }
+  }
+
   *all(type: ResourceType): Iterable<[name: string, json: Json]> {
     for (const [name, { json }] of this.#made.get(type) ?? []) yield [name, json]
   }

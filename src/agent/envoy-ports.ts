@@ -41,8 +41,9 @@ export async function startEnvoyPorts(config: AgentConfig, options: ListenerOpti
     const settings = { ...tls.grpc, pair, authorities: undefined, verifyIncoming: false }
     return closing.keep(await openCertificates(config, settings, ca, logger, clock), each => each.close())
   }
-  const unusable = (error: unknown) =>
-    void logger.warn({ error: messageOf(error) }, 'cannot use the files of tls.grpc; Envoys get a certificate of the cluster')
+  const unusable = (error: unknown): undefined => {
+    logger.warn({ error: messageOf(error) }, 'cannot use the files of tls.grpc; Envoys get a certificate of the cluster')
+  }
   const ofFiles = tls.envoys && (await open(tls.envoys).catch(unusable))
   if (peerPort)
     return peerPort.serveEnvoys(

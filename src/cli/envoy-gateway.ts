@@ -36,8 +36,8 @@ export function withGatewayFlags(command: Command): void {
     .option('--service <name>', 'name of the gateway; default: KIND-gateway')
     .option('--address <host:port>', `with --register: its address, or a template; default: that of the node, port ${usualPort}`)
     .option('--wan-address <host:port>', 'with --register: address for peers; default: --address')
-    .option('--bind-address <name=host:port>', 'with --register: listen here instead; repeatable', (each, all: string[] = []) => [
-      ...all,
+    .option('--bind-address <name=host:port>', 'with --register: listen here instead; repeatable', (each, all?: string[]) => [
+      ...(all ?? []),
       each,
     ])
     .option('--deregister-after-critical <duration>', 'with --register: when a gateway that is gone is removed', '6h')

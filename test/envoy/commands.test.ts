@@ -58,6 +58,10 @@ t.test('it runs a sidecar with metrics and an access log, and ends with it', { s
     (await call(metrics, '/metrics')).text,
     /^envoy_cluster_upstream_rq_total\{(?=.*consul_source_service="web")(?=.*consul_destination_service="api").*\} [1-9]/m,
   )
+  t.match(
+    (await call(metrics, '/metrics')).text,
+    /^envoy_cluster_upstream_rq_total\{(?=.*_target="api.default.dc1")(?=.*_datacenter="dc1")(?=.*_routing_type="internal")[^]*^envoy_http_downstream_rq_total\{(?=.*consul_upstream_service="api")(?=.*consul_upstream_datacenter="dc1")/m,
+  )
   t.equal((await call(metrics, '/quitquitquit', { method: 'POST' })).status, 404)
   t.ok(await until('it has logged', async () => /"upstream_cluster":"api\.default\.dc1\.internal/.test(readFileSync(log, 'utf8'))))
   const { config_path: file } = ((await call(admin, '/server_info')).json as any).command_line_options

@@ -2,6 +2,7 @@
 import { once } from 'node:events'
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { json } from 'node:stream/consumers'
+import { setTimeout as delay } from 'node:timers/promises'
 
 type Config = Readonly<Record<string, unknown>> | undefined
 
@@ -17,17 +18,12 @@ export function centralConfigOf(
     if (answer.statusCode === 200) return void (known = ((await json(answer)) as { Config?: Config }).Config)
     if (answer.resume().statusCode === 404) known = undefined
   }
-  return token =>
-    new Promise(resolve => {
-      const sent = request('/v1/config/proxy-defaults/global', token === '' ? {} : { 'x-consul-token': token })
-      const timer = setTimeout(() => {
-        sent.destroy()
-        resolve(known)
-      }, patienceMs)
-      const done = () => {
-        clearTimeout(timer)
-        resolve(known)
-      }
-      ask(sent).then(done, done)
-    })
+  return async token => {
+    const sent = request('/v1/config/proxy-defaults/global', token === '' ? {} : { 'x-consul-token': token })
+    const patience = new AbortController()
+    const giveUp = delay(patienceMs, undefined, { signal: patience.signal }).then(() => sent.destroy())
+    await Promise.race([ask(sent), giveUp]).catch(() => {})
+    patience.abort()
+    return known
+  }
 }

@@ -6,6 +6,7 @@ import { appCluster } from './clusters.ts'
 import { routerFilter } from './filters.ts'
 import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'
 import { routeTable } from './routes.ts'
+import { statTags } from './stat-tags.ts'
 
 export interface BootstrapFacts {
   proxyId: string
@@ -130,6 +131,7 @@ function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {
     local_cluster: service,
     'consul.source.service': service,
     'consul.source.namespace': 'default',
+    'consul.source.partition': 'default',
     'consul.source.datacenter': datacenter,
   }
   const given = (settings?.tags ?? []).map(tag => /^([^:]*):?(.*)$/.exec(tag)!).map(([, name, value]) => [name!, value || '1'])
@@ -137,16 +139,9 @@ function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {
   return {
     stats_sinks: [...sinks, ...listIn(config, 'envoy_extra_stats_sinks_json')],
     stats_flush_interval: seconds(settings?.flushMs),
-    stats_config: listIn(config, 'envoy_stats_config_json')[0] ?? { stats_tags: [...tagsOfClusters, ...fixed] },
+    stats_config: listIn(config, 'envoy_stats_config_json')[0] ?? { stats_tags: [...statTags, ...fixed] },
   }
 }
-
-/** A cluster is `[PREFIX~][SUBSET.]SERVICE.default.PLACE.KIND.TRUST-DOMAIN`. Envoy takes the second group as the value, and removes the first from the name. */
-const tagsOfClusters = Object.entries({
-  service: String.raw`(?:[^.]*~)?(?:[^.]+\.)?([^.~]+)\.default\.[^.]+\.(?:internal|external)`,
-  datacenter: String.raw`[^ ]+\.default\.([^.]+)\.internal`,
-  peer: String.raw`[^ ]+\.default\.([^.]+)\.external`,
-}).map(([name, pattern]) => ({ tag_name: `consul.destination.${name}`, regex: String.raw`^cluster\.(${pattern}\.[^.]+\.consul\.)` }))
 
 /** The value is JSON text: one object, or several between commas. */
 function listIn(config: BootstrapFacts['config'], key: string): unknown[] {

@@ -120,9 +120,9 @@ export class EdgeTable {
   #tokensOf(jwt: readonly JwtRequirement[], groups: string[][]): Json {
     // Envoy replaces the headers with the claims only for the providers that it asks.
     const others = [...this.#plan.jwtProviders].filter(([name]) => !groups.flat().includes(name))
-    const asked = groups.flat().map(name => this.#plan.jwtProviders.get(name)?.forwarding?.header)
+    const asked = new Set(groups.flat().map(name => this.#plan.jwtProviders.get(name)?.forwarding?.header))
     const request_headers_to_remove = others.flatMap(([, { forwarding }]) =>
-      forwarding && !asked.includes(forwarding.header) ? [forwarding.header] : [],
+      forwarding && !asked.has(forwarding.header) ? [forwarding.header] : [],
     )
     if (jwt.length === 0) return { request_headers_to_remove }
     this.#demands.push(groups)

@@ -22,6 +22,7 @@ export function addByServerName(into: Configuration, self: Self, chains: Readonl
     filter_chains: [...chains].map(([name, make]) => ({ filter_chain_match: { server_names: [name] }, ...make() })),
     // It closes connections for other names.
     default_filter_chain: {},
+    access_log: refusalLogs(self),
   })
   for (const { name, ...place } of bindsOf(self))
     into.add('listener', listenerAt(name, place, {}).name, () => listenerAt(name, place, members()), [self, ...from])
@@ -59,6 +60,12 @@ export function httpManager(self: Self, stat_prefix: string, routes: string, fil
     access_log: logsOf(self),
     ...more,
   })
+}
+
+/** Those of a listener, for connections that no filter chain takes. */
+export function refusalLogs(self: Self): Json[] {
+  if (self.accessLogs?.disableListenerLogs) return []
+  return logsOf(self).map(each => Object.assign(each, { filter: { response_flag_filter: { flags: ['NR'] } } }))
 }
 
 function logsOf({ accessLogs }: Self): Json[] {

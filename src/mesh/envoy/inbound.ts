@@ -4,7 +4,7 @@ import type { Self } from '../snapshot.ts'
 import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
-import { httpManager } from './filters.ts'
+import { httpManager, refusalLogs } from './filters.ts'
 import { balanced, listenerAt } from './forms.ts'
 import { guarded, readOwn } from './own-json.ts'
 import { routeTable } from './routes.ts'
@@ -25,7 +25,12 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   // Its routes are sent in any case: an Envoy that refuses an operator's listener keeps the usual one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
   const usual = () =>
-    listenerAt('public_listener', self.listen, { filter_chains: [chain()], traffic_direction: 'INBOUND', ...balanced(isBalanced) })
+    listenerAt('public_listener', self.listen, {
+      filter_chains: [chain()],
+      traffic_direction: 'INBOUND',
+      access_log: refusalLogs(self),
+      ...balanced(isBalanced),
+    })
   const own = readOwn(into, 'envoy_public_listener_json', publicListenerJson, 'listener')
   if (own) into.add('listener', own['name'] as string, () => guarded(own, callers.guards()), callers.from)
   else if (publicListenerJson === undefined) into.add('listener', listenerAt('public_listener', self.listen, {}).name, usual, callers.from)

@@ -60,7 +60,7 @@ export class Called {
   }
 
   /** The routes of its router, in their order. */
-  branches(): { match: RouteMatch; destination: RouteDestination; action(settings: RouteDestination): Json }[] {
+  branches(): { match: RouteMatch; destination: RouteDestination; action: (settings: RouteDestination) => Json }[] {
     const start = this.#chain?.chain.startNode ?? ''
     const routes: { definition: Route; nextNode: string }[] = this.#chain?.chain.nodes[start]?.routes ?? [
       { definition: {}, nextNode: start },

@@ -117,7 +117,8 @@ export class Side {
     await this.addGateway()
     for (const name of ['web', ...names]) {
       await this.carrier.sidecar(name, async () => {
-        if (name === 'web') return this.upstreams.api
+        // An agent of ours opens the port of an upstream when the service is imported.
+        if (name === 'web' && this.name !== 'Envoys') return this.upstreams.api
         return ((await this.api('GET', `/v1/agent/service/${name}-sidecar-proxy`)).json as { Port: number }).Port
       })
     }

@@ -34,7 +34,7 @@ async function service(call: Call): Promise<Reply> {
   const changed = (reading: ReturnType<typeof read>) => hash === '' || reading.value?.hash !== hash
   const reading = await blockUntil(call, read, changed, waitMs)
   if (!reading.value) return text(`unknown service ID: ${call.rest}`, 404)
-  return json(await withEnvoyKeys(reading.value.wire as Registered, call), { 'X-Consul-Contenthash': reading.value.hash })
+  return json(await withEnvoyKeys(reading.value.wire, call), { 'X-Consul-Contenthash': reading.value.hash })
 }
 
 interface Registered {

@@ -137,6 +137,8 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
 
   await t.test('routes, splits and failover to a peer lose no request while they change', async t => {
     const failures = keepAsking(toShop)
+    const unhealthy = { ID: 'shop-2', Name: 'shop', Port: 9, Check: { TTL: '1h' }, Connect: { SidecarService: {} } }
+    await east.cluster.api('PUT', '/v1/agent/service/register', unhealthy)
     await inEast({ Kind: 'service-resolver', Name: 'far', Redirect: { Service: 'api', Peer: westName } })
     await inEast({
       Kind: 'service-resolver',
@@ -163,6 +165,9 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
     await until('it fails over', async () => (await ask(toShop)).seen?.app === 'api')
     await east.cluster.api('PUT', '/v1/agent/check/pass/shop')
     await until('it returns', async () => (await ask(toShop)).seen?.app === 'shop')
+    const answers = await Promise.all(Array.from({ length: 40 }, () => ask(toShop)))
+    t.same(new Set(answers.map(({ seen }) => seen?.app)), new Set(['shop']), 'one healthy instance of two gets all calls')
+    await east.cluster.api('PUT', '/v1/agent/service/deregister/shop-2')
     for (const name of ['service-router/shop', 'service-splitter/both', 'service-resolver/shop'])
       await east.cluster.api('DELETE', `/v1/config/${name}`)
     await until('the clusters are removed', async () => !(await call(envoys[3].admin, '/clusters')).text.includes('failover-target'))

@@ -109,8 +109,9 @@ export class Clusters {
   }
 }
 
+/** With the usual factor of 140, Envoy sends a share of the calls to the next failover target once 29 % of the endpoints are unhealthy. */
 export function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
-  return { cluster_name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }] }
+  return { cluster_name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }], policy: { overprovisioning_factor: 1_000_000 } }
 }
 
 export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number): Json {

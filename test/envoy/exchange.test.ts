@@ -79,13 +79,26 @@ t.test('routes wait for an answer only so long, and a client that does not read 
   ask('routes', { names: ['r'] })
   exchange.update(resources(first))
   client.reads = false
-  await clock.advance(exchangeLimits.stepMs + 1)
+  await clock.advance(exchangeLimits.warmingMs + 1)
   t.same(sent(), ['a@1', 'r@1'])
   for (let i = 2; i < 10; i++) exchange.update(resources({ ...first, routes: [`r@${i}`] }))
   exchange.resume()
   t.same(sent(), ['r@9'])
   const names = Array.from({ length: 2 * exchangeLimits.names + 1 }, (_, i) => String(i))
   t.throws(() => ask('endpoints', { names }), /may ask for/)
+})
+
+t.test('while a cluster warms slowly, only intentions go ahead of it', async t => {
+  const { exchange, clock, ask, accept, sent } = scene(true)
+  ask('cluster')
+  ask('routes', { names: ['r', 'inbound'] })
+  const all = resources({ ...first, routes: ['r@1', 'inbound@1'] })
+  all.routes.get('inbound')!.hasRules = true
+  exchange.update(all)
+  await clock.advance(exchangeLimits.stepMs + 1)
+  t.same(sent(), ['a@1', 'inbound@1'])
+  accept('cluster')
+  t.same(sent(), ['r@1'])
 })
 
 t.test('a cluster stays for as long as a replaced listener may use it', async t => {

@@ -176,7 +176,8 @@ const known = new WeakMap<Json, Versioned>()
 
 function versioned(type: ResourceType, name: string, json: Json): Versioned {
   const bytes = bytesOf(resourceTypes[type], json)
-  return { name, bytes, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
+  const hasRules = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).includes('.rbac.v3.')
+  return { name, bytes, hasRules, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
 }
 
 /** By their JSON, which has the name. All Envoys that call a service get the same bytes for a change of its health. */

@@ -14,6 +14,8 @@ export const exchangeLimits = {
   unanswered: 1000,
   /** Longest wait for the client's answer to one step. It withholds that while a cluster is warming, and new intentions must not wait for long. */
   stepMs: 2000,
+  /** The same for all that has no intentions. Calls fail on a route whose cluster is still warming, which Envoy allows 15 s. */
+  warmingMs: 20_000,
   /** Envoy serves the connections of a replaced listener for ten minutes, by the routes and clusters that they had. */
   drainMs: 660_000,
 } as const
@@ -139,19 +141,23 @@ export class Exchange {
     for (const { name } of this.#send('cluster', 'parts')) this.#subscriptions.get('endpoints')?.held.delete(name)
     this.#send('endpoints')
     if (this.#awaits('cluster')) return
+    if (this.#awaits('cluster', exchangeLimits.warmingMs)) {
+      for (const type of ['listener', 'routes'] as const) this.#send(type, 'rules')
+      return
+    }
     this.#send('cluster')
     this.#send('listener', 'removals')
     this.#send('routes')
     if (!this.#awaits('listener') && !this.#awaits('routes')) this.#send('cluster', 'removals')
   }
 
-  #awaits(type: ResourceType): boolean {
+  #awaits(type: ResourceType, patienceMs: number = exchangeLimits.stepMs): boolean {
     const { clock } = this.#options
     const subscription = this.#subscriptions.get(type)
     // An Envoy that connects while a cluster is warming asks for clusters only after that.
     const sinceMs =
       subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription && !this.asksForListenersFirst ? this.#beganMs! : -Infinity)
-    const leftMs = sinceMs + exchangeLimits.stepMs - clock.monotonicMs()
+    const leftMs = sinceMs + patienceMs - clock.monotonicMs()
     if (leftMs <= 0) return false
     this.#timer?.cancel()
     this.#timer = clock.after(leftMs + 1, () => this.#flush())
@@ -159,10 +165,10 @@ export class Exchange {
   }
 
   /**
-   * Returns the resources that have changed. `parts`: none that is composed, but in a first response. `removals`: these, too; the client itself drops
-   * what no cluster or listener refers to any more.
+   * Returns the resources that have changed. `parts`: none that is composed, but in a first response. `rules`: those with intentions.
+   * `removals`: those that are gone, too; the client itself drops what no cluster or listener refers to any more.
    */
-  #send(type: ResourceType, step?: 'parts' | 'removals'): Versioned[] {
+  #send(type: ResourceType, step?: 'parts' | 'rules' | 'removals'): Versioned[] {
     const subscription = this.#subscriptions.get(type)
     if (subscription === undefined) return []
     const { held, names, isWildcard } = subscription
@@ -172,6 +178,8 @@ export class Exchange {
       // Without an answer, a cluster that is gone would warm for 15 s and hold up the others.
       const resource = present.get(name) ?? (type === 'endpoints' && !held.has(name) ? this.#options.noEndpoints(name) : undefined)
       if (resource === undefined || held.get(name)?.version === resource.version) continue
+      // A first response with whole states removes what it lacks.
+      if (step === 'rules' && !resource.hasRules && (this.#options.isDelta || !subscription.isOwed)) continue
       if (step === 'parts' && resource.isComposed && !subscription.isOwed) continue
       if (type === 'listener' && held.has(name)) this.#replacedMs = this.#options.clock.monotonicMs()
       changed.push(resource)

@@ -31,6 +31,8 @@ export interface Versioned {
   bytes: Uint8Array
   /** A cluster that consists of others. It is used at once, even while those are warming. */
   isComposed?: boolean
+  /** A listener or route table with intentions. */
+  hasRules?: boolean
 }
 
 export interface DiscoveryResponse {

@@ -2,6 +2,7 @@
 import { once } from 'node:events'
 import { Agent, createServer } from 'node:http'
 import { createServer as createHttp2Server } from 'node:http2'
+import { get } from 'node:https'
 import type { AddressInfo, Server } from 'node:net'
 import t from 'tap'
 import { echo, upperCaseServer, type Seen } from '../edge/scene.ts'
@@ -127,6 +128,15 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
     }
     t.equal((await ask(toApi, '/v2/admin')).status, 403)
     t.equal((await ask(ownToApi, '/v2/admin')).status, 200)
+    // The app of an Envoy cannot forge the header, so this calls the gateway itself, with the certificate of web.
+    const leaf = (await east.cluster.api('GET', '/v1/agent/connect/ca/leaf/web')).json as any
+    const [imported] = (await east.cluster.api('GET', `/v1/health/connect/api?peer=${westName}`)).json as any[]
+    const asWeb = { cert: leaf.CertPEM, key: leaf.PrivateKeyPEM, servername: imported.Service.Connect.PeerMeta.SNI[0], rejectUnauthorized: false }
+    const headers = { 'x-forwarded-client-cert': `By=x;URI=${leaf.ServiceURI.replace(/web$/, 'job')}` }
+    for (const [path, status] of [['/v2/x', 200], ['/v2/admin', 403]] as const) {
+      const [answer] = await once(get({ host: '127.0.0.1', port: gateway, path, headers, agent: false, ...asWeb }), 'response')
+      t.equal(answer.resume().statusCode, status, `${path} with a forged caller`)
+    }
     const updates = () => envoys[0].count('listener_manager.listener_modified')
     const [before, failures] = [await updates(), keepAsking(toApi)]
     await west.cluster.api('DELETE', '/v1/config/service-router/api')

@@ -123,6 +123,9 @@ async function registrationOf(proxyId: string, { nodeName }: EnvoyFlags, client:
 async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentClient, context: CliContext): Promise<object> {
   const registered = await doing(`reading the proxy ${proxyId}`, registrationOf(proxyId, flags, client))
   if (!registered.Kind) throw new CliError(`${proxyId} is no sidecar and no gateway; for the sidecar of a service, give --sidecar-for`)
+  const kind = gatewayKindOf(flags)
+  if (kind !== undefined && registered.Kind !== `${kind}-gateway`)
+    throw new CliError(`${proxyId} is no ${kind} gateway, but a ${registered.Kind}; correct --gateway or --proxy-id`)
   // The token of a service may not read the agent.
   const self = await client.json<AgentSelf>('GET', '/v1/agent/self').catch(() => undefined)
   const [datacenter = ''] = self ? [self.Config.Datacenter] : await client.json<string[]>('GET', '/v1/catalog/datacenters')

@@ -33,7 +33,7 @@ export function agentPlace(
   flags: GrpcFlags,
   self: AgentSelf | undefined,
   client: AgentClient,
-  { env }: CliContext,
+  { env, stderr }: CliContext,
 ): { address: string; port: number; caPem?: string } {
   const given = flags.grpcAddr ?? env['CONSUL_GRPC_ADDR']
   const { url, tls } = client.endpoint
@@ -49,6 +49,10 @@ export function agentPlace(
     return place(host, port, given.startsWith('https:') || (!given.startsWith('http:') && Boolean(ownCa)))
   }
   const host = url.startsWith('unix:') ? '127.0.0.1' : new URL(url).hostname.replace(/^\[|\]$/g, '')
+  if (self === undefined)
+    stderr.write(
+      `The token may not ask the agent for its gRPC port, so ${ownCa ? '8503 with' : '8502 without'} TLS is assumed. If that is wrong, give --grpc-addr.\n`,
+    )
   const { Plaintext = -1, TLS = -1 } = self === undefined ? { Plaintext: ownCa ? -1 : 8502, TLS: 8503 } : (self.xDS?.Ports ?? {})
   if (TLS > 0 && (ownCa || (Plaintext < 0 && (tls?.caFile || tls?.caPath)))) return place(host, TLS, true)
   if (Plaintext < 0)

@@ -277,6 +277,8 @@ export type SnapshotLine = Resource | SyncMarker
 export const names = {
   /** Of an upstream that leads to a prepared query. Differs from the names of all services. */
   queried: (query: string) => `query ${query}`,
+  /** Undefined for an upstream that leads to a service. */
+  queryOf: (upstream: string) => (upstream.startsWith('query ') ? upstream.slice('query '.length) : undefined),
   upstream: (service: string, peer: string) => (peer === '' ? service : `${service}?peer=${peer}`),
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,

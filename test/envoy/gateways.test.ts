@@ -238,5 +238,15 @@ t.test('an ingress gateway reaches services behind a terminating gateway', { ski
   await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ ...link, SNI: 'other.example.com' }] })
   t.ok(await until('a server with another name is refused', async () => (await ask()).status === 503))
   t.same(await Promise.all(envoys.map(each => each.count('update_rejected'))), [0, 0])
+  await write(
+    { Kind: 'service-intentions', Name: 'db', Sources: [{ Name: 'entry', Action: 'allow' }] },
+    { Kind: 'terminating-gateway', Name: 'exit', Services: [{ Name: 'db' }] },
+  )
+  const crosses = async () => (await exchange(tcp, 'x').catch(() => '')) === 'X'
+  await until('bytes cross', crosses)
+  await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ Name: 'db', CAFile: '/no/such/file' }] })
+  t.ok(await until('a link with unusable files carries nothing in plain text', async () => !(await crosses())))
+  await cluster.api('PUT', '/v1/agent/service/deregister/entry')
+  t.ok(await until('the agent warns', async () => /this Envoy was deregistered/.test(cluster.agent.log())))
   t.match((await call(envoys[1].admin, '/listeners')).text, `default:127.0.0.1:${exit}`)
 })

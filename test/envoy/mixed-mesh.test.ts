@@ -131,9 +131,17 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
     // The app of an Envoy cannot forge the header, so this calls the gateway itself, with the certificate of web.
     const leaf = (await east.cluster.api('GET', '/v1/agent/connect/ca/leaf/web')).json as any
     const [imported] = (await east.cluster.api('GET', `/v1/health/connect/api?peer=${westName}`)).json as any[]
-    const asWeb = { cert: leaf.CertPEM, key: leaf.PrivateKeyPEM, servername: imported.Service.Connect.PeerMeta.SNI[0], rejectUnauthorized: false }
+    const asWeb = {
+      cert: leaf.CertPEM,
+      key: leaf.PrivateKeyPEM,
+      servername: imported.Service.Connect.PeerMeta.SNI[0],
+      rejectUnauthorized: false,
+    }
     const headers = { 'x-forwarded-client-cert': `By=x;URI=${leaf.ServiceURI.replace(/web$/, 'job')}` }
-    for (const [path, status] of [['/v2/x', 200], ['/v2/admin', 403]] as const) {
+    for (const [path, status] of [
+      ['/v2/x', 200],
+      ['/v2/admin', 403],
+    ] as const) {
       const [answer] = await once(get({ host: '127.0.0.1', port: gateway, path, headers, agent: false, ...asWeb }), 'response')
       t.equal(answer.resume().statusCode, status, `${path} with a forged caller`)
     }

@@ -3,7 +3,11 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
+import { surroundings } from '../../src/agent/xds/envoy-plan.ts'
 import { resourceTypes } from '../../src/mesh/envoy/forms.ts'
+import { translate } from '../../src/mesh/envoy/translate.ts'
+import { compile } from '../../src/mesh/plan.ts'
+import { Self } from '../../src/mesh/snapshot.ts'
 import { readJson } from '../../src/wire/envoy/messages.ts'
 import { echo, type Seen } from '../edge/scene.ts'
 import { at } from '../interop/envoy-static.ts'
@@ -33,6 +37,56 @@ t.test('what is not understood is passed on, or refused where the intentions dep
   t.throws(() => read('{"@type": "type.googleapis.com/envoy.api.v2.Listener"}'), /@type is not/)
   t.throws(() => read('[]'), /no object/)
   t.throws(() => read(`{"a":${'['.repeat(100)}${']'.repeat(100)}}`), /nested/)
+})
+
+t.test('the calls of upstreams do not mix, whatever their clusters are called', async t => {
+  const self = {
+    kind: 'sidecar',
+    proxyId: 'p',
+    service: 'web',
+    serviceId: '',
+    datacenter: 'dc1',
+    trustDomain: 't.consul',
+    spiffeId: '',
+    protocol: 'tcp',
+  }
+  const clustersOf = (names: Record<string, string | undefined>) => {
+    const clusterJson = (name: string) =>
+      JSON.stringify({ name, type: 'EDS', eds_cluster_config: { service_name: 'x', eds_config: { ads: {} } } })
+    const upstreams = Object.fromEntries(
+      Object.entries(names).map(([upstream, name]) => [upstream, name ? { clusterJson: clusterJson(name) } : {}]),
+    )
+    const place = { address: '127.0.0.1', port: 1 }
+    const values = [
+      ['self', 'p', Self.parse({ ...self, listen: place, app: place, defaultAction: 'deny', envoy: { upstreams } })],
+      ['roots', '@local', { trustDomain: 't.consul', peer: '', pems: [] }],
+      ...Object.keys(names).map(name => [
+        'upstream',
+        name,
+        {
+          service: name,
+          peer: '',
+          protocol: 'tcp',
+          listen: place,
+          sni: `${name}.sni`,
+          spiffeIds: [`spiffe://t.consul/${name}`],
+          endpoints: name,
+        },
+      ]),
+    ]
+    const plan = compile(
+      new Map(values.map(([kind, name, value]) => [`${kind as string}/${name as string}`, { kind, name, value, version: '1' }])) as never,
+    )!
+    const made = translate(plan, { leaf: { certPem: '', keyPem: '' }, linked: () => undefined, inline: () => undefined }, surroundings)
+    const clusters = new Map(made.all('cluster')) as Map<string, any>
+    return [...made.all('listener')].map(([, each]: any) => {
+      const { name, transport_socket, eds_cluster_config } = clusters.get(each.filter_chains[0].filters.at(-1).typed_config.cluster)
+      return [name, transport_socket?.typed_config.sni, eds_cluster_config?.service_name].filter(Boolean).join(' ')
+    })
+  }
+  t.same(clustersOf({ a: 'tuned', b: 'tuned', c: 'local_app' }), ['local_app', 'tuned a.sni', 'b~tuned b.sni', 'c~local_app c.sni'])
+  t.same(clustersOf({ a: 'b.sni', b: undefined }), ['local_app', 'b.sni a.sni', 'b~b.sni b.sni'])
+  t.same(clustersOf({ 'query q': undefined }), ['local_app', 'q.default.dc1.query.t.consul query q.sni'])
 })
 
 t.test('they get the TLS of the mesh and the intentions', { skip }, async t => {
@@ -105,7 +159,10 @@ t.test('they get the TLS of the mesh and the intentions', { skip }, async t => {
   const problems = async () =>
     /isthmus_xds_problems\{proxy="api-proxy".*\} (\d+)/.exec((await cluster.api('GET', '/v1/agent/metrics?format=prometheus')).text)?.[1]
   await registerApi(listener('public', Port, { name: 'x', typed_config: of('filters.network.none.v3.None') }))
-  t.equal(await until('the refusal is counted', problems), '1')
+  t.ok(await until('the refusal is counted', problems))
+  t.equal(await status(), 200, 'the former listener stays')
+  await intend({ Action: 'deny' })
+  t.ok(await until('it gets the new intentions', async () => (await status()) === 0))
   await registerApi(listener('public', Port, tcpProxy('mine')))
   await until('it is not counted any more', async () => (await problems()) === undefined)
   t.match((await registerApi('{')).headers['x-isthmus-note'], /must be JSON/)

@@ -3,6 +3,7 @@
  * each change of the catalog, so that it follows failures at once.
  */
 import { chosenBy, failoverTargets, findQuery } from '../catalog/queries.ts'
+import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { PreparedQuery } from '../../mesh/prepared-query.ts'
 import { internalSni } from '../../mesh/sni.ts'
@@ -18,7 +19,7 @@ type Target = Pick<UpstreamResource, 'service' | 'peer' | 'sni' | 'spiffeIds' | 
 export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const query = findQuery(builder.read(context.tables.preparedQueries()), upstream.destinationName)
-  const found = query && firstTarget(query, dialled, builder, context)
+  const found = query && (firstTarget(query, dialled, builder, context) ?? lastResort(query, dialled, builder, context))
   // Without a result, the app gets an error.
   const target = found ?? localTarget(query?.service.service ?? upstream.destinationName, '', context)
   const protocol = upstream.config?.['protocol']
@@ -51,6 +52,20 @@ function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBu
     return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
   }
   return undefined
+}
+
+/** Instances whose agent is away may still serve, as for any upstream (endpoints.ts). They count only if the query finds no other. */
+function lastResort(query: PreparedQuery, { upstream }: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
+  const { service, peer } = query.service
+  const instances = peer === '' ? builder.read(context.tables.connectInstances(service)) : []
+  const chosen = chosenBy(
+    query,
+    instances.map(each => ({ ...each, checks: each.checks.filter(check => !isOfLostAgent(check, false)) })),
+  )
+  if (chosen.length === 0) return undefined
+  const endpoints = names.queried(upstream.destinationName)
+  builder.add('endpoints', endpoints, lanEndpoints(chosen))
+  return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
 }
 
 function localTarget(service: string, endpoints: string, { datacenter, ca: { trustDomain } }: SnapshotContext): Target {

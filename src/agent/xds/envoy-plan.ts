@@ -13,7 +13,6 @@ import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
 import { takeNewEndpoints, type Compiled } from '../../mesh/envoy/new-endpoints.ts'
 import { translate } from '../../mesh/envoy/translate.ts'
 import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
-import type { Self } from '../../mesh/snapshot.ts'
 import type { AgentClient } from '../../proxy/control/agent-client.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
@@ -21,6 +20,7 @@ import { bytesOf, readJson } from '../../wire/envoy/messages.ts'
 import { parseKeySet } from '../../wire/tokens.ts'
 import type { Resources } from './exchange.ts'
 import { Keyring } from './keyring.ts'
+import { RefusedSettings } from './refused-settings.ts'
 
 export interface EnvoyPlanOptions {
   agent: AgentClient
@@ -57,12 +57,11 @@ export class EnvoyPlan {
   #configuration: Configuration | undefined
   /** What the configuration of an Envoy was made from, and its bytes. */
   #translated: (Compiled & { resources: Resources }) | undefined
-  /** The settings for access logs with which the Envoy has refused a listener, as text. */
-  #refusedLogs: string | undefined
-  #withoutLogs: { of: Self; self: Self } | undefined
+  readonly #refused: RefusedSettings
 
   constructor(options: EnvoyPlanOptions) {
     const { agent, proxyId, logger } = (this.#options = options)
+    this.#refused = new RefusedSettings(logger)
     // The certificates of a terminating gateway arrive together.
     const onChange = () => void (this.#soon ??= setImmediate(() => this.#translate()))
     if (options.grpcProviders === undefined) this.#keyring = new Keyring({ agent, proxyId, logger, onChange })
@@ -79,25 +78,16 @@ export class EnvoyPlan {
     this.#snapshots.start()
   }
 
-  /** Settings that could not be used. */
+  /** Settings that could not be used, and the lack of a registration. */
   get problems(): number {
-    return this.#configuration?.problems.size ?? 0
+    const self = this.#plan?.self
+    return (
+      (this.#configuration?.problems.size ?? 0) + Number(self !== undefined && (self.deregistered || this.#refused.usable(self) !== self))
+    )
   }
 
-  /** A listener has the intentions for TCP. So it is sent again without what only the Envoy can check: the format and the file of its access log. */
-  listenerRefused(error: string): void {
-    const logs = this.#plan?.self.accessLogs
-    if (
-      logs === undefined ||
-      this.#refusedLogs === JSON.stringify(logs) ||
-      /^[^\n]*(?:cannot bind|duplicate address)[^\n]*\n?$/.test(error)
-    )
-      return
-    this.#refusedLogs = JSON.stringify(logs)
-    this.#options.logger.warn(
-      'this Envoy gets no access log until AccessLogs changes or it connects again, because it has refused a listener',
-    )
-    this.#translate()
+  listenersAnswered(error: string | undefined): void {
+    if (this.#plan && this.#refused.answered(this.#plan.self, error)) this.#translate()
   }
 
   close(): void {
@@ -118,14 +108,12 @@ export class EnvoyPlan {
     if (problems.length > 0 && problems.join() !== before?.problems.join()) logger.warn({ problems }, 'ignored invalid parts of a snapshot')
     if (self.missingRules !== undefined && self.missingRules !== before?.self.missingRules)
       logger.warn({ rules: self.missingRules }, 'the token of this Envoy lacks rules, so it cannot call some services')
+    if (self.deregistered && !before?.self.deregistered)
+      logger.warn(
+        'this Envoy was deregistered; it keeps its ports, routes and intentions, and gets no changes: register it again, or stop it',
+      )
     this.#keyring?.follow(plan)
     this.#translate(true)
-  }
-
-  #usable(self: Self): Self {
-    if (self.accessLogs === undefined || JSON.stringify(self.accessLogs) !== this.#refusedLogs) return self
-    if (this.#withoutLogs?.of !== self) this.#withoutLogs = { of: self, self: { ...self, accessLogs: undefined } }
-    return this.#withoutLogs.self
   }
 
   /** `isForPlan`: nothing but the plan has changed, unless another translation is due. */
@@ -164,7 +152,7 @@ export class EnvoyPlan {
     const { grpcProviders } = this.#options
     if (grpcProviders && plan.kind === 'sidecar') return translateForGrpc(plan, grpcProviders, surroundings, this.#configuration)
     const keys = this.#keyring?.keys
-    return keys && translate({ ...plan, self: this.#usable(plan.self) }, keys, surroundings, this.#configuration)
+    return keys && translate({ ...plan, self: this.#refused.usable(plan.self) }, keys, surroundings, this.#configuration)
   }
 }
 

@@ -113,10 +113,10 @@ export class EnvoyStream {
         facts,
         'an Envoy has refused a part of its configuration, and goes on with the former one, which may have older intentions',
       )
-      if (type === 'listener') this.#proxy!.plan.listenerRefused(facts.error)
-      return
     }
-    if (type !== 'listener' || this.#isServing) return
+    if (type !== 'listener') return
+    this.#proxy!.plan.listenersAnswered(error)
+    if (error !== undefined || this.#isServing) return
     this.#isServing = true
     // Its checks run now. If this fails, they run at their next interval.
     this.#proxy!.agent.put(internalApi.serving(this.#proxy!.proxyId), {}, this.#abort.signal).catch(() => {})

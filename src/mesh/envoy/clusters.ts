@@ -1,7 +1,7 @@
 /** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
 import type { UpstreamPlan } from '../plan.ts'
 import { isHttp2 } from '../protocol.ts'
-import type { Endpoint, Self, UpstreamResource } from '../snapshot.ts'
+import { names, type Endpoint, type Self, type UpstreamResource } from '../snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
 import { readOwn } from './own-json.ts'
@@ -17,6 +17,8 @@ const speaksHttp2 = {
 }
 
 export class Clusters {
+  /** The upstreams whose own cluster has got another name, because that one is taken. */
+  readonly renamed = new Set<string>()
   readonly #into: Configuration
   readonly #self: Self
   readonly #prefix: string
@@ -61,7 +63,12 @@ export class Clusters {
 
   /** A service behind a terminating gateway. `from` has all that its TLS depends on. */
   outside(resource: UpstreamResource, endpoints: readonly Endpoint[], transport_socket: Json | undefined, from: unknown): string {
-    return this.#withEndpoints(resource.sni, endpoints, () => ({ ...meshCluster(resource, ''), transport_socket }), [resource, from])
+    // An Envoy that refuses the files must not go on with the former cluster, without TLS.
+    const name = transport_socket ? `tls~${resource.sni}` : resource.sni
+    return this.#withEndpoints(name, endpoints, () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket }), [
+      resource,
+      from,
+    ])
   }
 
   /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
@@ -69,11 +76,15 @@ export class Clusters {
     const text = resource.listen && this.#self.envoy?.upstreams?.[upstream]?.clusterJson
     const own = readOwn(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
     if (own === undefined) return undefined
-    const name = own['name'] as string
-    const make = () => ({ ...own, transport_socket: meshCluster(resource, trustDomain, this.#self.outgoingTls)['transport_socket'] })
-    this.#into.add('cluster', name, make, [this.#self, resource])
-    const asked = (own['eds_cluster_config'] as { service_name?: string } | undefined)?.service_name ?? name
-    this.#into.add('endpoints', asked, () => assignment(asked, endpoints), [endpoints])
+    // One text may be that of several upstreams, whose calls must not mix.
+    const wanted = own['name'] as string
+    const name = this.#into.has('cluster', wanted) ? `${upstream}~${wanted}` : wanted
+    if (name !== wanted) this.renamed.add(upstream)
+    const source = own['eds_cluster_config'] as { eds_config?: { ads?: object } } | undefined
+    const eds_cluster_config = source?.eds_config?.ads ? { ...source, service_name: undefined } : source
+    const tls = () => meshCluster(resource, trustDomain, this.#self.outgoingTls)['transport_socket']
+    this.#into.add('cluster', name, () => ({ ...own, name, eds_cluster_config, transport_socket: tls() }), [this.#self, resource])
+    this.#into.add('endpoints', name, () => assignment(name, endpoints), [endpoints])
     return name
   }
 
@@ -81,7 +92,11 @@ export class Clusters {
   #nameOf(targets: readonly UpstreamPlan[]): string {
     const { name: own, resource, trustDomain } = targets[0]!
     const { service, peer, sni } = resource
-    const usual = this.#prefix + (peer === '' ? sni : `${service}.default.${peer}.external.${trustDomain}`)
+    const query = names.queryOf(own)
+    const ofService = peer === '' ? sni : `${service}.default.${peer}.external.${trustDomain}`
+    const usual =
+      this.#prefix + (query === undefined ? ofService : `${query}.default.${this.#self.datacenter}.query.${this.#self.trustDomain}`)
+    if (!this.#owners.has(usual) && this.#into.has('cluster', usual)) return `${own}~${usual}`
     const owner = this.#owners.get(usual) ?? targets
     this.#owners.set(usual, owner)
     return owner === targets || settingsOf(owner) === settingsOf(targets) ? usual : `${own}~${usual}`

@@ -38,6 +38,10 @@ export class Configuration {
     this.#made.get(type)!.set(name, isSame ? known : { from: from ?? [{}], json: make() })
   }
 
+  has(type: ResourceType, name: string): boolean {
+    return this.#made.get(type)?.has(name) === true
+  }
+
   /** For a resource that is cheap to make, and depends on much. */
   put(type: ResourceType, json: Json): void {
     this.add(type, json['name'] as string, () => json, [JSON.stringify(json)])

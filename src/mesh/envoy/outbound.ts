@@ -1,6 +1,7 @@
 /** The listeners at which the app of an Envoy calls its upstreams. */
 import type { SidecarPlan } from '../plan.ts'
 import { isHttpLike } from '../protocol.ts'
+import { names } from '../snapshot.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
@@ -16,23 +17,45 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     const { listen } = resource
     if (listen === undefined) continue
     const { listenerJson, clusterJson, isBalanced } = self.envoy?.upstreams?.[name] ?? {}
-    if (clusterJson !== undefined && plan.chains.has(name))
-      into.problems.add(`envoy_cluster_json of ${name} is ignored, because a router, splitter or failover leads to several clusters`)
+    const isChain = plan.chains.has(name)
+    if (isChain && (clusterJson ?? listenerJson) !== undefined)
+      into.problems.add(
+        `the own listener and cluster of ${name} are ignored, because a router, splitter or failover leads to several clusters`,
+      )
     const called = new Called(name, plan, clusters)
     const cluster = isHttpLike(called.protocol) ? undefined : called.cluster()
     if (cluster === undefined) into.put('routes', routeTable(name, called.routes()))
-    if (listenerJson !== undefined) {
-      const own = readOwn(into, `envoy_listener_json of ${name}`, listenerJson, 'listener')
-      if (own) into.add('listener', own['name'] as string, () => own, [listenerJson])
+    if (listenerJson !== undefined && !isChain) {
+      addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
       continue
     }
+    const { id, stats } = namesOf(name, self.datacenter)
     const make = () => {
-      const [service, peer] = name.split('?peer=') as [string, string?]
-      const stats =
-        peer === undefined ? `upstream.${service}.default.default.${self.datacenter}` : `upstream_peered.${service}.default.${peer}`
       const filters = [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
-      return listenerAt(name, listen, { filter_chains: [{ filters }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
+      return listenerAt(id, listen, { filter_chains: [{ filters }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
     }
-    into.add('listener', listenerAt(name, listen, {}).name, make, [self, resource, cluster])
+    into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster])
+  }
+}
+
+/** With a renamed cluster, the listener would lead to the one of another upstream. */
+function addOwnListener(into: Configuration, upstream: string, text: string, hasRenamedCluster: boolean): void {
+  const key = `envoy_listener_json of ${upstream}`
+  const own = readOwn(into, key, text, 'listener')
+  if (own === undefined) return
+  const name = own['name'] as string
+  if (hasRenamedCluster || into.has('listener', name))
+    into.problems.add(`${key} is left out, because its name or that of its cluster is taken`)
+  else into.add('listener', name, () => own, [text])
+}
+
+/** Those of the listener and of its metrics, as in Consul. */
+function namesOf(upstream: string, datacenter: string): { id: string; stats: string } {
+  const query = names.queryOf(upstream)
+  if (query !== undefined) return { id: `prepared_query:${query}`, stats: `upstream.prepared_query_${query}` }
+  const [service, peer] = upstream.split('?peer=') as [string, string?]
+  return {
+    id: upstream,
+    stats: peer === undefined ? `upstream.${service}.default.default.${datacenter}` : `upstream_peered.${service}.default.${peer}`,
   }
 }

@@ -6,6 +6,9 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Configuration } from './configuration.ts'
 import { resourceTypes, type Json } from './forms.ts'
 
+/** Stands for a text that an Envoy has refused. No setting is empty. */
+export const refusedText = ''
+
 const managerType = 'envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager'
 
 /** Undefined for a text that is not set, or cannot be read; the latter is added to the problems. */
@@ -17,6 +20,7 @@ export function readOwn(
 ): Json | undefined {
   if (text === undefined) return undefined
   try {
+    if (text === refusedText) throw new Error('Envoy has refused it')
     const json = into.around.read(type === 'tracing' ? `${managerType}.Tracing` : resourceTypes[type], text)
     if (type !== 'tracing' && !json['name']) throw new Error('it has no name')
     return json

@@ -16,12 +16,16 @@ function tagsOf(family: string, before: string, pattern: string): { tag_name: st
 
 const part = '[^.~]+'
 const target = String.raw`(?:[^.]*~)?<target>(?:<service_subset>${part}</service_subset>\.)?<service>${part}</service>\.<namespace>default</namespace>`
-const place = String.raw`\.${part}</target>\.<routing_type>(?:in|ex)ternal</routing_type>\.<trust_domain>${part}</trust_domain>`
+const place = String.raw`\.${part}</target>\.<routing_type>internal|external|query</routing_type>\.<trust_domain>${part}</trust_domain>`
 const anyService = String.raw`(?:[^.]+\.){1,2}default\.`
 
 export const statTags = [
   ...tagsOf('destination', String.raw`cluster\.`, String.raw`<full_target>${target}${place}</full_target>\.consul\.`),
-  ...tagsOf('destination', String.raw`cluster\.`, String.raw`${anyService}<datacenter>${part}</datacenter>\.internal\.${part}\.consul\.`),
+  ...tagsOf(
+    'destination',
+    String.raw`cluster\.`,
+    String.raw`${anyService}<datacenter>${part}</datacenter>\.(?:internal|query)\.${part}\.consul\.`,
+  ),
   ...tagsOf('destination', String.raw`cluster\.`, String.raw`${anyService}<peer>${part}</peer>\.external\.${part}\.consul\.`),
   ...tagsOf(
     'upstream',

@@ -3,6 +3,8 @@ import t from 'tap'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { compile, resourceKey } from '../../../src/mesh/plan.ts'
+import { livenessCheck, livenessId } from '../../../src/agent/catalog/liveness-check.ts'
+import { HealthCheck } from '../../../src/mesh/check.ts'
 import { PreparedQuery } from '../../../src/mesh/prepared-query.ts'
 import { externalSni, internalSni } from '../../../src/mesh/sni.ts'
 import type { Resource } from '../../../src/mesh/snapshot.ts'
@@ -299,6 +301,11 @@ t.test('an upstream that leads to a prepared query follows its result, and fails
   t.match(found(), { service: 'api', peer: '', sni: internalSni('api', 'dc1', own), spiffeIds: [serviceId(own, 'dc1', 'api')] })
   t.match(valuesOf(resources(), 'endpoints')[found().endpoints], { endpoints: [{ port: 21_005, healthy: true }] })
   t.same(compile(new Map(resources().map(each => [resourceKey(each), each])))?.problems, [])
+  const node = valuesOf(resources(), 'endpoints')[found().endpoints]!.endpoints[0]!.id.split('/')[0]!
+  await world.put(keys.check(node, livenessId), HealthCheck.parse({ node, ...livenessCheck(false) }))
+  t.match(found(), { peer: 'east' }, 'an instance whose agent is away comes after those of the peer')
+  await world.importedInstances('east', 'api', ['critical'])
+  t.match(valuesOf(resources(), 'endpoints')[found().endpoints], { endpoints: [{ port: 21_005, healthy: true }] }, 'and before none')
 })
 
 t.test('a peer that names nothing to verify is not dialled', async t => {

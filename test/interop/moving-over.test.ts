@@ -1,4 +1,4 @@
-/** The script of "Moving over" in docs/consul.md, as it stands there: from a real Consul, once more to catch up, and back. CONSUL_BIN names the binary. */
+/** copy.sh of docs/move-from-consul.md, as it stands there: from a real Consul, once more to catch up, and back. CONSUL_BIN names the binary. */
 import { execFile, spawnSync } from 'node:child_process'
 import { generateKeyPairSync, randomUUID, sign } from 'node:crypto'
 import { readFileSync } from 'node:fs'
@@ -15,13 +15,13 @@ interface Side {
 
 t.setTimeout(300_000)
 
-const script = /```sh\n(set -euo pipefail\n[^]*?)```/.exec(readFileSync('docs/consul.md', 'utf8'))![1]!
+const script = /```sh\n(# copy.sh\n[^]*?)```/.exec(readFileSync('docs/move-from-consul.md', 'utf8'))![1]!
 const skip = !consulBin ? 'CONSUL_BIN is not set' : spawnSync('jq', ['--version']).error ? 'jq is not installed' : false
 
 function copy(from: Side, to: Side): Promise<{ code: unknown; stderr: string }> {
   const programs = `consul() { "${consulBin}" "$@"; }\nisthmus() { "${process.execPath}" "${cliPath}" "$@"; }\n`
   const [OLD, NEW] = [from, to].map(({ port }) => `http://127.0.0.1:${port}`)
-  const env = { ...process.env, OLD, NEW, OLD_TOKEN: from.token, ISTHMUS_HTTP_TOKEN: to.token }
+  const env = { ...process.env, OLD, NEW, OLD_TOKEN: from.token, NEW_TOKEN: to.token }
   return new Promise(resolve =>
     execFile('bash', ['-c', programs + script], { env }, (error, _, stderr) => resolve({ code: error?.code ?? 0, stderr })),
   )

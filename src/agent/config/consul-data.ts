@@ -21,6 +21,6 @@ export function judgeConsulData(dataDir: string | undefined, role: Role = 'serve
     return `${what}, which are not read: services and checks that were registered over the API must be registered again`
   throw new MeshError(
     'unsupported',
-    `${what}, which isthmus cannot read: it would start as an empty cluster. Set another data_dir, then move the data: keys with "consul kv export" and "isthmus kv import", services from their files; "Moving over" in docs/consul.md has the rest`,
+    `${what}, which isthmus cannot read: it would start as an empty cluster. Set another data_dir, then move the data: keys with "consul kv export" and "isthmus kv import", services from their files; docs/move-from-consul.md has the rest`,
   )
 }

@@ -3,6 +3,7 @@ import { existsSync, readFileSync } from 'node:fs'
 import { createFileRegistry, fromBinary, fromJson, toBinary, toJson, type DescMessage, type JsonValue } from '@bufbuild/protobuf'
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt'
 import { MeshError } from '../../lib/errors.ts'
+import { isObject } from '../../lib/shape.ts'
 
 function readRegistry() {
   // From the bundled program, and from this file in the library.
@@ -40,7 +41,6 @@ export function readJson(typeName: string, text: string): JsonValue {
   return jsonOf(typeName, bytesOf(typeName, withKnownTypes(members, 0) as object))
 }
 
-const isObject = (value: unknown): value is Record<string, unknown> => typeof value === 'object' && value !== null && !Array.isArray(value)
 const maxDepth = 50
 
 function withKnownTypes(value: unknown, depth: number): unknown {

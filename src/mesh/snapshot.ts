@@ -28,6 +28,8 @@ export const Self = z.object({
   service: z.string(),
   serviceId: z.string(),
   datacenter: z.string(),
+  /** Absent in the default partition. */
+  partition: z.string().optional(),
   trustDomain: z.string(),
   /** The cluster stores nothing, so each start of its agent has another trust domain. */
   isTemporary: z.boolean().optional(),
@@ -53,6 +55,8 @@ export const Self = z.object({
   reportsDefaultCalls: z.boolean().optional(),
   /** Peers whose identities may connect: those to which this service is exported. */
   inboundPeers: z.array(z.string()).default([]),
+  /** Likewise, other partitions of this cluster. Absent for none. Their callers are denied by default, too. */
+  inboundPartitions: z.array(z.string()).optional(),
   /**
    * Stands for where the gateway leads the exported names that concern this service; absent if it passes them all on to any instance. When it changes, peers
    * are asked to connect again.
@@ -98,7 +102,10 @@ export const Roots = z.object({
 })
 export type Roots = z.infer<typeof Roots>
 
-/** All intentions for this service and for `*`, by descending precedence. Resource name: the service. */
+/**
+ * All intentions for this service and for `*`, by descending precedence. Resource name: the service. A source in another partition has
+ * `names.partitionSource` as its peer, so that a proxy that knows no partitions never takes it for a local one.
+ */
 export const Intentions = z.object({
   sources: z.array(
     IntentionSource.extend({
@@ -124,6 +131,8 @@ export const UpstreamResource = z.object({
   service: z.string(),
   /** Local name of the peer; empty for the local cluster. */
   peer: z.string(),
+  /** Set for a service in another partition of this cluster. */
+  partition: z.string().optional(),
   protocol: z.string(),
   /** Absent if no app dials it directly: for targets of chains, and at gateways. */
   listen: listen.optional(),
@@ -188,6 +197,8 @@ export const SniRoute = z.object({
   sni: z.string(),
   service: z.string(),
   peer: z.string(),
+  /** Set, with an empty `peer`, for a service that is `imported` from this partition of the cluster; `*` for one that is `exported` to others. */
+  partition: z.string().optional(),
   endpoints: z.string(),
   /** `exported` only: terminate TLS here, and route requests by the upstream or chain of this name. If absent, bytes pass through. */
   upstream: z.string().optional(),
@@ -280,6 +291,10 @@ export const names = {
   /** Undefined for an upstream that leads to a service. */
   queryOf: (upstream: string) => (upstream.startsWith('query ') ? upstream.slice('query '.length) : undefined),
   upstream: (service: string, peer: string) => (peer === '' ? service : `${service}?peer=${peer}`),
+  /** Of a service in another partition. */
+  inPartition: (service: string, partition: string) => `${service}?partition=${partition}`,
+  /** Cannot be the name of a peer. */
+  partitionSource: (partition: string) => `partition:${partition}`,
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
   /** Cannot be the name of a peer. */

@@ -1,15 +1,17 @@
 /** Server names (SNI) of the mesh. The trust domain is that of the cluster that owns the service. */
 
 import { nameKey } from './service-name.ts'
+import { defaultPartition } from './partition-name.ts'
 
 /** A service within its own cluster. */
-export function internalSni(service: string, datacenter: string, trustDomain: string): string {
-  return `${service}.default.${datacenter}.internal.${trustDomain}`
+export function internalSni(service: string, datacenter: string, trustDomain: string, partition = defaultPartition): string {
+  if (partition === defaultPartition) return `${service}.default.${datacenter}.internal.${trustDomain}`
+  return `${service}.default.${partition}.${datacenter}.internal-v1.${trustDomain}`
 }
 
 /** A service exported to a peer. `peer` is the EXPORTER's name for the importer, so importers cannot compute this. */
-export function externalSni(service: string, peer: string, trustDomain: string): string {
-  return `${service}.default.default.${peer}.external.${trustDomain}`
+export function externalSni(service: string, peer: string, trustDomain: string, partition = defaultPartition): string {
+  return `${service}.default.${partition}.${peer}.external.${trustDomain}`
 }
 
 /** The peering server of a cluster: the SNI that a dialer sends, and the DNS name in the server's certificate. */

@@ -1,39 +1,44 @@
 /**
- * SPIFFE ids in Consul's forms. They are parsed without percent-decoding first, and compared as exact text, never as patterns. Partitions
- * occur only in ids of peers.
+ * SPIFFE ids in Consul's forms. They are parsed without percent-decoding first, and compared as exact text, never as patterns. The default
+ * partition is never written.
  */
+import { defaultPartition } from './partition-name.ts'
 
 export type Identity =
   | { kind: 'service'; trustDomain: string; partition: string; namespace: string; datacenter: string; service: string }
   | { kind: 'mesh-gateway'; trustDomain: string; partition: string; datacenter: string }
   | { kind: 'server'; trustDomain: string; datacenter: string }
   /** The agent of a node that joined the cluster. */
-  | { kind: 'node'; trustDomain: string; datacenter: string; id: string }
+  | { kind: 'node'; trustDomain: string; partition: string; datacenter: string; id: string }
 
-export function serviceId(trustDomain: string, datacenter: string, service: string): string {
-  return `spiffe://${trustDomain}/ns/default/dc/${encodeURIComponent(datacenter)}/svc/${encodeURIComponent(service)}`
+export function serviceId(trustDomain: string, datacenter: string, service: string, partition = defaultPartition): string {
+  return `${inPartition(trustDomain, partition)}/ns/default/dc/${encodeURIComponent(datacenter)}/svc/${encodeURIComponent(service)}`
 }
 
-export function meshGatewayId(trustDomain: string, datacenter: string): string {
-  return `spiffe://${trustDomain}/gateway/mesh/dc/${encodeURIComponent(datacenter)}`
+export function meshGatewayId(trustDomain: string, datacenter: string, partition = defaultPartition): string {
+  return `${inPartition(trustDomain, partition)}/gateway/mesh/dc/${encodeURIComponent(datacenter)}`
 }
 
 export function serverId(trustDomain: string, datacenter: string): string {
   return `spiffe://${trustDomain}/agent/server/dc/${encodeURIComponent(datacenter)}`
 }
 
-export function nodeId(trustDomain: string, datacenter: string, id: string): string {
-  return `spiffe://${trustDomain}/agent/client/dc/${encodeURIComponent(datacenter)}/id/${encodeURIComponent(id)}`
+export function nodeId(trustDomain: string, datacenter: string, id: string, partition = defaultPartition): string {
+  return `${inPartition(trustDomain, partition)}/agent/client/dc/${encodeURIComponent(datacenter)}/id/${encodeURIComponent(id)}`
 }
 
 export function signingId(trustDomain: string): string {
   return `spiffe://${trustDomain}`
 }
 
+function inPartition(trustDomain: string, partition: string): string {
+  return `spiffe://${trustDomain}${partition === defaultPartition ? '' : `/ap/${encodeURIComponent(partition)}`}`
+}
+
 const servicePath = /^(?:\/ap\/([^/]+))?\/ns\/([^/]+)\/dc\/([^/]+)\/svc\/([^/]+)$/
 const gatewayPath = /^(?:\/ap\/([^/]+))?\/gateway\/mesh\/dc\/([^/]+)$/
 const serverPath = /^\/agent\/server\/dc\/([^/]+)$/
-const nodePath = /^\/agent\/client\/dc\/([^/]+)\/id\/([^/]+)$/
+const nodePath = /^(?:\/ap\/([^/]+))?\/agent\/client\/dc\/([^/]+)\/id\/([^/]+)$/
 
 /** The trust domain of a SPIFFE URI; undefined if it is none. Upper case is refused, as by Envoy. */
 export function trustDomainOf(uri: string): string | undefined {
@@ -69,7 +74,10 @@ export function parseSpiffeId(uri: string): Identity | undefined {
     const server = serverPath.exec(path)
     if (server) return { kind: 'server', trustDomain, datacenter: decodeURIComponent(server[1]!) }
     const node = nodePath.exec(path)
-    if (node) return { kind: 'node', trustDomain, datacenter: decodeURIComponent(node[1]!), id: decodeURIComponent(node[2]!) }
+    if (node && node[1] !== 'default') {
+      const [partition, datacenter, id] = [node[1] ?? 'default', node[2]!, node[3]!].map(decodeURIComponent) as [string, string, string]
+      return { kind: 'node', trustDomain, partition, datacenter, id }
+    }
   } catch {
     // An invalid percent escape: not an id.
   }

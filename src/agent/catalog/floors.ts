@@ -8,6 +8,7 @@ import type { NodeService } from '../../mesh/service.ts'
 import { baseFloor, floorPrefix, floorValue, type Compare, type FloorRule, type Op, type ValueChange } from '../store/store.ts'
 import { meshTarget } from './instances-table.ts'
 import { keys } from './keys.ts'
+import { placeOf, storedKey } from '../store/partition-store.ts'
 
 export { baseFloor }
 
@@ -16,7 +17,23 @@ type StoredCheck = { serviceId: string }
 
 const decoder = new TextDecoder()
 
+/** The floors of a partition have its prefix in their names, like its keys. */
 export const catalogFloors: FloorRule = {
+  raisedBy(change, read) {
+    const place = placeOf(change.key)
+    if (!place) return withinPartition.raisedBy(change, read)
+    const stored = (key: string) => storedKey(place.partition, key)
+    return withinPartition.raisedBy({ ...change, key: place.key }, key => read(stored(key))).map(stored)
+  },
+  raisedByPrefix(prefix) {
+    const place = placeOf(prefix)
+    if (!place) return withinPartition.raisedByPrefix(prefix)
+    if (place.key === '' || place.key === floorPrefix) return []
+    return withinPartition.raisedByPrefix(place.key)?.map(name => storedKey(place.partition, name))
+  },
+}
+
+const withinPartition: FloorRule = {
   raisedBy(change, read) {
     try {
       return raisedBy(change, read)
@@ -61,7 +78,7 @@ function raisedBy(change: ValueChange, read: Read): readonly string[] {
 }
 
 /** Kinds of records with one topic for all of them, which has their name. */
-const listed: ReadonlySet<string> = new Set(['session', 'query', 'peering', 'trust-bundle', 'virtual-ip', 'member'])
+const listed: ReadonlySet<string> = new Set(['session', 'query', 'peering', 'trust-bundle', 'virtual-ip', 'member', 'partitions'])
 const aclTables: ReadonlySet<string> = new Set(['token', 'policy', 'role', 'auth-method', 'binding-rule', 'bootstrap', 'mode'])
 
 function nameOf(part: string): string {

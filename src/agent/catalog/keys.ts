@@ -2,11 +2,11 @@
  * The key layout of the store, defined only here. Values are UTF-8 JSON of the types in mesh/, without their indexes (the revisions of the
  * entry). Path parts are percent-encoded, so that a name cannot forge a key.
  *
- * All records belong to the admin partition `default`. Keys that start with `partition/` are reserved for those of others, so that partitions
- * can come without moving a record: sealed values are bound to their keys.
+ * These are the keys of the admin partition `default`. Other partitions have the same ones under a prefix (store/partition-store.ts).
  */
 import { hash } from 'node:crypto'
 import { nameKey } from '../../mesh/service-name.ts'
+import { keyInPartition } from '../store/partition-store.ts'
 
 /** A lone surrogate, which cannot be encoded, becomes the replacement character instead of an exception. */
 const part = (text: string): string => encodeURIComponent(text.replace(/\p{Surrogate}/gu, '\ufffd'))
@@ -56,6 +56,8 @@ export const keys = {
   virtualIp: (peer: string, service: string) => `virtual-ip/${peer}/${part(nameKey(service))}`,
   /** -> { peer, service }: reserves an address for one service. */
   virtualAddress: (address: string) => `virtual-address/${address}`,
+  /** -> Partition, for each but the default one. */
+  partition: (name: string) => `partitions/${part(name)}`,
   /** -> CaConfiguration. */
   caConfiguration: () => 'ca/configuration',
   /** -> CaRoot (public part). */
@@ -136,5 +138,6 @@ const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly str
 
 /** The secrets in the record of a key, which are stored sealed; undefined for none. */
 export function secretsOf(key: string): 'all' | readonly string[] | undefined {
-  return secrets.find(([prefix]) => key.startsWith(prefix))?.[1]
+  const own = keyInPartition(key)
+  return secrets.find(([prefix]) => own.startsWith(prefix))?.[1]
 }

@@ -1,16 +1,20 @@
 /**
- * In-memory indexes over the store, fed only by its watch. Reads are synchronous and never touch the disk. Every read returns its topics
+ * In-memory indexes over the records of one admin partition, fed only by the store's watch. Reads are synchronous and never touch the disk. Every read returns its topics
  * and the last revision that touched them, so that a blocking query wakes only for relevant changes.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/protocol.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import type { Partition } from '../../mesh/partition.ts'
 import type { StoredPeering, TrustBundle } from '../../mesh/peering.ts'
 import type { PreparedQuery } from '../../mesh/prepared-query.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import type { Session } from '../../mesh/session.ts'
-import { floorPrefix, type Compare, type Op, type Store, type Watch, type WatchBatch, type WatchEvent } from '../store/store.ts'
+import { existenceKey } from '../store/partition-store.ts'
+import { floorPrefix, type Compare, type Op, type WatchEvent } from '../store/store.ts'
+import { ForeignTables } from './foreign-tables.ts'
 import { ImportedTable } from './imported-table.ts'
 import { InstancesTable } from './instances-table.ts'
 import { keys } from './keys.ts'
@@ -21,16 +25,13 @@ import { lockDelays } from './lock-delays.ts'
 import { RecordTable } from './record-table.ts'
 import type { CaRoot, Change, ImportedService, KvRecord } from './records.ts'
 import { SessionTable } from './session-table.ts'
-import { Topics, type Changed, type Reading, type Subscription } from './topics.ts'
+import { TableFeed, type Fed, type Source } from './table-feed.ts'
+import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
 
 export type { CaRoot, ImportedService, KvRecord } from './records.ts'
 export type { Changed, Reading } from './topics.ts'
 
-const reloadDelayMs = 500
 const decoder = new TextDecoder()
-
-/** The part of the store that the tables need. An archive has nothing to catch up with. */
-type Source = Pick<Store, 'revision' | 'list' | 'watch'> & Partial<Pick<Store, 'catchUp' | 'lagMs'>>
 
 interface Subject {
   prefix: string
@@ -46,21 +47,25 @@ export interface PrivateTable {
   clear(): void
 }
 
+type OwnTables = (topics: Topics, tables: Tables) => readonly PrivateTable[]
+
 export class Tables {
-  readonly #store: Source
-  readonly #topics = new Topics()
-  readonly #catalog = new InstancesTable(this.#topics)
-  readonly #imported = new ImportedTable(this.#topics)
-  readonly #kv = new KvTable(this.#topics)
-  readonly #config = new RecordTable<ConfigEntry>(this.#topics, 'config', { grouped: true })
-  readonly #sessions = new SessionTable(this.#topics)
-  readonly #queries = new RecordTable<PreparedQuery>(this.#topics, 'query')
-  readonly #peerings = new RecordTable<StoredPeering>(this.#topics, 'peering')
-  readonly #trustBundles = new RecordTable<TrustBundle>(this.#topics, 'trust-bundle')
-  readonly #virtualIps = new RecordTable<{ address: string }>(this.#topics, 'virtual-ip')
+  readonly partitionName: string
+  readonly #feed: TableFeed<Tables>
+  readonly #topics: Topics
+  readonly #catalog: InstancesTable
+  readonly #imported: ImportedTable
+  readonly #kv: KvTable
+  readonly #config: RecordTable<ConfigEntry>
+  readonly #sessions: SessionTable
+  readonly #queries: RecordTable<PreparedQuery>
+  readonly #peerings: RecordTable<StoredPeering>
+  readonly #trustBundles: RecordTable<TrustBundle>
+  readonly #virtualIps: RecordTable<{ address: string }>
+  readonly #partitions: RecordTable<Partition>
   /** The holder of each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
-  readonly #caRoots = new RecordTable<CaRoot>(this.#topics, 'ca-roots')
+  readonly #caRoots: RecordTable<CaRoot>
   readonly #lockDelays = new Set<string>()
   /** In the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
   readonly #subjects: Subject[] = [
@@ -82,40 +87,85 @@ export class Tables {
       apply: ({ value }, name) => void (value ? this.#lockDelays.add(name) : this.#lockDelays.delete(name)),
       isWhole: true,
     },
+    { prefix: keys.partition(''), apply: change => this.#partitions.apply(change) },
+    { prefix: existenceKey, apply: ({ value, modifyIndex }) => void (this.existsSince = value ? modifyIndex : undefined), isWhole: true },
     { prefix: floorPrefix, apply: (change, name) => this.#applyFloor(name, change), isWhole: true },
   ]
   readonly #private: readonly PrivateTable[]
-  #watch: Watch | undefined
-  #revision = 0
-  #closed = false
-  #awaited: { revision: number; resolve: () => void }[] = []
+  readonly #foreign = new Map<string, ForeignTables>()
+  /** Stands in for partitions that do not exist. */
+  #empty: Tables | undefined
+  /** The revision at which this partition was created; undefined for the default one, and once it is deleted. */
+  existsSince: number | undefined
 
-  private constructor(store: Source, ownTables: (topics: Topics) => readonly PrivateTable[]) {
-    this.#store = store
-    this.#private = ownTables(this.#topics)
+  private constructor(feed: TableFeed<Tables>, partition: string, topics: Topics, ownTables: OwnTables) {
+    this.#feed = feed
+    this.partitionName = partition
+    this.#topics = topics
+    this.#catalog = new InstancesTable(topics)
+    this.#imported = new ImportedTable(topics)
+    this.#kv = new KvTable(topics)
+    this.#config = new RecordTable(topics, 'config', { grouped: true })
+    this.#sessions = new SessionTable(topics)
+    this.#queries = new RecordTable(topics, 'query')
+    this.#peerings = new RecordTable(topics, 'peering')
+    this.#trustBundles = new RecordTable(topics, 'trust-bundle')
+    this.#virtualIps = new RecordTable(topics, 'virtual-ip')
+    this.#caRoots = new RecordTable(topics, 'ca-roots')
+    this.#partitions = new RecordTable(topics, partitionsTopic)
+    this.#private = ownTables(topics, this)
     for (const table of this.#private) this.#subjects.push({ prefix: table.prefix, apply: change => table.apply(change) })
   }
 
-  static async open(store: Source, ownTables: (topics: Topics) => readonly PrivateTable[] = () => []): Promise<Tables> {
-    const tables = new Tables(store, ownTables)
-    await tables.#load()
-    return tables
+  /** Returns the tables of the default partition. `ofOthers` is called for each other one, when its first record is read. */
+  static async open(store: Source, ownTables: OwnTables = () => [], ofOthers: OwnTables = () => []): Promise<Tables> {
+    const feed = new TableFeed<Tables>(
+      store,
+      own => new Tables(own, defaultPartition, new Topics(), ownTables).#fed(),
+      (name, ofDefault) => ofDefault.#another(name, ofOthers).#fed(),
+    )
+    await feed.load()
+    return feed.ofDefault
+  }
+
+  /** The tables of a partition, with all that it has; undefined if it does not exist. Readers in another partition use `foreign`. */
+  partition(name: string): Tables | undefined {
+    return name === defaultPartition ? this.#feed.ofDefault : this.#feed.other(name)
+  }
+
+  /** Another partition as this one may read it. */
+  foreign(name: string): ForeignTables {
+    const ofDefault = this.#feed.ofDefault
+    const tables = () => this.partition(name) ?? (ofDefault.#empty ??= ofDefault.#another('', () => []))
+    const found = this.#foreign.get(name) ?? new ForeignTables(name, this, tables)
+    // Clients may ask for any name.
+    if (this.partition(name)) this.#foreign.set(name, found)
+    else this.#foreign.delete(name)
+    return found
+  }
+
+  /** Without the default one. Empty in the tables of the others. */
+  partitions(): Reading<Partition[]> {
+    return this.#partitions.list()
+  }
+
+  partitionRecord(name: string): Reading<Partition | undefined> {
+    return this.#partitions.get(name)
   }
 
   /** The last revision that was applied. */
   get revision(): number {
-    return this.#revision
+    return this.#feed.revision
   }
 
   /** Resolves when the tables have applied this revision. */
   reached(revision: number): Promise<void> {
-    if (revision <= this.#revision || this.#closed) return Promise.resolve()
-    return new Promise(resolve => this.#awaited.push({ revision, resolve }))
+    return this.#feed.reached(revision)
   }
 
   /** Resolves when the tables have caught up with the store. */
   current(): Promise<void> {
-    return this.reached(this.#store.revision)
+    return this.reached(this.#feed.store.revision)
   }
 
   /**
@@ -123,12 +173,12 @@ export class Tables {
    * while the store does not answer. Undefined if there is nothing to wait for.
    */
   catchUp(): Promise<void> | undefined {
-    return this.#store.catchUp?.()?.then(() => this.current())
+    return this.#feed.store.catchUp?.()?.then(() => this.current())
   }
 
   /** Milliseconds since it was last certain that the tables have every write. */
   get lagMs(): number {
-    return this.#store.lagMs ?? 0
+    return this.#feed.store.lagMs ?? 0
   }
 
   /** Resolves true when a topic changed after `index`, false on timeout or abort. */
@@ -352,19 +402,27 @@ export class Tables {
     return { value: { roots: value.sort((a, b) => a.createIndex - b.createIndex) }, index, topics }
   }
 
+  /** Closes the tables of all partitions. */
   close(): void {
-    this.#closed = true
-    this.#watch?.close()
-    this.#topics.close()
-    for (const { resolve } of this.#awaited) resolve()
-    this.#awaited = []
+    this.#feed.close()
   }
 
-  /** Reads everything and watches from there. Called again when the store has dropped the history that the watch needed. */
-  async #load(): Promise<void> {
-    this.#watch?.close()
-    const { entries, revision } = await this.#store.list('')
-    if (this.#closed) return
+  #another(partition: string, ownTables: OwnTables): Tables {
+    return new Tables(this.#feed, partition, new Topics(partition, this.#topics), ownTables)
+  }
+
+  #fed(): Fed<Tables> {
+    return {
+      tables: this,
+      apply: events => this.#apply(events),
+      commit: revision => this.#topics.commit(revision),
+      clear: () => this.#clear(),
+      restart: revision => this.#topics.restart(revision),
+      close: () => this.#topics.close(),
+    }
+  }
+
+  #clear(): void {
     for (const table of [
       this.#catalog,
       this.#imported,
@@ -375,6 +433,7 @@ export class Tables {
       this.#trustBundles,
       this.#virtualIps,
       this.#caRoots,
+      this.#partitions,
       ...this.#private,
     ]) {
       table.clear()
@@ -383,30 +442,11 @@ export class Tables {
     this.#lockDelays.clear()
     this.#kv.clear()
     this.#topics.clear()
-    this.#apply(entries)
-    this.#topics.restart(revision)
-    this.#advance(revision)
-    this.#watch = this.#store.watch('', revision, {
-      onBatch: batch => this.#onBatch(batch),
-      onCompacted: () => this.#reload(),
-    })
+    this.existsSince = undefined
   }
 
-  #reload(): void {
-    this.#load().catch(() => {
-      // Keep the tables and retry. If the store has failed permanently, its writers end the process.
-      if (!this.#closed) setTimeout(() => this.#reload(), reloadDelayMs).unref()
-    })
-  }
-
-  #onBatch(batch: WatchBatch): void {
-    this.#apply(batch.events)
-    this.#topics.commit(batch.revision)
-    this.#advance(batch.revision)
-  }
-
-  #apply(events: readonly (WatchEvent | { key: string; value: Uint8Array; createRevision: number; modRevision: number })[]): void {
-    const bySubject = new Map<Subject, (typeof events)[number][]>()
+  #apply(events: readonly WatchEvent[]): void {
+    const bySubject = new Map<Subject, WatchEvent[]>()
     for (const event of events) {
       const subject = this.#subjects.find(each => event.key.startsWith(each.prefix))
       if (!subject) continue
@@ -442,13 +482,5 @@ export class Tables {
     this.#virtualIps.apply(change)
     const after = this.#virtualIps.get(peer, service).value
     if (after) this.#addresses.set(after.address, { peer, service, address: after.address })
-  }
-
-  #advance(revision: number): void {
-    this.#revision = Math.max(this.#revision, revision)
-    const due = this.#awaited.filter(each => each.revision <= this.#revision)
-    if (due.length === 0) return
-    this.#awaited = this.#awaited.filter(each => each.revision > this.#revision)
-    for (const { resolve } of due) resolve()
   }
 }

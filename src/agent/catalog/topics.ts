@@ -8,6 +8,7 @@ import { setImmediate } from 'node:timers'
 import { timerDelay } from '../../lib/duration.ts'
 import { earlyFloor, type Compare, type Op } from '../store/store.ts'
 import { baseFloor, classOf, isNamed, mergeFloors, subjectOf } from './floors.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 
 /** The result of a read. `index` is the X-Consul-Index; `topics` are what to wait on. */
 export interface Reading<T> {
@@ -35,6 +36,28 @@ export interface Subscription {
 /** Stands for all topics of a kind in a subscription. The callback gets those that changed. */
 export function everyOf(kind: string): string {
   return `*${kind}`
+}
+
+/** The topic of the list of partitions. */
+export const partitionsTopic = 'partitions'
+
+/** Topics of the default partition that mean the same in all others. */
+const ofCluster: ReadonlySet<string> = new Set(['acl-mode', 'ca-roots', 'server'])
+
+/** A topic of a partition as the readers in other partitions name it. */
+export function foreignTopic(partition: string, topic: string): string {
+  return isForeign(topic) || ofCluster.has(topic) ? topic : `@${partition}/${topic}`
+}
+
+function isForeign(topic: string): boolean {
+  return topic.startsWith('@')
+}
+
+/** What the topics of all partitions of a cluster share. */
+interface Shared {
+  byPartition: Map<string, Topics>
+  /** Readers that wait for a topic of another partition, by the name that they gave it. */
+  waiters: Map<string, Set<Waiter>>
 }
 
 /** Computes the indexes of a class elsewhere, so that no index is stored here for each of its topics. */
@@ -68,6 +91,19 @@ export class Topics {
   /** How many floors there were when they were last counted, without those to merge. */
   #counted = 0
 
+  readonly #partition: string
+  readonly #shared: Shared
+
+  /** `ofDefault`: the topics of the default partition, for another one. */
+  constructor(partition = defaultPartition, ofDefault?: Topics) {
+    this.#partition = partition
+    this.#shared = ofDefault ? ofDefault.#shared : { byPartition: new Map(), waiters: new Map() }
+    this.#shared.byPartition.set(partition, this)
+    if (!ofDefault) return
+    this.#base = ofDefault.#base
+    this.#early = ofDefault.#early
+  }
+
   /** Sets the ClassIndex of a class of topics. */
   delegate(className: string, index: ClassIndex): void {
     this.#classes.set(className, index)
@@ -76,9 +112,19 @@ export class Topics {
 
   indexOf(topic: string): number {
     const kind = kindOf(topic)
+    if (this.#isElsewhere(topic)) {
+      const { byPartition } = this.#shared
+      const ofDefault = byPartition.get(defaultPartition)!
+      if (!isForeign(topic)) return ofDefault.indexOf(topic)
+      return byPartition.get(kind.slice(1))?.indexOf(topic.slice(kind.length + 1)) ?? ofDefault.indexOf(partitionsTopic)
+    }
     const delegated = this.#classes.get(kind)
     const own = delegated ? delegated(topic.slice(kind.length + 1)) : (this.#indexes.get(topic) ?? this.#floorOf(topic))
     return Math.max(own, this.#base, this.#early > 1 && isImported(topic) ? this.#early : 1)
+  }
+
+  #isElsewhere(topic: string): boolean {
+    return isForeign(topic) || (this.#partition !== defaultPartition && ofCluster.has(topic))
   }
 
   /** The floor of a topic whose subject does not exist. */
@@ -132,7 +178,7 @@ export class Topics {
   /** Takes over a floor of the store; undefined if it was merged into that of its class. */
   setFloor(name: string, revision: number | undefined): void {
     if (revision === undefined) this.#floors.delete(name)
-    else if (name === baseFloor) this.#raise(() => (this.#base = revision))
+    else if (name === baseFloor) this.#raise(() => (this.#base = Math.max(this.#base, revision)))
     else if (name === earlyFloor) this.#raise(() => (this.#early = revision))
     else this.#floors.set(name, revision)
   }
@@ -164,13 +210,18 @@ export class Topics {
   /** Ends a revision: its topics get their new index, then waiting readers are woken. */
   commit(revision: number): void {
     const wake = new Set<Waiter>()
-    for (const topic of this.#touched.keys()) {
-      for (const waiters of [this.#waiters.get(topic), this.#waiters.get(everyOf(kindOf(topic)))]) {
-        for (const waiter of waiters ?? []) {
-          waiter.note?.(topic)
-          wake.add(waiter)
-        }
+    const note = (topic: string, waiters: Set<Waiter> | undefined) => {
+      for (const waiter of waiters ?? []) {
+        waiter.note?.(topic)
+        wake.add(waiter)
       }
+    }
+    for (const topic of this.#touched.keys()) {
+      note(topic, this.#waiters.get(topic))
+      note(topic, this.#waiters.get(everyOf(kindOf(topic))))
+      if (this.#shared.waiters.size === 0) continue
+      const foreign = foreignTopic(this.#partition, topic)
+      note(foreign, this.#shared.waiters.get(foreign))
     }
     this.#settle()
     if (this.#everything) this.#wakeAll(revision)
@@ -215,6 +266,11 @@ export class Topics {
   #wakeAll(revision: number): void {
     this.#everything = false
     const wake = new Set([...this.#waiters.values()].flatMap(waiters => [...waiters]))
+    const own = foreignTopic(this.#partition, '')
+    for (const [topic, waiters] of this.#shared.waiters) {
+      const isOwn = isForeign(topic) ? topic.startsWith(own) : this.#partition === defaultPartition
+      if (isOwn) for (const waiter of waiters) wake.add(waiter)
+    }
     for (const waiter of wake) waiter.wake(revision, true)
   }
 
@@ -246,6 +302,7 @@ export class Topics {
   /** Ends every wait as if it had timed out. */
   close(): void {
     for (const end of this.#waits) end()
+    if (this.#partition !== defaultPartition) this.#shared.byPartition.delete(this.#partition)
   }
 
   /**
@@ -291,10 +348,11 @@ export class Topics {
 
   #add(topics: readonly string[], waiter: Waiter): void {
     for (const topic of topics) {
-      const waiters = this.#waiters.get(topic)
+      const all = this.#waitersLike(topic)
+      const waiters = all.get(topic)
       if (waiters) waiters.add(waiter)
       else {
-        this.#waiters.set(topic, new Set([waiter]))
+        all.set(topic, new Set([waiter]))
         this.#waited.get(kindOf(topic))?.add(topic)
       }
     }
@@ -302,12 +360,17 @@ export class Topics {
 
   #remove(topics: readonly string[], waiter: Waiter): void {
     for (const topic of topics) {
-      const waiters = this.#waiters.get(topic)
+      const all = this.#waitersLike(topic)
+      const waiters = all.get(topic)
       waiters?.delete(waiter)
       if (waiters?.size !== 0) continue
-      this.#waiters.delete(topic)
+      all.delete(topic)
       this.#waited.get(kindOf(topic))?.delete(topic)
     }
+  }
+
+  #waitersLike(topic: string): Map<string, Set<Waiter>> {
+    return this.#isElsewhere(topic) ? this.#shared.waiters : this.#waiters
   }
 }
 

@@ -7,6 +7,7 @@ import type { ExportedServices } from '../config/config-entry.ts'
 import { NameIndex } from '../name-index.ts'
 import { isSameName } from '../service-name.ts'
 import type { DiscoveryChain } from './discovery-chain.ts'
+import { partitionOf } from '../partition-name.ts'
 
 export const neverExported = 'consul'
 
@@ -20,6 +21,17 @@ export function consumersIn(entry: ExportedServices | undefined, service: string
     for (const { peer } of row.consumers) if (peer) peers.add(peer)
   }
   return [...peers]
+}
+
+/** Partitions that a service is exported to, by name or by `*`. They need not exist. */
+export function partitionConsumersIn(entry: ExportedServices | undefined, service: string): string[] {
+  if (entry === undefined || isSameName(service, neverExported)) return []
+  const consumers = rowsByName.find(entry.services, service, '*').flatMap(row => row.consumers)
+  return [...new Set(consumers.flatMap(({ partition }) => (partition ? partitionOf(partition) : [])))]
+}
+
+export function isExportedToPartition(entry: ExportedServices | undefined, service: string, partition: string): boolean {
+  return partitionConsumersIn(entry, service).includes(partition)
 }
 
 const restrictedChains = new WeakMap<DiscoveryChain, DiscoveryChain>()

@@ -1,0 +1,71 @@
+/**
+ * What one admin partition reads of another. Readings have topics that the tables of the reader can wait for. A partition that does not exist reads
+ * like one that exports nothing. Only `exports` decides who may know of a service: ask it first, and show nothing else of a service that it refuses.
+ */
+import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
+import { isExportedToPartition } from '../../mesh/routing/exported.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { Tables } from './tables.ts'
+import { foreignTopic, type Reading } from './topics.ts'
+
+export class ForeignTables {
+  readonly partition: string
+  readonly #reader: Tables
+  readonly #tables: () => Tables
+
+  constructor(partition: string, reader: Tables, tables: () => Tables) {
+    this.partition = partition
+    this.#reader = reader
+    this.#tables = tables
+  }
+
+  /** Whether the partition exports this service to that of the reader. */
+  exports(service: string): Reading<boolean> {
+    const entry = this.configEntry('exported-services', this.partition)
+    return { ...entry, value: isExportedToPartition(entry.value, service, this.#reader.partitionName) }
+  }
+
+  services(): Reading<Map<string, string[]>> {
+    return this.#read(this.#tables().services())
+  }
+
+  instances(service: string): Reading<CheckServiceNode[]> {
+    return this.#read(this.#tables().instances(service))
+  }
+
+  connectInstances(service: string): Reading<CheckServiceNode[]> {
+    return this.#read(this.#tables().connectInstances(service))
+  }
+
+  gateways(): Reading<CheckServiceNode[]> {
+    return this.#read(this.#tables().gateways())
+  }
+
+  configEntry<K extends ConfigEntryKind>(kind: K, name: string): Reading<EntryOf<K> | undefined> {
+    return this.#read(this.#tables().configEntry(kind, name))
+  }
+
+  configEntries<K extends ConfigEntryKind>(kind: K): Reading<EntryOf<K>[]>
+  configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]>
+  configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]> {
+    return this.#read(this.#tables().configEntries(kind))
+  }
+
+  protocol(service: string): Reading<string> {
+    return this.#read(this.#tables().protocol(service))
+  }
+
+  indexOf(topics: readonly string[]): number {
+    return this.#reader.indexOf(topics)
+  }
+
+  /** Any other reading, for decisions that the cluster makes for all partitions. */
+  read<T>(read: (tables: Tables) => Reading<T>): Reading<T> {
+    return this.#read(read(this.#tables()))
+  }
+
+  #read<T>(reading: Reading<T>): Reading<T> {
+    const topics = reading.topics.map(topic => foreignTopic(this.partition, topic))
+    return { value: reading.value, index: this.#reader.indexOf(topics), topics }
+  }
+}

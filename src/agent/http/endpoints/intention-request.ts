@@ -1,7 +1,9 @@
 /** Request bodies of /v1/connect/intentions, and the names of source and destination in its parameters. */
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
+import { isObject } from '../../../lib/shape.ts'
 import { type IntentionSource, JwtRequirement, Permission } from '../../../mesh/config/intention-entry.ts'
+import type { Query } from '../request.ts'
 
 /** Members that Consul computes itself, or takes from the entry, are accepted and ignored. */
 export const IntentionRequest = z.object({
@@ -54,4 +56,20 @@ export function parseIntentionName(param: string, text: string, peerAllowed: boo
   }
   if (parts.length > 3) throw bad("input can contain at most two '/'")
   return { name: parts.at(-1)!, peer: '' }
+}
+
+/** The partition in `PARTITION/NAMESPACE/NAME`, in lower case; undefined for the shorter forms. */
+function partitionIn(text: string): string | undefined {
+  const parts = text.split('/')
+  return (parts.length === 3 && parts[0]!.toLowerCase()) || undefined
+}
+
+/**
+ * The partition that a request names for its destination, where the intention is stored: in `?destination=`, in the first `?name=` of a match
+ * that has one, or as `DestinationPartition` of the parsed body. Undefined if it names none.
+ */
+export function destinationPartitionOf(query: Pick<Query, 'get' | 'all'>, body: unknown): string | undefined {
+  const names = query.get('by') === 'destination' ? query.all('name') : [query.get('destination')]
+  const given = Object.entries(isObject(body) ? body : {}).find(([key]) => key.toLowerCase() === 'destinationpartition')?.[1]
+  return names.map(partitionIn).find(Boolean) ?? (typeof given === 'string' && given !== '' ? given.toLowerCase() : undefined)
 }

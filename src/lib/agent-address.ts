@@ -11,4 +11,6 @@ export interface AgentAddress {
   tls?: ClientTls | undefined
   /** For a proxy: the node that it is registered on, if that is not the agent's own. For a proxy without an agent, the id of that node. */
   node?: string | undefined
+  /** Without it: the admin partition of the token, or else that of the agent. */
+  partition?: string | undefined
 }

@@ -1,32 +1,35 @@
 /**
  * Authorizes callers by intentions, compiled so that a decision costs the same for ten as for ten thousand of them. The matching source
- * with the highest precedence decides; names are compared as in service-name.ts. A peer's caller that no source matches is denied, even if
- * the default allows local callers. Identities that no intention can name (a gateway, a server, another partition, an unknown trust domain)
- * get no access by themselves.
+ * with the highest precedence decides; names are compared as in service-name.ts. A caller of a peer or of another partition that no source
+ * matches is denied, even if the default allows local callers. Identities that no intention can name (a gateway, a server, an unknown trust
+ * domain) get no access by themselves.
  */
 import type { JwtRequirement } from './config/intention-entry.ts'
-import type { Intentions } from './snapshot.ts'
+import { names, type Intentions } from './snapshot.ts'
 import { precedenceOf } from './config/intention.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
 import { judgePath } from './match/path.ts'
+import { defaultPartition, partitionOf } from './partition-name.ts'
 import { decidingSource, nameKey, type NamedSource } from './service-name.ts'
 import { Permissions, unmatched, unproven, type HttpFacts, type PermissionMatch } from './permission.ts'
-import { parseSpiffeId, type Identity } from './spiffe.ts'
+import { parseSpiffeId, realmOf, type Identity } from './spiffe.ts'
 
 export type { HttpFacts } from './permission.ts'
 
 export interface Principal {
   uri: string
-  /** Local name of the peer with this trust domain; empty for the local cluster. */
+  /** Local name of the peer with this trust domain and partition; empty for the local cluster. */
   peer: string
+  /** Set for a caller in another partition of the local cluster. */
+  partition?: string
   identity: Identity
 }
 
 export interface Decision {
   allow: boolean
-  /** `identity`: the caller is not a service that an intention could name. */
+  /** `identity`: the caller is not a service that an intention could name. `peer-default`: also for other partitions. */
   reason: 'intention' | 'default' | 'peer-default' | 'identity'
-  /** `web => api`, `peer:east/web => api`; empty if no source matched. */
+  /** `web => api`, `peer:east/web => api`, `partition:b/web => api`; empty if no source matched. */
   rule: string
   /** Index of the L7 permission that decided, if one did. */
   permission?: number
@@ -42,6 +45,10 @@ export interface Decision {
 
 export interface AuthorizeContext {
   localTrustDomain: string
+  /** Absent for `default`. */
+  localPartition?: string | undefined
+  /** Other partitions of the local cluster whose callers may connect. Sources of the remaining ones never match. */
+  partitions?: readonly string[] | undefined
   /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
   peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
   defaultAction: 'allow' | 'deny'
@@ -55,17 +62,17 @@ export interface Authorizer {
   /** The identity in a verified URI; undefined if it may not connect. */
   identify(uri: string): Principal | undefined
   /**
-   * Authorizes a TLS peer that may act for another caller. Only the local mesh gateway may do so, and only for callers of a peer: the first
-   * element of `xfcc` (the first X-Forwarded-Client-Cert line) then names the caller. For all others, `xfcc` is ignored.
+   * Authorizes a TLS peer that may act for another caller. Only a mesh gateway of the own partition may, and only for callers of a peer:
+   * the first element of `xfcc` (the first X-Forwarded-Client-Cert line) then names the caller. For all others, `xfcc` is ignored.
    */
   authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision
   /** Explains how `authorize` decides about a request. For diagnostics. */
   explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView
-  /** Which source decides about which caller, for a proxy that judges by itself. The local cluster is first. */
+  /** Which source decides about which caller, for a proxy that judges by itself. The own partition is first. */
   callerRules(): CallerRules[]
 }
 
-/** For the callers of one trust domain. */
+/** For the callers of one partition of one trust domain. */
 export interface CallerRules {
   trustDomain: string
   peer: string
@@ -110,8 +117,9 @@ interface NamedRule extends NamedSource {
   rule: Rule
 }
 
-/** The rules for callers of one trust domain. */
+/** The rules for callers of one partition of one trust domain. */
 interface Side {
+  trustDomain: string
   peer: string
   partition: string
   defaultAllow: boolean
@@ -122,33 +130,41 @@ interface Side {
   otherwise: Rule
 }
 
+const foreignDefault: Decision = { allow: false, reason: 'peer-default', rule: '' }
+const partitionPrefix = names.partitionSource('')
+
 export function compileIntentions(sources: readonly Source[], context: AuthorizeContext): Authorizer {
+  const { localTrustDomain, localPartition = defaultPartition } = context
+  /** By the `peer` of their sources. */
   const sides = new Map<string, Side>()
-  const byPeer = new Map<string, Side>()
+  const realms = new Set<string>()
   const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
-  const add = (peer: string, trustDomain: string, partition: string, decision: Decision) => {
-    // Two clusters with the same trust domain cannot be told apart. The first one keeps it, and the local cluster is first.
-    if (sides.has(trustDomain)) return
+  const add = (key: string, peer: string, trustDomain: string, partition: string, decision: Decision) => {
+    // Two peers with the same identities cannot be told apart. The first one keeps them.
+    const realm = realmOf(trustDomain, partition)
+    if (realms.has(realm)) return
+    realms.add(realm)
     const side: Side = {
+      trustDomain,
       peer,
-      partition: partition || 'default',
+      partition,
       defaultAllow: decision.allow,
       named: new Map(),
       known: new Map(),
       otherwise: plainRule(decision),
     }
-    sides.set(trustDomain, side)
-    byPeer.set(peer, side)
+    sides.set(key, side)
   }
-  add('', context.localTrustDomain, 'default', localDefault)
+  add('', '', localTrustDomain, localPartition, localDefault)
+  for (const partition of context.partitions ?? []) add(names.partitionSource(partition), '', localTrustDomain, partition, foreignDefault)
   for (const [peer, { trustDomain, exportedPartition }] of context.peers) {
-    if (peer !== '') add(peer, trustDomain, exportedPartition, { allow: false, reason: 'peer-default', rule: '' })
+    if (peer !== '' && trustDomain !== localTrustDomain) add(peer, peer, trustDomain, partitionOf(exportedPartition), foreignDefault)
   }
   for (const [peer, list] of groupByPeer(sources)) {
-    const side = byPeer.get(peer)
+    const side = sides.get(peer)
     if (side !== undefined) compileSide(side, list, context)
   }
-  return new CompiledAuthorizer(sides)
+  return new CompiledAuthorizer([...sides.values()])
 }
 
 function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
@@ -199,7 +215,8 @@ function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unp
 
 /** The name of a source in decisions. */
 export function ruleOf({ peer, name, destination }: Source): string {
-  return `${peer ? `peer:${peer}/` : ''}${name} => ${destination}`
+  const origin = !peer ? '' : peer.startsWith(partitionPrefix) ? `${peer}/` : `peer:${peer}/`
+  return `${origin}${name} => ${destination}`
 }
 
 /** Creates all decision objects once, so that authorizing allocates nothing. */
@@ -230,10 +247,10 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
   }
 }
 
-/** The reason sent with a denial. Callers of the local cluster get the rule; callers of peers and unidentified ones get none. */
+/** The reason sent with a denial. Only callers of the own partition get the rule. */
 export function toldOf({ reason, rule, permission, unproven: needsToken }: Decision): string | undefined {
   if (reason === 'default') return 'no intention; default deny'
-  if (reason !== 'intention' || rule.startsWith('peer:')) return undefined
+  if (reason !== 'intention' || rule.startsWith('peer:') || rule.startsWith(partitionPrefix)) return undefined
   const why = needsToken ? ', a token is needed' : permission === undefined ? '' : `, permission ${permission}`
   // Used in a header, but service names may contain other characters than ASCII.
   return `${rule}${why}`.replace(/[^ -~]/g, '?')
@@ -241,18 +258,25 @@ export function toldOf({ reason, rule, permission, unproven: needsToken }: Decis
 
 const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 const forUnknownCaller = plainRule(unknownCaller)
-const forPeers = plainRule({ allow: false, reason: 'peer-default', rule: '' })
+const forPeers = plainRule(foreignDefault)
 
 /** Callers that an authorizer caches by URI. The cache is cleared when it is full. */
 export const authorizerLimits = { maxKnownCallers: 1024 } as const
 
 class CompiledAuthorizer implements Authorizer {
-  readonly #sides: ReadonlyMap<string, Side>
+  /** The own partition is first. */
+  readonly #sides: readonly Side[]
+  /** By trust domain and partition. */
+  readonly #byRealm = new Map<string, Map<string, Side>>()
   /** Parsing a URI costs more than deciding, and few callers send most requests. */
   readonly #known = new Map<string, Principal>()
 
-  constructor(sides: ReadonlyMap<string, Side>) {
+  constructor(sides: readonly Side[]) {
     this.#sides = sides
+    for (const side of sides) {
+      const partitions = this.#byRealm.get(side.trustDomain) ?? new Map<string, Side>()
+      this.#byRealm.set(side.trustDomain, partitions.set(side.partition, side))
+    }
   }
 
   authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
@@ -270,20 +294,27 @@ class CompiledAuthorizer implements Authorizer {
   }
 
   callerRules(): CallerRules[] {
-    return [...this.#sides].map(([trustDomain, side]) => {
+    return this.#sides.map(side => {
       const named = [...side.named.values()].map(group => ({
         spellings: new Map(group.map(({ name }) => [name, namedRule(name, group, side)!.source!])),
         others: namedRule('', group, side)?.source,
       }))
-      const { peer, partition, defaultAllow, otherwise } = side
+      const { trustDomain, peer, partition, defaultAllow, otherwise } = side
       return { trustDomain, peer, partition, defaultAllow, named, otherwise: otherwise.source }
     })
   }
 
+  #sideOf(identity: Identity): Side | undefined {
+    const partition = identity.kind === 'server' ? defaultPartition : identity.partition
+    const own = this.#sides[0]!
+    if (identity.trustDomain === own.trustDomain && partition === own.partition) return own
+    return this.#byRealm.get(identity.trustDomain)?.get(partition)
+  }
+
   #ruleOf({ identity, peer }: Principal): Rule {
-    const side = this.#sides.get(identity.trustDomain)
+    const side = this.#sideOf(identity)
     if (side === undefined || side.peer !== peer || identity.kind !== 'service') return forUnknownCaller
-    if (identity.namespace !== 'default' || identity.partition !== side.partition) return side.peer === '' ? forUnknownCaller : forPeers
+    if (identity.namespace !== 'default') return side.peer === '' ? forUnknownCaller : forPeers
     return ruleFor(identity.service, side)
   }
 
@@ -291,21 +322,27 @@ class CompiledAuthorizer implements Authorizer {
     const known = this.#known.get(uri)
     if (known !== undefined) return known
     const identity = parseSpiffeId(uri)
-    const side = identity && this.#sides.get(identity.trustDomain)
+    const side = identity && this.#sideOf(identity)
     if (identity === undefined || side === undefined) return undefined
-    const principal = { uri, peer: side.peer, identity }
+    const principal: Principal = { uri, peer: side.peer, identity }
+    if (side.peer === '' && side !== this.#sides[0]) principal.partition = side.partition
     if (this.#known.size >= authorizerLimits.maxKnownCallers) this.#known.clear()
     this.#known.set(uri, principal)
     return principal
   }
 
   authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
-    if (tlsPeer.identity.kind !== 'mesh-gateway' || tlsPeer.peer !== '') return this.authorize(tlsPeer, request, tokens)
+    if (!isOwnGateway(tlsPeer)) return this.authorize(tlsPeer, request, tokens)
     const uri = xfcc === undefined ? undefined : forwardedUri(xfcc)
     const caller = uri === undefined ? undefined : this.identify(uri)
-    if (caller === undefined || caller.peer === '' || this.#sides.get(tlsPeer.identity.trustDomain)?.peer !== '') return unknownCaller
+    if (caller === undefined || caller.peer === '' || this.#sideOf(tlsPeer.identity) !== this.#sides[0]) return unknownCaller
     return this.authorize(caller, request, tokens)
   }
+}
+
+/** True for a mesh gateway of the proxy's own partition, the only caller whose X-Forwarded-Client-Cert is believed. */
+export function isOwnGateway({ identity, peer, partition }: Principal): boolean {
+  return identity.kind === 'mesh-gateway' && peer === '' && partition === undefined
 }
 
 function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader | undefined): Decision {

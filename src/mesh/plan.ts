@@ -339,10 +339,20 @@ class Compiler {
     const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
     const httpLike = isHttpLike(self.protocol)
     const peers = inbound.map(({ peer, trustDomain, exportedPartition }) => [peer, { trustDomain, exportedPartition }] as const)
-    const version = JSON.stringify([intentions?.version, defaultAction, httpLike, self.trustDomain, peers])
+    const version = JSON.stringify([
+      intentions?.version,
+      defaultAction,
+      httpLike,
+      self.trustDomain,
+      self.partition,
+      self.inboundPartitions,
+      peers,
+    ])
     return this.#memo.part('authorizer', version, () =>
       compileIntentions(intentions?.value.sources ?? [], {
         localTrustDomain: self.trustDomain,
+        localPartition: self.partition,
+        partitions: self.inboundPartitions,
         peers: new Map(peers),
         defaultAction,
         httpLike,

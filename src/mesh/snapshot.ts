@@ -133,6 +133,8 @@ export const UpstreamResource = z.object({
   peer: z.string(),
   /** Set for a service in another partition of this cluster. */
   partition: z.string().optional(),
+  /** With `partition`: the endpoints are mesh gateways, as they always are for a peer. */
+  throughGateways: z.boolean().optional(),
   protocol: z.string(),
   /** Absent if no app dials it directly: for targets of chains, and at gateways. */
   listen: listen.optional(),

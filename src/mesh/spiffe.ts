@@ -35,10 +35,10 @@ function inPartition(trustDomain: string, partition: string): string {
   return `spiffe://${trustDomain}${partition === defaultPartition ? '' : `/ap/${encodeURIComponent(partition)}`}`
 }
 
-const servicePath = /^(?:\/ap\/([^/]+))?\/ns\/([^/]+)\/dc\/([^/]+)\/svc\/([^/]+)$/
-const gatewayPath = /^(?:\/ap\/([^/]+))?\/gateway\/mesh\/dc\/([^/]+)$/
+const servicePath = /^(?:\/ap\/([^/%]+))?\/ns\/([^/]+)\/dc\/([^/]+)\/svc\/([^/]+)$/
+const gatewayPath = /^(?:\/ap\/([^/%]+))?\/gateway\/mesh\/dc\/([^/]+)$/
 const serverPath = /^\/agent\/server\/dc\/([^/]+)$/
-const nodePath = /^(?:\/ap\/([^/]+))?\/agent\/client\/dc\/([^/]+)\/id\/([^/]+)$/
+const nodePath = /^(?:\/ap\/([^/%]+))?\/agent\/client\/dc\/([^/]+)\/id\/([^/]+)$/
 
 /** The trust domain of a SPIFFE URI; undefined if it is none. Upper case is refused, as by Envoy. */
 export function trustDomainOf(uri: string): string | undefined {
@@ -46,7 +46,18 @@ export function trustDomainOf(uri: string): string | undefined {
   return match?.[1]
 }
 
-/** Parses an id; undefined if it is not in one of Consul's forms (including `/ap/default`) or longer than 2,048 characters. */
+/** The partition of a SPIFFE URI, also of one whose path has no known form. Empty for `/ap/default`, which no id has. */
+export function partitionOfId(uri: string): string {
+  const written = /^spiffe:\/\/[^/]*\/ap\/([^/]*)/.exec(uri)?.[1]
+  return written === defaultPartition ? '' : (written ?? defaultPartition)
+}
+
+/** A realm is one partition of one trust domain, written as its ids begin. A peer's roots are valid for one realm. */
+export function realmOf(trustDomain: string, partition: string): string {
+  return partition === defaultPartition ? trustDomain : `${trustDomain}/ap/${partition}`
+}
+
+/** Parses an id; undefined if it is not in one of Consul's forms (such as `/ap/default`, or an escape in the partition) or longer than 2,048 characters. */
 export function parseSpiffeId(uri: string): Identity | undefined {
   if (uri.length > 2048) return undefined
   const trustDomain = trustDomainOf(uri)

@@ -23,14 +23,18 @@ export const Rates = z.object({
 })
 export type Rates = z.infer<typeof Rates>
 
+/** Set if the other end is in another partition of this cluster. */
+const partition = z.string().optional()
+
 /** Calls of a service to another one, measured at the caller. `peer` is empty for this cluster. */
-export const UpstreamTraffic = z.object({ service: z.string(), peer: z.string(), ...Rates.shape })
+export const UpstreamTraffic = z.object({ service: z.string(), peer: z.string(), partition, ...Rates.shape })
 export type UpstreamTraffic = z.infer<typeof UpstreamTraffic>
 
 export const DeniedCaller = z.object({
   /** Empty for callers that the proxy did not count by name. */
   service: z.string(),
   peer: z.string(),
+  partition,
   /** A code of `why`: `denied`, `denied-by-default`, `denied-permission`, `token-needed`, ... */
   reason: z.string(),
   rate: z.number(),

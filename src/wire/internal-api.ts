@@ -53,6 +53,8 @@ export const SignRequest = z.object({
   csr: z.string().max(16_384).meta({ wire: 'CSR' }),
   /** From a terminating gateway: the linked service whose identity it asks for. Its token must be allowed to write that, too. */
   service: z.string().max(1024).optional(),
+  /** Required outside the default partition. A proxy that does not send it would take callers of `default` for local ones. */
+  partition: z.string().max(64).optional(),
 })
 export const SignResponse = z.object({
   /** Leaf, then intermediates, in PEM. */

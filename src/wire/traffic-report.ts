@@ -22,6 +22,9 @@ export type TrafficAsk = z.infer<typeof TrafficAsk>
 const count = z.number().min(0).max(1e12)
 const name = z.string().max(reportLimits.nameLength)
 
+/** The other end of calls. `partition` is set if that is another one of this cluster. */
+const otherEnd = { service: name, peer: name, partition: name.optional() }
+
 /** As in `Rates`, but totals of the window. */
 export const Counts = z.object({
   requests: count,
@@ -62,14 +65,11 @@ export const TrafficReport = z.object({
   certificateMs: z.number().nullable(),
   boundsMs: z.array(count).max(reportLimits.buckets),
   inbound: CallCounts,
-  upstreams: z.array(CallCounts.extend({ service: name, peer: name })).max(reportLimits.upstreams),
+  upstreams: z.array(CallCounts.extend(otherEnd)).max(reportLimits.upstreams),
   /** Upstreams whose local port cannot be bound. */
-  unbound: z
-    .array(z.object({ service: name, peer: name }))
-    .max(reportLimits.upstreams)
-    .optional(),
+  unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
   denied: count,
-  deniedCallers: z.array(z.object({ service: name, peer: name, reason: name, count })).max(reportLimits.callers),
+  deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })
 export type TrafficReport = z.infer<typeof TrafficReport>
 

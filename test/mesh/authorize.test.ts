@@ -118,10 +118,10 @@ t.test('the exported partition of the peer must be the identity’s', t => {
   const inTeam = `spiffe://${east}/ap/team/ns/default/dc/dc1/svc/web`
   const peers = new Map([['east', { trustDomain: east, exportedPartition: 'team' }]])
   t.match(decide(rules, inTeam, undefined, { peers }), { allow: true })
-  t.match(decide(rules, inEast('web'), undefined, { peers }), { allow: false })
-  t.match(decide(rules, inTeam), { allow: false })
+  t.equal(decide(rules, inEast('web'), undefined, { peers }), 'nobody')
+  t.equal(decide(rules, inTeam), 'nobody')
   t.match(decide(rules, inEast('web')), { allow: true })
-  t.match(decide([{ name: 'web', action: 'allow' }], `spiffe://${own}/ap/team/ns/default/dc/dc1/svc/web`), { allow: false })
+  t.equal(decide([{ name: 'web', action: 'allow' }], `spiffe://${own}/ap/team/ns/default/dc/dc1/svc/web`), 'nobody')
   t.match(decide([{ name: 'web', action: 'allow' }], `spiffe://${own}/ns/other/dc/dc1/svc/web`), { allow: false })
   t.equal(decide(rules, `spiffe://${east}/ap/default/ns/default/dc/dc1/svc/web`), 'nobody')
   t.end()

@@ -19,7 +19,7 @@ t.test('ids are read into what they say', t => {
   t.same(parseSpiffeId(serviceId(td, 'dc2', 'api')), { kind: 'service', ...base, namespace: 'default', service: 'api' })
   t.same(parseSpiffeId(meshGatewayId(td, 'dc2')), { kind: 'mesh-gateway', ...base })
   t.same(parseSpiffeId(serverId(td, 'dc2')), { kind: 'server', trustDomain: td, datacenter: 'dc2' })
-  t.same(parseSpiffeId(nodeId(td, 'dc2', 'a/b')), { kind: 'node', trustDomain: td, datacenter: 'dc2', id: 'a/b' })
+  t.same(parseSpiffeId(nodeId(td, 'dc2', 'a/b')), { kind: 'node', ...base, id: 'a/b' })
   t.same(parseSpiffeId(`spiffe://${td}/ap/team/ns/billing/dc/dc2/svc/api`), {
     kind: 'service',
     ...base,

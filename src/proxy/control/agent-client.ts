@@ -80,14 +80,19 @@ export class AgentClient {
   }
 
   #request(method: string, path: string, headers: Record<string, string>, signal?: AbortSignal): ClientRequest {
-    const { url, node } = this.#address
+    const { url, node, partition } = this.#address
     const token = this.#token()
     const options: RequestOptions = {
       method,
       path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
       agent: this.#connections ?? false,
       ...connectByName,
-      headers: { host: 'localhost', ...headers, ...(token ? { 'x-consul-token': token } : {}) },
+      headers: {
+        host: 'localhost',
+        ...headers,
+        ...(token ? { 'x-consul-token': token } : {}),
+        ...(partition ? { 'x-consul-partition': partition } : {}),
+      },
       ...(signal ? { signal } : {}),
     }
     if (this.#connect) return requestHttp({ ...options, agent: undefined, createConnection: this.#connect })

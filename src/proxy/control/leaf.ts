@@ -10,6 +10,8 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { outOfDate, pointOfLife, untilRenewal, whenDue, type DueTimer } from '../../lib/validity.ts'
 import { decode, encode } from '../../lib/shape.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
+import { partitionOfId } from '../../mesh/spiffe.ts'
 import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
 import type { AgentClient } from './agent-client.ts'
 import { createCsr, createKey } from '../../lib/signing-request.ts'
@@ -187,9 +189,10 @@ export class Leaf {
   async #sign(uri: string): Promise<ProxyIdentity> {
     const key = await createKey()
     const { agent, proxyId, service } = this.#options
+    const partition = otherPartition(partitionOfId(uri), defaultPartition)
     const answer = await agent.put(
       internalApi.sign(proxyId),
-      encode(SignRequest, { csr: createCsr(key, uri), service }),
+      encode(SignRequest, { csr: createCsr(key, uri), service, partition }),
       this.#abort.signal,
     )
     const signed = decode(SignResponse, answer)

@@ -1,11 +1,11 @@
 /**
  * Authorizes the requests of one inbound connection, for HTTP/1.1 and HTTP/2, by the head that will be forwarded to the app. If the TLS
- * peer is a mesh gateway of the local cluster, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all
+ * peer is a mesh gateway of the own partition, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all
  * other peers this header is removed. The app gets it with an element for the TLS peer at its end, unless the mesh entry
  * forbids that, and the headers by which apps join their logs.
  */
 import { randomUUID } from 'node:crypto'
-import { forwardedUri, toldOf, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
+import { forwardedUri, isOwnGateway, toldOf, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../metrics.ts'
@@ -44,7 +44,7 @@ export interface RequestAuthorization {
 /** The same 19 bytes as Envoy's. */
 export const denied: Refused = { ok: false, status: 403, body: 'RBAC: access denied', reason: 'denied' }
 const malformed: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
-/** Names the rule that denied a request. Sent to callers of the local cluster only. */
+/** Names the rule that denied a request. Sent to callers of the own partition only. */
 export const denyHeader = 'x-isthmus-deny'
 const refusals = new WeakMap<Decision, Refused>()
 
@@ -83,8 +83,7 @@ export class InboundAuthorizer {
     const { plan, identity, tokens } = binding()
     // The chain was verified when the connection began, and may have expired since.
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
-    const isLocalGateway = principal !== undefined && principal.peer === '' && principal.identity.kind === 'mesh-gateway'
-    request.xfcc = isLocalGateway ? xfccOf(head.headers) : undefined
+    request.xfcc = principal !== undefined && isOwnGateway(principal) ? xfccOf(head.headers) : undefined
     head.remove(xfccHeader)
     // Before the decision, so that an open tunnel is judged again by the same headers.
     if (head.get('x-request-id') === undefined) head.append('x-request-id', randomUUID())

@@ -2,6 +2,7 @@
 import type { Clock } from '../lib/clock.ts'
 import { version } from '../lib/version.ts'
 import type { Node } from '../mesh/node.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 import type { AgentConfig } from './config/load.ts'
 import { consulVersion, type AgentFacts } from './http/parts.ts'
 
@@ -10,6 +11,7 @@ export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | u
   return {
     datacenter: config.datacenter,
     domain: config.domain.replace(/\.$/, ''),
+    partition: defaultPartition,
     nodeName: node.node,
     nodeId: node.id,
     version,

@@ -3,11 +3,13 @@ import { hostPort } from '../lib/address.ts'
 import type { Closing } from '../lib/closing.ts'
 import type { Clock } from '../lib/clock.ts'
 import { formatDuration } from '../lib/duration.ts'
+import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import type { Registry } from '../lib/metrics.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 import { LeaveRequest, nodeApi, NodeSet } from '../wire/node-link.ts'
-import { OpenTaps, serverApi, ServerState } from '../wire/server-link.ts'
-import type { AccessControl } from './acl/access-control.ts'
+import { OfPartition, OpenTaps, serverApi, ServerState } from '../wire/server-link.ts'
+import type { Resolver } from './acl/resolver.ts'
 import type { CertificateAuthority } from './ca/authority.ts'
 import type { Catalog } from './catalog/catalog.ts'
 import type { Tables } from './catalog/tables.ts'
@@ -17,101 +19,98 @@ import type { OtherServers } from './http/other-servers.ts'
 import { asJson, parsed } from './members/call-body.ts'
 import { CutOffWatch } from './members/cut-off-watch.ts'
 import type { NodeCall } from './members/joined-node.ts'
-import { Liveness } from './members/liveness.ts'
+import { Liveness, type LivenessOptions } from './members/liveness.ts'
 import { livenessTimes } from './members/liveness-rules.ts'
 import type { MemberTable } from './members/members.ts'
-import { NodeAccess, type NodeAccessOptions } from './members/node-access.ts'
+import { NodeAccess, type NodeAccessOptions, type PartitionAccessOptions } from './members/node-access.ts'
 import { NodeBalance } from './members/node-balance.ts'
 import { NodeRecords } from './members/node-records.ts'
 import { recordedDenials } from './members/recorded-denials.ts'
 import { memberMetrics, Roster } from './members/roster.ts'
 import { ServerNodes } from './members/server-nodes.ts'
 import { cutOffMs, serverView } from './members/server-view.ts'
-import { accessCalls } from './members/token-answer.ts'
+import { accessCalls, type Acl } from './members/token-answer.ts'
 import type { Autopilot } from './servers/autopilot.ts'
 import type { Servers } from './servers/servers.ts'
 import type { Store } from './store/store.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
 import type { Traffic } from './traffic/traffic.ts'
 
-export interface NodeServiceOptions
-  extends Pick<NameServiceOptions, 'query' | 'freshness'>, Pick<NodeAccessOptions, 'hasOtherServers' | 'opened'> {
+/** The parts of one partition. */
+export interface PartitionNodeOptions extends Pick<NameServiceOptions, 'query' | 'freshness'> {
   store: Store
-  servers: Servers
-  /** Undefined for a server that is alone. */
-  others: Pick<OtherServers, 'ask' | 'leaderProblem'> | undefined
   tables: Tables
   members: MemberTable
-  autopilot: Autopilot
   catalog: Catalog
-  ca: CertificateAuthority
-  acl: AccessControl
+  /** Judges any token of the cluster for this partition. */
+  acl: Acl & { resolver: Resolver }
   traffic: Traffic
-  metrics: Registry
-  clock: Clock
   logger: Logger
 }
 
-export interface NodeService {
+/** With the parts of the default partition. */
+export interface NodeServiceOptions
+  extends PartitionNodeOptions, Pick<NameServiceOptions, 'partitionOf'>, Pick<NodeAccessOptions, 'hasOtherServers' | 'opened'> {
+  servers: Servers
+  /** Undefined for a server that is alone. */
+  others: Pick<OtherServers, 'ask' | 'leaderProblem'> | undefined
+  autopilot: Autopilot
+  ca: CertificateAuthority
+  metrics: Registry
+  clock: Clock
+}
+
+export interface PartitionNodes {
   nodes: NodeAccess
   roster: Roster
+}
+
+export interface NodeService extends PartitionNodes {
   /** Undefined for a server that is alone. */
   serverNodes: ServerNodes | undefined
+  /** Serves the agents of another partition at the same port, until `closing` closes. */
+  ofPartition: (options: PartitionNodeOptions, closing: Closing) => PartitionNodes
 }
 
 export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions, closing: Closing): NodeService {
-  const { acl, tables, members, servers, store } = options
-  const { resolver } = acl
+  const { servers, store, ca } = options
   const view = serverView(servers, store)
-  const records = new NodeRecords({ ...options, resolver, server: servers.isAlone ? undefined : servers.own.id })
-  const disconnect = (id: string) => nodes.disconnect(id)
-  const serverEnded = () => nodes.expectRush()
-  const watching = { ...options, records, view, disconnect, serverEnded, reconnectTimeoutMs: config.reconnectTimeoutMs }
-  const liveness = closing.keep(new Liveness(watching), each => each.close())
-  const serverNodes = servers.isAlone ? undefined : closing.keep(new ServerNodes({ ...options, records }), each => each.close())
-  const names = closing.keep(new NameService({ ...options, resolver, datacenter: config.datacenter }), each => each.close())
-  const calls: Record<string, NodeCall> = {
-    [nodeApi.records]: async (body, from) => {
-      const set = parsed(NodeSet, body)
-      const reply = await records.apply(set, from)
-      for (const { service } of set.services)
-        if (/Permission denied|ACL not found/.test(reply.refused[service.id] ?? ''))
-          options.traffic.refusals.noteRegistration(set.node.node, service)
-      return asJson(reply)
-    },
-    [nodeApi.leave]: async (body, from) => {
-      if (parsed(LeaveRequest, body).mayReturn) {
-        liveness.stopped(from)
-        const within = formatDuration(livenessTimes.restartMs)
-        options.logger.info({ node: from.name, within }, 'the agent of a node was stopped; the node leaves unless it is back in time')
-      } else await liveness.left(from)
-      return asJson({})
-    },
-    ...accessCalls(acl, tables),
-    [nodeApi.dns]: (body, from, signal) => names.answer(body, from, signal),
+  /** All but the default one. */
+  const partitions = new Map<string, PartitionNodeOptions & { liveness: Liveness }>()
+  const watching = {
+    view,
+    disconnect: (id: string) => nodes.disconnect(id),
+    serverEnded: () => nodes.expectRush(),
+    onBeat: () => partitions.forEach(each => each.liveness.beat()),
   }
-  const balance = servers.isAlone ? undefined : new NodeBalance(options)
+  const { records, roster, access } = servePartition(config, options, options, watching, closing)
+  const serverNodes = servers.isAlone ? undefined : closing.keep(new ServerNodes({ ...options, records }), each => each.close())
+  const everyMember = { values: () => [options, ...partitions.values()].flatMap(({ members }) => [...members.values()]) }
+  const balance = servers.isAlone ? undefined : new NodeBalance({ ...options, members: everyMember })
+  const askedOf = (body: Buffer): PartitionNodeOptions => {
+    const { partition = defaultPartition } = parsed(OfPartition, body)
+    const found = partition === defaultPartition ? options : partitions.get(partition)
+    if (!found) throw new MeshError('not-found', `this server has no partition ${partition}`)
+    return found
+  }
   const nodes: NodeAccess = new NodeAccess({
     ...config,
     ...options,
+    ...access,
     allowsAnyone: config.allowUnauthenticatedClients,
     ownCertificate: () => loadTlsFiles({ ...config.tls.internalRpc, authorities: undefined }).pair,
-    resolver,
-    calls,
     serverCalls: {
       [serverApi.state]: (): ServerState => {
         const reachesLeader = options.others?.leaderProblem() === undefined
-        return { lagMs: store.lagMs, revision: tables.revision, reachesLeader }
+        return { lagMs: store.lagMs, revision: options.tables.revision, reachesLeader }
       },
       [serverApi.taps]: body => {
-        options.traffic.taps.follow(parsed(OpenTaps, body))
+        askedOf(body).traffic.taps.follow(parsed(OpenTaps, body))
         return {}
       },
-      [serverApi.denials]: () => recordedDenials(acl.denials),
-      [serverApi.traffic]: () => options.traffic.heard(),
+      [serverApi.denials]: body => recordedDenials(askedOf(body).acl.denials),
+      [serverApi.traffic]: body => askedOf(body).traffic.heard(),
     },
-    connected: (node, answers) => liveness.connected(node, answers),
-    otherAgentOf: node => liveness.otherAgentOf(node),
     serverAddresses: () => (servers.isAlone ? undefined : nodePortsOf(servers)),
     isCutOff: () => view.isCutOff,
     shouldMove: () => balance?.shouldMove() ?? false,
@@ -127,9 +126,89 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
       each.close(),
     )
   }
-  memberMetrics(options.metrics, () => members.values())
-  const roster = new Roster({ ...options, view, liveness, disconnect })
-  return { nodes: closing.keep(nodes, each => each.close()), roster, serverNodes }
+  memberMetrics(
+    options.metrics,
+    () => options.members.values(),
+    () => [...partitions].map(([name, { members }]) => [name, members.values()]),
+  )
+  const ofPartition: NodeService['ofPartition'] = (parts, ending) => {
+    const name = parts.tables.partitionName
+    const served = servePartition(config, options, parts, { view, disconnect: id => own.disconnect(id), isDriven: true }, ending)
+    const entry = { ...parts, liveness: served.liveness }
+    partitions.set(name, entry)
+    const own: NodeAccess = ending.keep(nodes.ofPartition(served.access), each => {
+      if (partitions.get(name) === entry) partitions.delete(name)
+      ca.forgetPartition(name)
+      return each.close()
+    })
+    // A restored archive may have brought it, with nodes.
+    own.openIfNeeded().catch((error: unknown) => parts.logger.error({ error: messageOf(error) }, 'agents of other hosts cannot connect'))
+    return { nodes: own, roster: served.roster }
+  }
+  return { nodes: closing.keep(nodes, each => each.close()), roster, serverNodes, ofPartition }
+}
+
+type Watching = Pick<LivenessOptions, 'view' | 'serverEnded' | 'onBeat' | 'isDriven'> & { disconnect: (id: string) => void }
+
+/** Creates what each partition has of its own. */
+function servePartition(
+  config: AgentConfig,
+  cluster: NodeServiceOptions,
+  parts: PartitionNodeOptions,
+  watching: Watching,
+  closing: Closing,
+) {
+  const { servers, partitionOf, clock } = cluster
+  const { store, tables, members, catalog, acl, traffic, query, freshness, logger } = parts
+  const { datacenter, reconnectTimeoutMs } = config
+  const { resolver } = acl
+  const records = new NodeRecords({
+    store,
+    tables,
+    members,
+    catalog,
+    resolver,
+    clock,
+    server: servers.isAlone ? undefined : servers.own.id,
+  })
+  const liveness = closing.keep(new Liveness({ ...watching, members, records, reconnectTimeoutMs, clock, logger }), each => each.close())
+  // Made for the first agent that asks.
+  let names: NameService | undefined
+  closing.keep(undefined, () => names?.close())
+  const calls: Record<string, NodeCall> = {
+    [nodeApi.records]: async (body, from) => {
+      const set = parsed(NodeSet, body)
+      const reply = await records.apply(set, from)
+      for (const { service } of set.services)
+        if (/Permission denied|ACL not found/.test(reply.refused[service.id] ?? ''))
+          traffic.refusals.noteRegistration(set.node.node, service)
+      return asJson(reply)
+    },
+    [nodeApi.leave]: async (body, from) => {
+      if (parsed(LeaveRequest, body).mayReturn) {
+        liveness.stopped(from)
+        const within = formatDuration(livenessTimes.restartMs)
+        logger.info({ node: from.name, within }, 'the agent of a node was stopped; the node leaves unless it is back in time')
+      } else await liveness.left(from)
+      return asJson({})
+    },
+    ...accessCalls(acl, tables),
+    [nodeApi.dns]: (body, from, signal) => {
+      names ??= new NameService({ tables, resolver, query, freshness, partitionOf, datacenter, clock })
+      return names.answer(body, from, signal)
+    },
+  }
+  const access: PartitionAccessOptions = {
+    store,
+    tables,
+    members,
+    resolver,
+    calls,
+    connected: (node, answers) => liveness.connected(node, answers),
+    otherAgentOf: node => liveness.otherAgentOf(node),
+    logger,
+  }
+  return { records, liveness, access, roster: new Roster({ ...watching, members, liveness, logger }) }
 }
 
 function nodePortsOf(servers: Servers): string[] {

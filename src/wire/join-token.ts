@@ -8,6 +8,7 @@ import * as z from 'zod'
 import { isLoopbackHost, splitHostPort } from '../lib/address.ts'
 import { MeshError } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
+import { partitionNameProblem } from '../mesh/partition-name.ts'
 
 export interface JoinToken {
   /** The id of the token, a dot, and its secret. */
@@ -18,6 +19,8 @@ export interface JoinToken {
   trustDomain: string
   /** Roots of the cluster, in PEM. */
   roots: string[]
+  /** The only partition that it admits to; absent for the default one. */
+  partition?: string
 }
 
 export const joinTokenLimits = { characters: 65_536, addresses: 64, roots: 16 } as const
@@ -30,15 +33,20 @@ const Fields = z.object({
   Datacenter: z.string().min(1).max(128),
   TrustDomain: z.string().regex(/^[a-z0-9][a-z0-9.-]{0,254}$/, 'is no trust domain'),
   CA: z.array(root).min(1).max(joinTokenLimits.roots),
+  Partition: z
+    .string()
+    .refine(name => partitionNameProblem(name) === undefined, 'is no name of a partition')
+    .optional(),
 })
 
-export function encodeJoinToken({ secret, addresses, datacenter, trustDomain, roots }: JoinToken): string {
+export function encodeJoinToken({ secret, addresses, datacenter, trustDomain, roots, partition }: JoinToken): string {
   const fields: z.infer<typeof Fields> = {
     JoinSecret: secret,
     ServerAddresses: addresses,
     Datacenter: datacenter,
     TrustDomain: trustDomain,
     CA: roots,
+    Partition: partition,
   }
   return Buffer.from(JSON.stringify(fields)).toString('base64')
 }
@@ -59,7 +67,8 @@ export function decodeJoinToken(text: string): JoinToken {
   const read = Fields.safeParse(fields)
   if (!read.success) throw refused(`its ${read.error.issues[0]!.path.join('.')} ${read.error.issues[0]!.message}`)
   const { JoinSecret: secret, ServerAddresses: addresses, Datacenter: datacenter, TrustDomain: trustDomain, CA: roots } = read.data
-  return { secret, addresses, datacenter, trustDomain, roots }
+  const { Partition: partition } = read.data
+  return { secret, addresses, datacenter, trustDomain, roots, ...(partition && { partition }) }
 }
 
 /** Why agents of other hosts cannot use a token, and what to do. Undefined if it has an address other than loopback. */

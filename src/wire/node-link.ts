@@ -14,6 +14,9 @@ export const nodeProtocol = 'isthmus-node/1'
 /** Servers and agents say their number when an agent joins or connects. A server serves every number up to its own. */
 export const nodeLinkVersion = 1
 
+/** What an agent says that joins another partition than the default one. Servers without partitions refuse it; they would admit it to the default one. */
+export const partitionLinkVersion = 2
+
 /** Consul's servers take their clients' calls on this port, so firewalls between such hosts are open for it. */
 export const defaultNodePort = 8300
 
@@ -72,18 +75,21 @@ export type Greeting = z.infer<typeof Greeting>
 export const ServerProof = z.object({ linkVersion: z.number().int(), datacenter: z.string(), mac: z.string().max(256) })
 export type ServerProof = z.infer<typeof ServerProof>
 
+/** An ACL token with `node:write`, beside a proof that says nothing about a partition. Not needed for the default partition, nor while ACLs are off. */
+const aclSecret = z.string().max(256).optional()
+
 /** How an agent proves that it may join. */
 export const JoinProof = z.discriminatedUnion('kind', [
   /** A join token. */
   z.object({ kind: z.literal('token'), secret: z.string().max(256) }),
   /** The gossip key of `encrypt`. */
-  z.object({ kind: z.literal('encrypt'), mac: z.string().max(256) }),
+  z.object({ kind: z.literal('encrypt'), mac: z.string().max(256), aclSecret }),
   /** An ACL token with `node:write`. */
   z.object({ kind: z.literal('acl'), secret: z.string().max(256) }),
   /** The key of a certificate that has expired. `nodeId` names its node. */
   z.object({ kind: z.literal('key'), signature: z.string().max(1024) }),
   /** Nothing: for servers with `allow_unauthenticated_clients`. */
-  z.object({ kind: z.literal('none') }),
+  z.object({ kind: z.literal('none'), aclSecret }),
 ])
 export type JoinProof = z.infer<typeof JoinProof>
 
@@ -92,6 +98,11 @@ export const JoinRequest = z.object({
   /** The version of isthmus, for logs. */
   version: z.string().max(64),
   datacenter: z.string().max(128),
+  /** Absent for the default one. */
+  partition: z
+    .string()
+    .regex(/^[a-z0-9-]{1,63}$/)
+    .optional(),
   node: z.string().max(256),
   /** Set by an agent whose certificate has expired, or that brings an id of its own. */
   nodeId: z.string().max(64).default(''),

@@ -14,6 +14,9 @@ export const serverApi = {
   taps: '/servers/taps',
 } as const
 
+/** In the body of each call but `state`: the partition that it is about; absent for the default one. */
+export const OfPartition = z.object({ partition: z.string().optional() })
+
 export const OpenTaps = z.object({ taps: z.array(z.object({ service: z.string(), tap: Tap })) })
 export type OpenTaps = z.infer<typeof OpenTaps>
 

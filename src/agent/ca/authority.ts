@@ -6,6 +6,7 @@ import { createPublicKey, randomUUID, type KeyObject } from 'node:crypto'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../../mesh/spiffe.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
 import { keys } from '../catalog/keys.ts'
@@ -93,9 +94,10 @@ export class CertificateAuthority {
   readonly #datacenter: string
   readonly #clock: Clock
   readonly #logger: Logger
-  readonly #limiter: CsrLimiter
   readonly #serials: SerialNumbers
-  readonly #leaves: LeafCache
+  readonly #random: () => number
+  /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
+  readonly #partitions = new Map<string, { limiter: CsrLimiter; leaves: LeafCache }>()
   readonly #renewal: RootRenewal
   readonly #listeners = new Set<() => void>()
   #state: State
@@ -117,9 +119,8 @@ export class CertificateAuthority {
     this.#logger = options.logger
     this.#state = state
     this.#serials = new SerialNumbers(options.store)
-    this.#limiter = new CsrLimiter(this.#clock)
-    this.#limiter.configure(state.settings.csrMaxPerSecond)
-    this.#leaves = new LeafCache({ clock: this.#clock, random: options.random ?? Math.random, issue: service => this.#issue(service) })
+    this.#random = options.random ?? Math.random
+    this.#of(defaultPartition)
     this.#renewal = new RootRenewal({ clock: this.#clock, logger: options.logger, rotate: () => this.rotate(), isLeading: this.#isLeading })
     this.#renewal.follow(state.active, state.settings.leafTtlMs)
   }
@@ -193,7 +194,8 @@ export class CertificateAuthority {
 
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
   async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = []): Promise<SignedLeaf> {
-    this.#limiter.take()
+    const expected = parseSpiffeId(expectUri)
+    this.#of(expected && 'partition' in expected ? expected.partition : defaultPartition).limiter.take()
     const { uri, publicKey } = readSigningRequest(csrPem)
     const lower = uri.replace(/^spiffe:\/\/[^/]*/i, host => host.toLowerCase())
     const domain = trustDomainOf(lower)
@@ -213,8 +215,8 @@ export class CertificateAuthority {
    * Signs a certificate for the agent of a node, with the names and addresses of its HTTPS listener. The caller must have checked that the
    * owner of the key may have them, and limits how often: hundreds of new hosts may start at once.
    */
-  signNode(id: string, publicKey: KeyObject, dnsNames: string[] = []): Promise<SignedLeaf> {
-    return this.#sign({ spiffeId: nodeId(this.trustDomain, this.#datacenter, id), publicKey, dnsNames })
+  signNode(id: string, publicKey: KeyObject, dnsNames: string[] = [], partition = defaultPartition): Promise<SignedLeaf> {
+    return this.#sign({ spiffeId: nodeId(this.trustDomain, this.#datacenter, id, partition), publicKey, dnsNames })
   }
 
   /** When a certificate that is signed now would be valid. */
@@ -226,13 +228,19 @@ export class CertificateAuthority {
   }
 
   /** The leaf of a service with its key; the same one until it is due for renewal. Works for any name. */
-  issueLeaf(service: string): Promise<OwnLeaf> {
-    return this.#leaves.get(service)
+  issueLeaf(service: string, partition = defaultPartition): Promise<OwnLeaf> {
+    return this.#of(partition).leaves.get(service)
   }
 
   /** Blocking query: returns the leaf when its index is greater than `index`, or the current one on timeout or abort. */
-  waitForLeaf(service: string, index: number, timeoutMs: number, signal?: AbortSignal): Promise<OwnLeaf> {
-    return this.#leaves.waitFor(service, index, timeoutMs, signal)
+  waitForLeaf(service: string, index: number, timeoutMs: number, signal?: AbortSignal, partition = defaultPartition): Promise<OwnLeaf> {
+    return this.#of(partition).leaves.waitFor(service, index, timeoutMs, signal)
+  }
+
+  /** Drops the cached leaves of a deleted partition, so that a new one of that name gets other keys. */
+  forgetPartition(partition: string): void {
+    this.#partitions.get(partition)?.leaves.close()
+    this.#partitions.delete(partition)
   }
 
   /** Certificate of a server of this agent, with the DNS name that peering dialers send as SNI, further names and addresses, and its SPIFFE id. */
@@ -253,14 +261,20 @@ export class CertificateAuthority {
     this.#watch?.close()
     this.#pruning?.cancel()
     this.#renewal.close()
-    this.#leaves.close()
+    for (const { leaves } of this.#partitions.values()) leaves.close()
     this.#listeners.clear()
   }
 
   // ---- signing
 
-  #issue(service: string): Promise<OwnLeaf> {
-    return this.#issueOwn(serviceId(this.trustDomain, this.#datacenter, service))
+  #of(partition: string): { limiter: CsrLimiter; leaves: LeafCache } {
+    const known = this.#partitions.get(partition)
+    if (known) return known
+    const issue = (service: string) => this.#issueOwn(serviceId(this.trustDomain, this.#datacenter, service, partition))
+    const made = { limiter: new CsrLimiter(this.#clock), leaves: new LeafCache({ clock: this.#clock, random: this.#random, issue }) }
+    made.limiter.configure(this.#state.settings.csrMaxPerSecond)
+    this.#partitions.set(partition, made)
+    return made
   }
 
   async #issueOwn(spiffeId: string, dnsNames: string[] = []): Promise<OwnLeaf> {
@@ -333,12 +347,12 @@ export class CertificateAuthority {
   async #readAgain(): Promise<void> {
     const before = this.#state
     this.#state = await readState(this.#store)
-    this.#limiter.configure(this.#state.settings.csrMaxPerSecond)
+    for (const { limiter } of this.#partitions.values()) limiter.configure(this.#state.settings.csrMaxPerSecond)
     this.#renewal.follow(this.#state.active, this.#state.settings.leafTtlMs)
     if (before.rootIds === this.#state.rootIds) return
     if (before.active.id !== this.#state.active.id) {
       this.#logger.info({ root: this.#state.active.id, previous: before.active.id }, 'the CA signs with a new root')
-      this.#leaves.rootChanged()
+      for (const { leaves } of this.#partitions.values()) leaves.rootChanged()
     }
     for (const listener of this.#listeners) listener()
   }

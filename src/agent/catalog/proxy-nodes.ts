@@ -11,6 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { Catalog } from './catalog.ts'
@@ -48,7 +49,7 @@ export interface SharedProxies {
   /** True if this server judges the nodes that were registered at `server`. */
   judges(server: string): boolean
   tell(news: Partial<ProxyNews>, when: 'soon' | 'later'): void
-  onNews(listener: (news: ProxyNews) => void): void
+  onNews(listener: (news: ProxyNews) => void): { close(): void }
 }
 
 /** Everything on the node. */
@@ -102,13 +103,23 @@ export class ProxyNodes {
   readonly #names = new Map<string, string>()
   readonly #locks = new KeyedMutex()
   readonly #timers = new Set<Timer>()
+  readonly #subscriptions: { close(): void }[]
+  /** Before the ids in the news of servers: a proxy chooses its id, and may choose that of one in another partition. */
+  readonly #idPrefix: string
+  #isSweepDue = false
   #nodesIndex = -1
   #closed = false
 
   constructor(options: ProxyNodesOptions) {
     this.#options = options
-    options.shared?.onNews(news => this.#learn(news))
-    this.#after(proxyNodeLimits.sweepMs, () => this.#sweep())
+    const { tables, shared } = options
+    this.#idPrefix = tables.partitionName === defaultPartition ? '' : `${tables.partitionName}/`
+    const nodes = tables.subscribe(
+      () => ['nodes'],
+      () => this.#sweepLater(),
+    )
+    this.#subscriptions = shared ? [nodes, shared.onNews(news => this.#learn(news))] : [nodes]
+    this.#sweepLater()
   }
 
   /**
@@ -170,13 +181,13 @@ export class ProxyNodes {
     const life = this.#lifeOf(known)
     life.streams += 1
     // Another server may have said that it left.
-    if (life.leftMs !== undefined) this.#options.shared?.tell({ heard: [life.id] }, 'soon')
+    if (life.leftMs !== undefined) this.#options.shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
     life.leftMs = undefined
     return {
       end: byProxy => {
         life.streams -= 1
         if (life.streams > 0 || !byProxy) return
-        this.#options.shared?.tell({ left: [life.id] }, 'soon')
+        this.#options.shared?.tell({ left: [this.#idPrefix + life.id] }, 'soon')
         this.#leave(life)
       },
     }
@@ -184,13 +195,14 @@ export class ProxyNodes {
 
   close(): void {
     this.#closed = true
+    for (const each of this.#subscriptions) each.close()
     for (const timer of this.#timers) timer.cancel()
   }
 
   #hear(life: Life): void {
     const { clock, shared } = this.#options
     life.heardMs = clock.monotonicMs()
-    if (shared && !this.#judges(life)) shared.tell({ heard: [life.id] }, 'later')
+    if (shared && !this.#judges(life)) shared.tell({ heard: [this.#idPrefix + life.id] }, 'later')
   }
 
   /** It closed its last stream here, or at another server. */
@@ -201,7 +213,8 @@ export class ProxyNodes {
 
   /** What another server says. */
   #learn({ heard, left }: ProxyNews): void {
-    const lifeOf = (id: string) => this.#lives.get(nameKey(this.nameOf(id) ?? ''))
+    const lifeOf = (id: string) =>
+      id.startsWith(this.#idPrefix) ? this.#lives.get(nameKey(this.nameOf(id.slice(this.#idPrefix.length)) ?? '')) : undefined
     const { clock, shared } = this.#options
     for (const life of heard.map(lifeOf)) {
       if (!life) continue
@@ -211,7 +224,7 @@ export class ProxyNodes {
     }
     for (const life of left.map(lifeOf)) {
       if (!life) continue
-      if (life.streams > 0) shared?.tell({ heard: [life.id] }, 'soon')
+      if (life.streams > 0) shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
       else this.#leave(life)
     }
   }
@@ -273,6 +286,7 @@ export class ProxyNodes {
       life = { name, id, heardMs, streams: 0, isJudged: this.#options.shared === undefined }
       this.#lives.set(key, life)
       this.#names.set(id, name)
+      this.#sweepLater()
     }
     return life
   }
@@ -309,10 +323,18 @@ export class ProxyNodes {
     for (const life of this.#lives.values()) if (!present.has(nameKey(life.name)) && life.streams === 0) this.#forget(life)
   }
 
+  /** No timer runs while there is no such node: most partitions have none. */
+  #sweepLater(): void {
+    if (this.#isSweepDue) return
+    this.#isSweepDue = true
+    this.#after(proxyNodeLimits.sweepMs, () => this.#sweep())
+  }
+
   #sweep(): void {
+    this.#isSweepDue = false
     this.#takeStock()
     for (const life of this.#lives.values()) this.#judge(life)
-    this.#after(proxyNodeLimits.sweepMs, () => this.#sweep())
+    if (this.#lives.size > 0) this.#sweepLater()
   }
 
   #judge(life: Life): void {

@@ -14,7 +14,9 @@ import { namesFor, type DnsServerOptions } from './server.ts'
 import { lacking, read, seesAll, WatchedNames, write } from './watched-names.ts'
 import { WholeCatalog } from './whole-catalog.ts'
 
-export type NameServiceOptions = Pick<DnsServerOptions, 'tables' | 'resolver' | 'query' | 'datacenter' | 'freshness'> & { clock: Clock }
+export type NameServiceOptions = Pick<DnsServerOptions, 'tables' | 'resolver' | 'query' | 'datacenter' | 'freshness' | 'partitionOf'> & {
+  clock: Clock
+}
 
 /** An agent is told at most this often, so that a busy catalog costs few calls. */
 const minIntervalMs = 40

@@ -30,11 +30,15 @@ export interface DnsServerOptions {
   datacenter: string
   /** How old the imported data of a peer's service may be. */
   freshness: (peer: string, service: string) => Freshness
+  /** Any partition, for names with `.ap`; undefined if it does not exist. Its resolver judges any token for that partition. */
+  partitionOf?: ((name: string) => DnsPartition | undefined) | undefined
   logger: Logger
   metrics: Registry
   clock?: Clock
   random?: () => number
 }
+
+export type DnsPartition = Pick<DnsServerOptions, 'tables' | 'resolver' | 'query' | 'freshness'>
 
 export type VisibleTo = (secretId: string) => (nodes: CheckServiceNode[]) => CheckServiceNode[]
 

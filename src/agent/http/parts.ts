@@ -31,6 +31,7 @@ export interface AgentFacts {
   datacenter: string
   /** The DNS domain, without its final dot. */
   domain: string
+  partition: string
   nodeName: string
   nodeId: string
   /** The version of isthmus. Clients get `consulVersion`, the Consul version that the API is compatible with. */

@@ -11,6 +11,7 @@ import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Counter, type Registry } from '../../lib/metrics.ts'
 import { pointOfLife } from '../../lib/validity.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { nodeLinkVersion, type JoinReply, type JoinRequest, type RenewRequest, type ServerProof } from '../../wire/node-link.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
@@ -21,14 +22,20 @@ import type { Tables } from '../catalog/tables.ts'
 import type { Store } from '../store/store.ts'
 import { AttemptLimiter, sourceOf } from './attempt-limiter.ts'
 import type { JoinedNode } from './joined-node.ts'
-import { Member, putMember, type MemberTable } from './members.ts'
+import { Member, putMember } from './members.ts'
 import { checkName, nameProblem } from './node-names.ts'
-import { keyDigestOf, Proofs, type JoinChannel, type ProofsOptions } from './proofs.ts'
+import { keyDigestOf, Proofs, type JoinChannel, type PartitionProofs, type ProofsOptions } from './proofs.ts'
 
-export interface AdmissionOptions extends ProofsOptions {
+/** Where the nodes of one partition are recorded. Names and ids of nodes are unique within it. */
+export interface PartitionMembers extends PartitionProofs {
   store: Store
   tables: Tables
-  members: MemberTable
+}
+
+/** With the members of the default partition. */
+export interface AdmissionOptions extends ProofsOptions, PartitionMembers {
+  /** Those of another partition; undefined if it does not exist. */
+  partition?: (name: string) => PartitionMembers | undefined
   ca: Pick<CertificateAuthority, 'signNode' | 'nextValidity' | 'roots'>
   /** Where agents reach the servers that live; undefined if this one is alone. */
   serverAddresses?: (() => readonly string[] | undefined) | undefined
@@ -84,7 +91,7 @@ export class Admission {
       if (!(error instanceof MeshError)) throw error
       if (error.code === 'permission-denied' || error.code === 'bad-request') this.#failures.note(source)
       this.#options.logger.warn(
-        { node: request.node, address: channel.address, reason: error.message },
+        { ...placeInLog(request), node: request.node, address: channel.address, reason: error.message },
         'refused an agent that wants to join',
       )
       throw error
@@ -93,13 +100,13 @@ export class Admission {
 
   /** A new certificate for the key of the present one. */
   async renew({ csr }: RenewRequest, from: JoinedNode): Promise<JoinReply> {
-    const member = this.#options.members.get(from.id)
+    const member = this.#membersOf(from.partition)?.members.get(from.id)
     if (!member) throw new MeshError('permission-denied', 'this node was removed from the cluster; its agent has to join again')
     const key = readRequestedKey(csr)
     if (keyDigestOf(key) !== member.keyDigest) {
       throw new MeshError('permission-denied', `the node ${member.name} joined with another key; an agent keeps its key, or joins again`)
     }
-    return this.#certify(from.id, csr, [member.name, from.address])
+    return this.#certify(from.id, csr, [member.name, from.address], from.partition)
   }
 
   async #join(request: JoinRequest, channel: JoinChannel): Promise<JoinReply> {
@@ -111,32 +118,48 @@ export class Admission {
       )
     }
     checkName(request.node)
-    const token = await this.#proofs.check(request, channel)
+    const { partition = defaultPartition } = request
+    // Another server may have created it a moment ago.
+    if (partition !== defaultPartition) await this.#options.tables.catchUp()
+    const place = this.#membersOf(partition)
+    const token = await this.#proofs.check(request, channel, place)
+    if (!place) {
+      throw new MeshError(
+        'invalid',
+        `this cluster has no partition ${partition}; correct the agent's partition, or run "isthmus partition create ${partition}"`,
+      )
+    }
     this.#checkClock(request)
     const keyDigest = keyDigestOf(readRequestedKey(request.csr))
-    const admit = () => this.#admit(request, keyDigest)
-    const id = await this.#locks.run(`node ${nameKey(request.node)}`, () => (token ? this.#locks.run(`token ${token.id}`, admit) : admit()))
+    const admit = () => this.#admit(place, request, keyDigest)
+    const id = await this.#locks.run(`node ${partition} ${nameKey(request.node)}`, () =>
+      token ? this.#locks.run(`token ${token.id}`, admit) : admit(),
+    )
     const facts = { node: request.node, id, address: channel.address, proof: request.proof.kind, ...(token && { joinToken: token.id }) }
-    const reply = await this.#certify(id, request.csr, [request.node, channel.address])
-    this.#options.logger.info(facts, 'a node has joined')
+    const reply = await this.#certify(id, request.csr, [request.node, channel.address], partition)
+    this.#options.logger.info({ ...placeInLog(request), ...facts }, 'a node has joined')
     return reply
   }
 
+  #membersOf(partition = defaultPartition): PartitionMembers | undefined {
+    return partition === defaultPartition ? this.#options : this.#options.partition?.(partition)
+  }
+
   /** Makes the node a member, unless it is one. Returns its id. */
-  async #admit(request: JoinRequest, keyDigest: string): Promise<string> {
-    const { store, tables, members, tokens, clock } = this.#options
+  async #admit(place: PartitionMembers, request: JoinRequest, keyDigest: string): Promise<string> {
+    const { store, tables, members, tokens } = place
     const { proof, node, version } = request
     // It may have been admitted a moment ago by another server, whose answer was lost.
     await tables.catchUp()
     for (let tried = 0; tried < maxConflicts; tried += 1) {
       const known = members.withKey(keyDigest)
-      this.#checkFree(node, known?.id)
+      this.#checkFree(place, node, known?.id)
       if (known) return known.id
-      const id = this.#newId(request.nodeId.toLowerCase(), keyDigest)
+      const id = this.#newId(place, request.nodeId.toLowerCase(), keyDigest)
       const token = proof.kind === 'token' ? await tokens.find(proof.secret, node) : undefined
       const use = token?.use()
-      const onlyName = token?.node ?? this.#proofs.onlyNameOf(request)
-      const nowMs = clock.nowMs()
+      const onlyName = token?.node ?? this.#proofs.onlyNameOf(request, place)
+      const nowMs = this.#options.clock.nowMs()
       const member = Member.parse({ id, name: node, onlyName, keyDigest, joinedAt: nowMs, changedAt: nowMs, version })
       const { ok, revision } = await store.txn({
         compare: [unchanged(keys.member(id), undefined), ...(use ? [use.compare] : [])],
@@ -150,8 +173,7 @@ export class Admission {
   }
 
   /** The id that the agent brings, if no other node has it. Otherwise one that depends on the key: an agent that asks twice gets it twice. */
-  #newId(wanted: string, keyDigest: string): string {
-    const { tables, members } = this.#options
+  #newId({ tables, members }: PartitionMembers, wanted: string, keyDigest: string): string {
     const isTaken = () => members.get(wanted) !== undefined || tables.nodes().value.some(({ id }) => id === wanted)
     if (uuid.test(wanted) && !isTaken()) return wanted
     const hex = hash('sha256', `node ${keyDigest}`, 'hex')
@@ -160,8 +182,7 @@ export class Admission {
   }
 
   /** A living node keeps its name. */
-  #checkFree(name: string, id: string | undefined): void {
-    const { tables, members } = this.#options
+  #checkFree({ tables, members }: PartitionMembers, name: string, id: string | undefined): void {
     // A node that has not reported yet is not in the catalog.
     const isExpected = members.named(name).some(each => each.id !== id && each.state === 'alive')
     const reserved =
@@ -182,11 +203,12 @@ export class Admission {
   }
 
   /** `hosts`: the name of the node and its address, by which clients reach its HTTPS listener. */
-  async #certify(id: string, csr: string, hosts: string[]): Promise<JoinReply> {
+  async #certify(id: string, csr: string, hosts: string[], partition = defaultPartition): Promise<JoinReply> {
     const { ca, datacenter, serverAddresses } = this.#options
-    this.#certificates.check(id, 'this node has asked for too many certificates')
-    this.#certificates.note(id)
-    const leaf = await ca.signNode(id, readRequestedKey(csr), [...new Set(['localhost', '127.0.0.1', '::1', ...hosts.filter(isHost)])])
+    this.#certificates.check(`${partition}/${id}`, 'this node has asked for too many certificates')
+    this.#certificates.note(`${partition}/${id}`)
+    const names = [...new Set(['localhost', '127.0.0.1', '::1', ...hosts.filter(isHost)])]
+    const leaf = await ca.signNode(id, readRequestedKey(csr), names, partition)
     const { roots, trustDomain } = ca.roots().value
     const servers = serverAddresses?.()
     return {
@@ -200,6 +222,10 @@ export class Admission {
       ...(servers && { servers: [...servers] }),
     }
   }
+}
+
+function placeInLog({ partition = defaultPartition }: JoinRequest): { partition?: string } {
+  return partition === defaultPartition ? {} : { partition }
 }
 
 /** Addresses, and names without a dot: an agent may call its node `server.dc1.consul`, and must not get a certificate for that name. */

@@ -1,17 +1,17 @@
 /** Reads the body of a call of an agent: JSON of one schema. */
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
-import { JoinRequest, nodeLinkVersion } from '../../wire/node-link.ts'
+import { JoinRequest, partitionLinkVersion } from '../../wire/node-link.ts'
 
 const Version = z.object({ linkVersion: z.number() })
 
 /** Of a newer agent only the version can be read. */
 export function joinRequestOf(body: Buffer): JoinRequest {
   const { linkVersion } = parsed(Version, body)
-  if (linkVersion <= nodeLinkVersion) return parsed(JoinRequest, body)
+  if (linkVersion <= partitionLinkVersion) return parsed(JoinRequest, body)
   throw new MeshError(
     'unsupported',
-    `the agent speaks version ${linkVersion} of the node protocol, and this server at most ${nodeLinkVersion}; update the servers before the agents`,
+    `the agent speaks version ${linkVersion} of the node protocol, and this server at most ${partitionLinkVersion}; update the servers before the agents`,
   )
 }
 

@@ -7,6 +7,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { JoinedNode } from './joined-node.ts'
+import type { ConnectedNode } from './node-callers.ts'
 
 interface Connected {
   session: ServerHttp2Session
@@ -19,15 +20,13 @@ interface Connected {
 const answerTimeoutMs = 2000
 
 export interface DuplicateAgentsOptions {
-  /** Where another agent is, connected to whatever server, that uses the certificate of the same node and came first. */
-  otherAgentOf: (node: JoinedNode) => string | undefined
   clock: Clock
   logger: Logger
 }
 
 export class DuplicateAgents {
   readonly #options: DuplicateAgentsOptions
-  /** The agent that counts, by id of its node. */
+  /** The agent that counts, by partition and id of its node. */
   readonly #agents = new Map<string, Connected>()
 
   /** Connections whose refusal is in the log. */
@@ -38,9 +37,10 @@ export class DuplicateAgents {
   }
 
   /** Why the calls of this connection are refused; undefined, mostly at once, if they are not. */
-  problemOf(session: ServerHttp2Session, node: JoinedNode): undefined | Promise<MeshError | undefined> {
-    const { id, address, process = '' } = node
-    const elsewhere = this.#options.otherAgentOf(node)
+  problemOf(session: ServerHttp2Session, node: ConnectedNode): undefined | Promise<MeshError | undefined> {
+    const { address, process = '' } = node
+    const id = keyOf(node)
+    const elsewhere = node.handlers.otherAgentOf?.(node)
     if (elsewhere !== undefined) return Promise.resolve(this.#refuse(session, node, elsewhere))
     const other = this.#agents.get(id)
     if (other === undefined || other.session === session || other.session.destroyed || other.process === process) {
@@ -55,7 +55,8 @@ export class DuplicateAgents {
     })
   }
 
-  closed(session: ServerHttp2Session, { id }: JoinedNode): void {
+  closed(session: ServerHttp2Session, node: ConnectedNode): void {
+    const id = keyOf(node)
     if (this.#agents.get(id)?.session === session) this.#agents.delete(id)
   }
 
@@ -69,6 +70,10 @@ export class DuplicateAgents {
       `another agent at ${other} uses the certificate of this node: the data_dir of one is a copy; remove the directory "client" in the copy, and let that agent join with a join token`,
     )
   }
+}
+
+function keyOf({ partition, id }: ConnectedNode): string {
+  return `${partition}/${id}`
 }
 
 /** False if the other end of a connection does not answer. */

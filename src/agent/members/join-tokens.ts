@@ -37,7 +37,7 @@ export interface JoinTokensOptions {
   store: Store
   clock: Clock
   /** What a new token says of the cluster. `addresses` are those of the servers' node ports; empty if none listens. */
-  cluster: () => { addresses: string[]; datacenter: string; trustDomain: string; roots: string[] }
+  cluster: () => { addresses: string[]; datacenter: string; trustDomain: string; roots: string[]; partition?: string }
 }
 
 export interface JoinTokenRequest {
@@ -122,7 +122,7 @@ export class JoinTokens {
     const entry = id === '' ? undefined : await this.#options.store.get(keys.joinToken(id))
     const token = entry && read(entry)
     if (!entry || !token || !isSameDigest(token.digest, digestOf(own))) {
-      throw refused(`the join token is not known here: it was revoked, or expired more than a day ago; ${makeAnother}`)
+      throw unknownToken()
     }
     const { expiresAt, uses, used } = token
     if (this.#options.clock.nowMs() >= expiresAt) {
@@ -140,6 +140,10 @@ export class JoinTokens {
     }
     return { id, node: token.node, use }
   }
+}
+
+export function unknownToken(): MeshError {
+  return refused(`the join token is not known here: it was revoked, or expired more than a day ago; ${makeAnother}`)
 }
 
 function read(entry: Entry): JoinToken | undefined {

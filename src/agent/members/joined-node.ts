@@ -2,6 +2,8 @@
 export interface JoinedNode {
   /** The node's id, from the certificate. */
   readonly id: string
+  /** From the certificate, too. Absent means the default one. */
+  readonly partition?: string
   /** The name under which the node is registered; empty until its first report. */
   readonly name: string
   /** Where the connection comes from. */

@@ -25,6 +25,10 @@ export interface LivenessOptions {
   serverEnded?: () => void
   /** `reconnect_timeout`. */
   reconnectTimeoutMs?: number
+  /** Called after each beat. */
+  onBeat?: () => void
+  /** The caller calls `beat`, so that many partitions need one timer. */
+  isDriven?: boolean
   clock: Clock
   logger: Logger
 }
@@ -64,6 +68,7 @@ export class Liveness {
   #living: ReadonlySet<string> = new Set()
   #beatAtMs: number
   #timer: Timer | undefined
+  #closed = false
 
   constructor(options: LivenessOptions) {
     this.#options = options
@@ -72,7 +77,7 @@ export class Liveness {
     this.#clock = sleepAware(options.clock)
     this.#view = options.view ?? aloneView
     this.#beatAtMs = this.#clock.monotonicMs()
-    this.#beatLater()
+    if (!options.isDriven) this.#beatLater()
   }
 
   /** Close what it returns when the connection ends, and say for how long nothing was heard on it. */
@@ -148,18 +153,20 @@ export class Liveness {
 
   close(): void {
     this.#timer?.cancel()
-    this.#timer = undefined
+    this.#closed = true
     for (const each of this.#leaving.values()) each.cancel()
   }
 
   #beatLater(): void {
     this.#timer = this.#options.clock.after(livenessTimes.beatMs, () => {
       this.#beatLater()
-      this.#beat()
+      this.beat()
+      this.#options.onBeat?.()
     })
   }
 
-  #beat(): void {
+  /** Judges the nodes; due every `livenessTimes.beatMs`. */
+  beat(): void {
     const { members, records, disconnect, logger, clock } = this.#options
     // The next beat takes the time for a pause: nodes may have gone to other servers.
     if (this.#view.isCutOff) return
@@ -237,7 +244,7 @@ export class Liveness {
     try {
       await work()
     } catch (error) {
-      if (this.#timer === undefined) return
+      if (this.#closed) return
       this.#options.logger.warn({ node: this.#nameOf(id), error: messageOf(error) }, 'writing the state of a node failed; retrying')
     }
   }

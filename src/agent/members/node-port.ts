@@ -9,7 +9,6 @@ import {
   type ServerHttp2Session,
   type ServerHttp2Stream,
 } from 'node:http2'
-import type { X509Certificate } from 'node:crypto'
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import type { Duplex } from 'node:stream'
@@ -19,10 +18,10 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { readWhole } from '../../lib/http2-body.ts'
 import type { Logger } from '../../lib/log.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
-import { plainAddress, type Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/origin.ts'
 import { ruleOptions } from '../../lib/tls-suites.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
-import { parseSpiffeId } from '../../mesh/spiffe.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { exportedBytes } from '../../wire/join-proofs.ts'
 import {
   agentProcess,
@@ -39,45 +38,39 @@ import type { CertificateAuthority } from '../ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../ca/fresh-certificate.ts'
 import { asJson, joinRequestOf, parsed } from './call-body.ts'
 import { answers, DuplicateAgents } from './duplicate-agents.ts'
-import type { JoinedNode, NodeCall } from './joined-node.ts'
+import type { JoinedNode } from './joined-node.ts'
+import {
+  callerOf,
+  isNode,
+  OtherServer,
+  refusalOf,
+  refusedNode,
+  type ConnectedNode,
+  type NodeCallerOptions,
+  type NodeHandlers,
+} from './node-callers.ts'
 import type { JoinChannel } from './proofs.ts'
 import { SilenceWatch } from './silence.ts'
 import { Strangers } from './strangers.ts'
 
-export interface NodePortOptions {
+export interface NodePortOptions extends NodeCallerOptions {
   host: string
   port: number
-  datacenter: string
   ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged' | 'roots' | 'trustDomain'>
   join(request: JoinRequest, channel: JoinChannel): Promise<JoinReply>
   prove(channel: JoinChannel): ServerProof
   renew(request: RenewRequest, from: JoinedNode): Promise<JoinReply>
   /** The certificate of the operator, for agents that join by `ca_file`. It is read again for each of them. */
   ownCertificate?: () => { cert: string; key: string } | undefined
-  /** By path. */
-  calls: Readonly<Record<string, NodeCall>>
-  /** Why a node may not connect, although its certificate is valid: it was removed, for instance. Its calls wait for the answer. */
-  problemOf: (id: string, certificate: X509Certificate) => string | undefined | Promise<string | undefined>
   /** The generation of this server. */
   generation?: () => Promise<number>
-  /** The present name of a node; empty before its first report. */
-  nameOf: (id: string) => string
   /** Where the agents reach the servers that live, `host:port`; undefined if this one is alone. */
   serverAddresses?: () => readonly string[] | undefined
   /** Decides whether an agent that asks should go to another server, which has fewer nodes. */
   shouldMove?: () => boolean
-  /** Where another agent is, connected to whatever server, that uses the certificate of the same node and came first. */
-  otherAgentOf?: (node: JoinedNode) => string | undefined
-  /**
-   * Called when a node is connected. What it returns is closed with the connection; `silentMs`: for so long the node had said nothing. `answers` tells
-   * whether the agent still does.
-   */
-  connected: (node: JoinedNode, answers: () => Promise<boolean>) => { close(silentMs?: number): void }
   /** Serves the HTTP API on a tunnel. */
   serve: (tunnel: Duplex, from: Origin) => void
-  /** Other servers of this cluster may open tunnels, too. */
-  takesServers?: boolean
-  /** What these may ask besides, by path; see `serverApi`. */
+  /** What other servers may ask besides, by path; see `serverApi`. */
   serverCalls?: Readonly<Record<string, (body: Buffer) => unknown>>
   /** Default: those of the limits. */
   maxStrangers?: number
@@ -89,7 +82,9 @@ export interface NodePortOptions {
 export interface NodePort {
   port: number
   /** Ends the connections of a node, whose agent then has to connect again. */
-  disconnect(id: string): void
+  disconnect(id: string, partition?: string): void
+  /** Ends the connections of all nodes of a partition, and tells their agents why. */
+  dismiss(partition: NodeHandlers, reason: string): void
   /** Ends the connections of all nodes, and takes no new ones until it is called without a reason. Those of other servers stay. */
   refuse(reason: string | undefined): void
   /** Another server has ended, whose nodes come to this one. */
@@ -121,7 +116,7 @@ const { HTTP2_HEADER_METHOD: method, HTTP2_HEADER_PATH: path, HTTP2_HEADER_AUTHO
 
 export async function startNodePort(options: NodePortOptions): Promise<NodePort> {
   const { ca, serverCalls = {}, clock, logger } = options
-  const sessions = new Map<ServerHttp2Session, JoinedNode | undefined>()
+  const sessions = new Map<ServerHttp2Session, ConnectedNode | undefined>()
   const silence = new SilenceWatch<ServerHttp2Session>({
     clock,
     maxMs: nodePortLimits.silentMs,
@@ -180,27 +175,34 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     http2.emit('connection', socket)
   })
   http2.on('sessionError', error => logger.debug({ error: messageOf(error) }, 'the connection of an agent failed'))
-  const duplicates = new DuplicateAgents({ ...options, otherAgentOf: options.otherAgentOf ?? (() => undefined) })
+  const duplicates = new DuplicateAgents(options)
   let refusal: string | undefined
   const end = (session: ServerHttp2Session, reason: string) => {
     session.goaway(constants.NGHTTP2_ENHANCE_YOUR_CALM, 0, Buffer.from(reason))
     session.close()
+  }
+  const sendAway = (session: ServerHttp2Session, reason: string) => {
+    if (session.destroyed) return
+    end(session, reason)
+    // Calls may wait for changes.
+    clock.after(refusedTimeoutMs, () => session.destroy())
   }
   http2.on('session', session => {
     const socket = session.socket as TLSSocket
     const known = callerOf(socket, options)
     if (known instanceof OtherServer) return serveServer(session, socket, known)
     if (refusal !== undefined) return refuseAgent(session, refusal)
+    if (known instanceof MeshError && known.code === 'unavailable') return refuseAgent(session, known.message)
     if (sessions.size >= maxAgents) {
       return end(session, `this server has the connections of ${maxAgents} agents, and takes no more; remove nodes that are not needed`)
     }
-    const problem = isNode(known) ? options.problemOf(known.id, socket.getPeerX509Certificate()!) : undefined
+    const problem = isNode(known) ? known.handlers.problemOf(known.id, socket.getPeerX509Certificate()!) : undefined
     const node = typeof problem === 'string' ? refusedNode(problem) : known
     const judged = typeof problem === 'object' ? refusalOf(problem) : undefined
     sessions.set(session, isNode(node) ? node : undefined)
     session.on('error', () => undefined)
     session.setLocalWindowSize(nodePortLimits.windowBytes * 4)
-    const open = isNode(node) ? options.connected(node, () => answers(session, clock)) : undefined
+    const open = isNode(node) ? node.handlers.connected(node, () => answers(session, clock)) : undefined
     if (open) {
       strangers.isNode(socket)
       silence.heard(session)
@@ -294,10 +296,10 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     return { generation, ...(servers && { servers: [...servers] }) }
   }
 
-  function serve(stream: ServerHttp2Stream, headers: IncomingHttpHeaders, node: JoinedNode): void {
+  function serve(stream: ServerHttp2Stream, headers: IncomingHttpHeaders, node: ConnectedNode): void {
     if (headers[method] === 'CONNECT') {
-      const { id, name, address } = node
-      return openTunnel(stream, headers, { kind: 'node', id, node: name, address })
+      const { id, name, address, partition } = node
+      return openTunnel(stream, headers, { kind: 'node', id, node: name, address, partition })
     }
     void answer(stream, async () => {
       const name = String(headers[path])
@@ -305,7 +307,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
         const request = parsed(RenewRequest, await readWhole(stream, nodePortLimits.joinBytes))
         return asJson(await options.renew(request, node))
       }
-      const call = Object.hasOwn(options.calls, name) ? options.calls[name] : undefined
+      const call = Object.hasOwn(node.handlers.calls, name) ? node.handlers.calls[name] : undefined
       if (!call) throw new MeshError('unsupported', `this server does not know the call ${name}; update the server before its agents`)
       const gone = new AbortController()
       stream.once('close', () => gone.abort())
@@ -377,79 +379,23 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   }
   return {
     port: (tls.address() as AddressInfo).port,
-    disconnect(id) {
-      logger.debug({ node: options.nameOf(id), id }, 'ending the connections of a node')
-      for (const [session, node] of sessions) if (node?.id === id) session.destroy()
+    disconnect(id, partition = defaultPartition) {
+      for (const [session, node] of sessions) {
+        if (node?.id !== id || node.partition !== partition) continue
+        logger.debug({ node: node.name, id }, 'ending the connections of a node')
+        session.destroy()
+      }
+    },
+    dismiss(partition, reason) {
+      for (const [session, node] of sessions) if (node?.handlers === partition) sendAway(session, reason)
     },
     expectRush: () => silence.expectRush(),
     refuse(reason) {
       refusal = reason
       if (reason === undefined) return
-      for (const [session, node] of sessions) {
-        if (!node) continue
-        end(session, reason)
-        // Calls may wait for changes.
-        clock.after(refusedTimeoutMs, () => session.destroy())
-      }
+      for (const [session, node] of sessions) if (node) sendAway(session, reason)
     },
     close,
-  }
-}
-
-interface ConnectedNode extends JoinedNode {
-  /** Told with each call. */
-  process: string | undefined
-}
-
-/** Another server that shares the store of this one. */
-class OtherServer {
-  readonly address: string
-
-  constructor(address: string) {
-    this.address = address
-  }
-}
-
-/**
- * The node or the server that a connection belongs to; undefined without a certificate. If it has one that does not count: an error with the code
- * `unauthorized`, after which its agent joins again.
- */
-function callerOf(socket: TLSSocket, options: NodePortOptions): ConnectedNode | OtherServer | MeshError | undefined {
-  const { ca, datacenter, nameOf, takesServers } = options
-  const certificate = socket.getPeerX509Certificate()
-  if (certificate === undefined) return undefined
-  if (!socket.authorized) return refusedNode(String(socket.authorizationError))
-  const uris = (certificate.subjectAltName ?? '').split(', ').flatMap(each => (each.startsWith('URI:') ? each.slice(4) : []))
-  const identity = uris.length === 1 ? parseSpiffeId(uris[0]!) : undefined
-  const isOwn = identity?.trustDomain === ca.trustDomain && identity.datacenter === datacenter
-  const address = plainAddress(socket.remoteAddress ?? '')
-  if (isOwn && identity.kind === 'server' && takesServers) return new OtherServer(address)
-  if (!isOwn || identity.kind !== 'node') return refusedNode('it is not that of a node of this cluster')
-  const { id } = identity
-  return {
-    id,
-    address,
-    process: undefined,
-    get name() {
-      return nameOf(id)
-    },
-  }
-}
-
-function isNode(found: ConnectedNode | MeshError | undefined): found is ConnectedNode {
-  return found !== undefined && !(found instanceof MeshError)
-}
-
-function refusedNode(problem: string): MeshError {
-  return new MeshError('unauthorized', `the certificate of this agent does not count: ${problem}`)
-}
-
-async function refusalOf(problem: Promise<string | undefined>): Promise<MeshError | undefined> {
-  try {
-    const text = await problem
-    return text === undefined ? undefined : refusedNode(text)
-  } catch (error) {
-    return error instanceof MeshError ? error : new MeshError('unavailable', `the node cannot be admitted now: ${messageOf(error)}`)
   }
 }
 

@@ -1,16 +1,17 @@
 /**
  * Judges how an agent proves that it may join. A wrong proof costs the server a digest or the check of a signature, never a signature of its
- * own. Every refusal says what the operator of the new host can do.
+ * own. Every refusal says what the operator of the new host can do, and none tells a host without a proof whether a partition exists.
  */
 import { hash, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { refusalOf } from '../../mesh/acl/permission.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { isMacOf, isSignatureOf, macOf, proofLabels } from '../../wire/join-proofs.ts'
 import { nodeLinkVersion, type JoinRequest, type ServerProof } from '../../wire/node-link.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import { readRequestedKey } from '../ca/csr.ts'
-import type { FoundToken, JoinTokens } from './join-tokens.ts'
-import type { MemberTable } from './members.ts'
+import { unknownToken, type FoundToken, type JoinTokens } from './join-tokens.ts'
+import type { Member, MemberTable } from './members.ts'
 
 /** The TLS connection on which an agent asks to join. */
 export interface JoinChannel {
@@ -19,10 +20,14 @@ export interface JoinChannel {
   exported(label: string): Buffer
 }
 
-export interface ProofsOptions {
+/** What the proofs for one partition are checked against. */
+export interface PartitionProofs {
   tokens: JoinTokens
   members: MemberTable
-  resolver: Resolver
+  resolver: Pick<Resolver, 'mode' | 'resolve'>
+}
+
+export interface ProofsOptions extends Pick<PartitionProofs, 'resolver'> {
   datacenter: string
   /** The key of `encrypt`. */
   encryptKey: () => Uint8Array | undefined
@@ -45,30 +50,41 @@ export class Proofs {
     return { linkVersion: nodeLinkVersion, datacenter, mac: macOf(this.#encryptKey(), channel.exported(proofLabels.serverEncrypt)) }
   }
 
-  /** Throws unless the proof is right. Returns the join token, if it is one. */
-  async check({ proof, node, nodeId, csr }: JoinRequest, channel: JoinChannel): Promise<FoundToken | undefined> {
-    const { tokens, allowsAnyone } = this.#options
+  /** Throws unless the proof is right. Returns the join token, if it is one. `place` is undefined if the agent's partition does not exist. */
+  async check(request: JoinRequest, channel: JoinChannel, place: PartitionProofs | undefined): Promise<FoundToken | undefined> {
+    const { proof, node, nodeId, csr } = request
     switch (proof.kind) {
       case 'token':
-        return tokens.find(proof.secret, node)
+        if (!place) throw unknownToken()
+        return place.tokens.find(proof.secret, node)
       case 'encrypt':
-        if (isMacOf(proof.mac, this.#encryptKey(), channel.exported(proofLabels.agentEncrypt))) return undefined
+        if (isMacOf(proof.mac, this.#encryptKey(), channel.exported(proofLabels.agentEncrypt))) break
         throw refused(`the key of "encrypt" is not that of the server; write the same one, or ${otherProofs}`)
       case 'acl':
-        return this.#checkAcl(proof.secret, node)
+        break
       case 'key':
-        return this.#checkKey(nodeId, csr, proof.signature, channel)
+        return checkKey(place?.members.get(nodeId), nodeId, csr, proof.signature, channel)
       case 'none':
-        if (allowsAnyone()) return undefined
+        if (this.#options.allowsAnyone()) break
         throw refused(`this cluster admits no agent without a proof; ${otherProofs}, or "encrypt", or "ca_file" and an ACL token`)
     }
+    const secret = this.#aclSecretOf(request)
+    return secret === undefined ? undefined : this.#checkAcl(secret, request, place)
   }
 
   /** The name that the node has to keep, because its ACL token may not write every node; empty for any. */
-  onlyNameOf({ proof, node }: Pick<JoinRequest, 'proof' | 'node'>): string {
-    if (proof.kind !== 'acl') return ''
-    const resolved = this.#options.resolver.resolve(proof.secret)
-    return resolved instanceof MeshError || !resolved.authorizer.allowsAll('node', 'write') ? node : ''
+  onlyNameOf(request: JoinRequest, { resolver }: PartitionProofs): string {
+    const secret = this.#aclSecretOf(request)
+    if (secret === undefined) return ''
+    const resolved = resolver.resolve(secret)
+    return resolved instanceof MeshError || !resolved.authorizer.allowsAll('node', 'write') ? request.node : ''
+  }
+
+  /** The ACL token that must allow the node; undefined if none is needed. Hosts of all teams may have the key of `encrypt`, so it opens no partition. */
+  #aclSecretOf({ proof, partition = defaultPartition }: JoinRequest): string | undefined {
+    if (proof.kind === 'acl') return proof.secret
+    if (proof.kind === 'token' || proof.kind === 'key') return undefined
+    return partition === defaultPartition || this.#options.resolver.mode === 'off' ? undefined : (proof.aclSecret ?? '')
   }
 
   #encryptKey(): Uint8Array {
@@ -78,22 +94,26 @@ export class Proofs {
   }
 
   /** The rules count in the mode `report`, too. */
-  #checkAcl(secret: string, node: string): undefined {
-    const { resolver } = this.#options
-    if (resolver.mode === 'off') throw refused(`ACLs are off in this cluster, so that its tokens prove nothing; ${otherProofs}`)
-    const resolved = secret === '' ? refused('the agent has no ACL token; set acl.tokens.agent there') : resolver.resolve(secret)
-    if (resolved instanceof MeshError) throw resolved
+  #checkAcl(secret: string, { node, partition = defaultPartition }: JoinRequest, place: PartitionProofs | undefined): undefined {
+    if (this.#options.resolver.mode === 'off')
+      throw refused(`ACLs are off in this cluster, so that its tokens prove nothing; ${otherProofs}`)
+    if (secret === '') throw refused('the agent has no ACL token; set acl.tokens.agent there')
+    const resolved = place?.resolver.resolve(secret)
     const needed = { resource: 'node', access: 'write', name: node } as const
-    if (!resolved.authorizer.allows(needed.resource, needed.access, needed.name)) throw refusalOf(resolved.accessorId, needed)
+    const isKnown = resolved !== undefined && !(resolved instanceof MeshError)
+    if (isKnown && resolved.authorizer.allows(needed.resource, needed.access, needed.name)) return
+    if (resolved && partition === defaultPartition) throw resolved instanceof MeshError ? resolved : refusalOf(resolved.accessorId, needed)
+    throw refused(
+      `the ACL token of the agent has no node:write for ${node} in a partition ${partition}; check its partition and acl.tokens.agent, or use a join token, which "isthmus join-token create --partition ${partition}" makes`,
+    )
   }
+}
 
-  #checkKey(nodeId: string, csr: string, signature: string, channel: JoinChannel): undefined {
-    const member = this.#options.members.get(nodeId)
-    if (!member) throw refused(`this cluster has no node ${nodeId} any more; let its agent join again: ${otherProofs}`)
-    const key = readRequestedKey(csr)
-    if (member.keyDigest !== keyDigestOf(key) || !isSignatureOf(signature, key, channel.exported(proofLabels.agentKey))) {
-      throw refused(`the node ${nodeId} joined with another key than this agent has; let the agent join again: ${otherProofs}`)
-    }
+function checkKey(member: Member | undefined, nodeId: string, csr: string, signature: string, channel: JoinChannel): undefined {
+  if (!member) throw refused(`this cluster has no node ${nodeId} any more; let its agent join again: ${otherProofs}`)
+  const key = readRequestedKey(csr)
+  if (member.keyDigest !== keyDigestOf(key) || !isSignatureOf(signature, key, channel.exported(proofLabels.agentKey))) {
+    throw refused(`the node ${nodeId} joined with another key than this agent has; let the agent join again: ${otherProofs}`)
   }
 }
 

@@ -2,6 +2,7 @@
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { Liveness } from './liveness.ts'
 import { memberStates, type Member, type MemberTable } from './members.ts'
@@ -69,15 +70,27 @@ export class Roster {
   }
 }
 
-export function memberMetrics(registry: Registry, members: () => Iterable<Pick<Member, 'state' | 'isServer'>>): Gauge<'state'> {
+type Counted = Iterable<Pick<Member, 'state' | 'isServer'>>
+
+/** `others`: the members of other partitions than the default one, by partition. One without members has no series. */
+export function memberMetrics(
+  registry: Registry,
+  members: () => Counted,
+  others: () => Iterable<[string, Counted]> = () => [],
+): Gauge<'state' | 'partition'> {
   return new Gauge({
     name: 'isthmus_agent_members',
     help: 'Nodes whose agents joined this cluster, by state: alive, left, or failed (lost).',
-    labelNames: ['state'] as const,
+    labelNames: ['state', 'partition'] as const,
     registers: [registry],
     collect() {
-      for (const state of memberStates) this.set({ state }, 0)
-      for (const { state, isServer } of members()) if (!isServer) this.inc({ state })
+      this.reset()
+      for (const [partition, each] of [[defaultPartition, members()] as const, ...others()]) {
+        const nodes = [...each].filter(({ isServer }) => !isServer)
+        const place = partition === defaultPartition ? undefined : { partition }
+        if (place && nodes.length === 0) continue
+        for (const state of memberStates) this.set({ state, ...place }, nodes.filter(node => node.state === state).length)
+      }
     },
   })
 }

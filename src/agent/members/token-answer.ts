@@ -13,7 +13,7 @@ import type { Tables } from '../catalog/tables.ts'
 import { asJson, parsed } from './call-body.ts'
 import type { NodeCall } from './joined-node.ts'
 
-type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'denials'> & {
+export type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'denials'> & {
   resolver: Pick<AccessControl['resolver'], 'defaultPolicy' | 'rulesOf' | 'learn'>
 }
 

@@ -15,7 +15,7 @@ import { endLease } from '../store/end-lease.ts'
 import type { Lease, Store } from '../store/store.ts'
 import type { Servers } from './servers.ts'
 
-/** Ids of processes. */
+/** Ids of processes; outside the default partition as `PARTITION/ID`. */
 const News = z.object({ heard: z.array(z.string()), left: z.array(z.string()) })
 
 export class SightingsTable implements PrivateTable {
@@ -47,6 +47,7 @@ export class ProxySightings implements SharedProxies {
   readonly #options: ProxySightingsOptions
   readonly #heard = new Set<string>()
   readonly #left = new Set<string>()
+  readonly #listeners = new Set<(news: ProxyNews) => void>()
   #timer: Timer | undefined
   #dueMs = Number.POSITIVE_INFINITY
   #lease: Lease | undefined
@@ -55,6 +56,9 @@ export class ProxySightings implements SharedProxies {
 
   constructor(options: ProxySightingsOptions) {
     this.#options = options
+    options.table.listener = (server, news) => {
+      if (server !== this.ownId) for (const listener of this.#listeners) listener(news)
+    }
   }
 
   get ownId(): string {
@@ -85,10 +89,10 @@ export class ProxySightings implements SharedProxies {
     })
   }
 
-  onNews(listener: (news: ProxyNews) => void): void {
-    this.#options.table.listener = (server, news) => {
-      if (server !== this.ownId) listener(news)
-    }
+  /** Each partition has a listener, and picks the ids of its own proxies. */
+  onNews(listener: (news: ProxyNews) => void): { close(): void } {
+    this.#listeners.add(listener)
+    return { close: () => void this.#listeners.delete(listener) }
   }
 
   async close(): Promise<void> {

@@ -121,7 +121,7 @@ t.test('the token of a service registers a node for it, and takes no other', asy
 t.test('other machines reach what is for direct connections, and not what is for this machine', t => {
   const elsewhere = { kind: 'tcp', address: '10.0.0.7' } as const
   const loopback = { kind: 'loopback', address: '127.0.0.1' } as const
-  const relayed = { kind: 'node', address: '10.0.0.7', node: 'app-1', id: 'x' } as const
+  const relayed = { kind: 'node', address: '10.0.0.7', node: 'app-1', id: 'x', partition: 'default' } as const
   const direct = { directOnly: 'directly' }
   const local = { localOnly: 'here' }
   t.same(

@@ -15,7 +15,7 @@ import { Member, putMember } from '../../../src/agent/members/members.ts'
 import { createRegistry } from '../../../src/lib/metrics.ts'
 import { createCsr, createKey } from '../../../src/lib/signing-request.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.ts'
-import { JoinRequest, nodeLinkVersion } from '../../../src/wire/node-link.ts'
+import { JoinRequest, partitionLinkVersion } from '../../../src/wire/node-link.ts'
 import { Mint } from '../../support/mint.ts'
 import { eventually } from '../../support/until.ts'
 import { clusterId, scratch, trustDomain } from '../ca/scene.ts'
@@ -100,10 +100,10 @@ void t.test('a hundred hosts that start at the same moment join with one token a
 })
 
 void t.test('a newer agent learns that the servers have to be updated first', async t => {
-  const body = { linkVersion: nodeLinkVersion + 1, proof: { kind: 'of tomorrow' } }
+  const body = { linkVersion: partitionLinkVersion + 1, proof: { kind: 'of tomorrow' } }
   t.throws(() => joinRequestOf(Buffer.from(JSON.stringify(body))), {
     code: 'unsupported',
-    message: /speaks version 2 of the node protocol, and this server at most 1; update the servers before the agents/,
+    message: /speaks version 3 of the node protocol, and this server at most 2; update the servers before the agents/,
   })
   t.throws(() => joinRequestOf(Buffer.from('{}')), { code: 'bad-request', message: /cannot be read: linkVersion/ })
 })

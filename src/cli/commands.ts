@@ -38,7 +38,7 @@ export const commands: readonly CommandGroup[] = [
   },
   {
     names: ['services'],
-    listed: ['services', 'Register services with the agent, and export them to peers'],
+    listed: ['services', 'Register services with the agent, and export them to peers and partitions'],
     load: async () => (await import('./services.ts')).registerServices,
   },
   { names: ['catalog'], load: async () => (await import('./catalog.ts')).registerCatalog },
@@ -73,6 +73,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['whatif [options] [file]', 'Show which calls would get a different result if config entries were written or deleted'],
     load: async () => (await import('./whatif.ts')).registerWhatif,
   },
+  { names: ['partition'], load: async () => (await import('./partition.ts')).registerPartition },
   { names: ['info'], load: async () => (await import('./info.ts')).registerInfo },
   { names: ['snapshot'], load: async () => (await import('./snapshot.ts')).registerSnapshot },
   { names: ['operator'], load: async () => (await import('./operator.ts')).registerOperator },

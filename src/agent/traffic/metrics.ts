@@ -2,20 +2,27 @@
 import { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams } from './closed-upstreams.ts'
 import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from './registered-proxies.ts'
 
-export interface MeshMetricsOptions {
+export interface MeshPart {
   tables: Tables
   peerings: { list(): { value: Peering[] } }
+}
+
+/** `tables` and `peerings` are those of the partition `default`. */
+export interface MeshMetricsOptions extends MeshPart {
+  /** The other partitions; `default` is skipped if it is among them. Their series have the label `partition`. */
+  partitions?: () => Iterable<MeshPart>
   clock: Clock
 }
 
 type Series = [labels: Record<string, string>, value: number]
 
-export function meshMetrics(registry: Registry, { tables, peerings, clock }: MeshMetricsOptions): void {
+export function meshMetrics(registry: Registry, options: MeshMetricsOptions): void {
   const gauge = (name: string, help: string, labelNames: string[], read: () => Series[]) =>
     new Gauge({
       name,
@@ -27,46 +34,69 @@ export function meshMetrics(registry: Registry, { tables, peerings, clock }: Mes
         for (const [labels, value] of read()) this.set(labels, value)
       },
     })
-  const secondsUntil = (date: string) => Math.floor((Date.parse(date) - clock.nowMs()) / 1000)
+  const gaugeByPartition = (name: string, help: string, labelNames: string[], read: (part: MeshPart) => Series[]) =>
+    gauge(name, help, [...labelNames, 'partition'], () => [
+      ...read(options),
+      ...[...(options.partitions?.() ?? [])].flatMap(part => {
+        const partition = part.tables.partitionName
+        return partition === defaultPartition ? [] : read(part).map(([labels, value]): Series => [{ ...labels, partition }, value])
+      }),
+    ])
+  const secondsUntil = (date: string) => Math.floor((Date.parse(date) - options.clock.nowMs()) / 1000)
   gauge('isthmus_ca_root_expiry_seconds', "Seconds until the active root of this cluster's CA expires; negative once it has.", [], () =>
-    tables.caRoots().value.roots.flatMap(({ active, notAfter }): Series[] => (active ? [[{}, secondsUntil(notAfter)]] : [])),
+    options.tables.caRoots().value.roots.flatMap(({ active, notAfter }): Series[] => (active ? [[{}, secondsUntil(notAfter)]] : [])),
   )
-  gauge('isthmus_peering_root_expiry_seconds', 'Seconds until the last root in the trust bundle of the peer expires.', ['peer'], () =>
-    tables.trustBundles().value.flatMap(({ peer, rootPems }): Series[] => {
-      const left = rootPems.flatMap(pem => endOf(pem) ?? []).map(secondsUntil)
-      return left.length === 0 ? [] : [[{ peer }, Math.max(...left)]]
-    }),
+  gaugeByPartition(
+    'isthmus_peering_root_expiry_seconds',
+    'Seconds until the last root in the trust bundle of the peer expires.',
+    ['peer'],
+    ({ tables }) =>
+      tables.trustBundles().value.flatMap(({ peer, rootPems }): Series[] => {
+        const left = rootPems.flatMap(pem => endOf(pem) ?? []).map(secondsUntil)
+        return left.length === 0 ? [] : [[{ peer }, Math.max(...left)]]
+      }),
   )
-  gauge('isthmus_mesh_sidecars', 'Registered sidecars by state: down if a check of theirs or of their node is critical.', ['state'], () => {
-    const all = registeredProxies(tables).filter(({ service }) => service.kind === 'connect-proxy')
-    return byState({}, all.length, all.filter(each => !isProxyDown(each)).length)
-  })
-  gauge(
+  gaugeByPartition(
+    'isthmus_mesh_sidecars',
+    'Registered sidecars by state: down if a check of theirs or of their node is critical.',
+    ['state'],
+    sidecarSeries,
+  )
+  gaugeByPartition(
     'isthmus_mesh_gateways',
     'Mesh gateways of this cluster (peer is empty) and of its peers, up or down. Absent where there are none and none is needed.',
     ['peer', 'state'],
-    () => {
-      const all = peerings.list().value
-      const needed = new Set(all.length === 0 ? [] : registeredProxies(tables).flatMap(each => peersCalledBy(each, tables)))
-      if (all.some(each => exportsSidecars(each, tables))) needed.add('')
-      return ['', ...all.map(({ name }) => name)].flatMap(peer => {
-        const { gateways, gatewaysUp } = gatewaysOf(tables, peer)
-        return gateways > 0 || needed.has(peer) ? byState({ peer }, gateways, gatewaysUp) : []
-      })
-    },
+    gatewaySeries,
   )
-  gauge(
+  gaugeByPartition(
     'isthmus_mesh_closed_upstreams',
     'Upstreams of running sidecars that have no port, because the peer does not export the service or tells no address for it. Absent without any.',
     ['peer'],
-    () => {
-      const all = peerings.list().value
-      const counts = new Map<string, number>()
-      for (const { peer } of registeredProxies(tables).flatMap(each => closedUpstreams(each, tables, all)))
-        counts.set(peer, (counts.get(peer) ?? 0) + 1)
-      return [...counts].map(([peer, count]) => [{ peer }, count])
-    },
+    closedSeries,
   )
+}
+
+function sidecarSeries({ tables }: MeshPart): Series[] {
+  const all = registeredProxies(tables).filter(({ service }) => service.kind === 'connect-proxy')
+  return byState({}, all.length, all.filter(each => !isProxyDown(each)).length)
+}
+
+function gatewaySeries({ tables, peerings }: MeshPart): Series[] {
+  const all = peerings.list().value
+  const needed = new Set(all.length === 0 ? [] : registeredProxies(tables).flatMap(each => peersCalledBy(each, tables)))
+  if (all.some(each => exportsSidecars(each, tables))) needed.add('')
+  return ['', ...all.map(({ name }) => name)].flatMap(peer => {
+    const { gateways, gatewaysUp } = gatewaysOf(tables, peer)
+    return gateways > 0 || needed.has(peer) ? byState({ peer }, gateways, gatewaysUp) : []
+  })
+}
+
+function closedSeries({ tables, peerings }: MeshPart): Series[] {
+  const all = peerings.list().value
+  const counts = new Map<string, number>()
+  for (const { peer } of registeredProxies(tables).flatMap(each => closedUpstreams(each, tables, all)))
+    counts.set(peer, (counts.get(peer) ?? 0) + 1)
+  return [...counts].map(([peer, count]) => [{ peer }, count])
 }
 
 function byState(labels: Record<string, string>, all: number, up: number): Series[] {

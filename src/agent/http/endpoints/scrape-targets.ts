@@ -1,6 +1,7 @@
 /** GET /v1/isthmus/scrape-targets: the metrics ports of all proxies, for `http_sd_configs` of Prometheus. */
 import { hostPort } from '../../../lib/address.ts'
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
+import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { isAnyAddress } from '../../../mesh/registration.ts'
 import { lanAddress } from '../../../mesh/service.ts'
 import { registeredProxies } from '../../traffic/registered-proxies.ts'
@@ -17,5 +18,6 @@ export function scrapeTargets({ agent, unfiltered }: Call): Reply {
       nodes.set(hostPort(at.host === '' || isAnyAddress(at.host) ? lanAddress(instance).address : at.host, at.port), instance.node.node)
   }
   const { datacenter } = agent.config
-  return json([...nodes].map(([target, node]) => ({ targets: [target], labels: { datacenter, node } })))
+  const partition = otherPartition(unfiltered.partitionName, defaultPartition)
+  return json([...nodes].map(([target, node]) => ({ targets: [target], labels: { datacenter, node, ...(partition && { partition }) } })))
 }

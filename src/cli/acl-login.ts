@@ -7,11 +7,13 @@ import { apiPath } from './agent-path.ts'
 import { agentCommand, checkFormat, doing, durationText, readTextValue, say, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 
-interface Indexes {
+interface Stored {
+  /** Absent in `default`. */
+  Partition?: string
   CreateIndex?: number
   ModifyIndex?: number
 }
-interface MethodView extends Indexes {
+interface MethodView extends Stored {
   Name: string
   Type: string
   DisplayName?: string
@@ -20,7 +22,7 @@ interface MethodView extends Indexes {
   TokenLocality?: string
   Config?: Record<string, unknown> | null
 }
-interface RuleView extends Indexes {
+interface RuleView extends Stored {
   ID: string
   AuthMethod: string
   Description: string
@@ -57,6 +59,7 @@ function methodText(method: MethodView, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['Name', method.Name],
     ['Type', method.Type],
+    ['Partition', method.Partition],
     ['DisplayName', method.DisplayName ?? ''],
     ['Description', method.Description ?? ''],
     ['MaxTokenTTL', method.MaxTokenTTL],
@@ -140,6 +143,7 @@ export function registerAuthMethods(acl: Command, context: CliContext): void {
     const found = await doing('listing auth methods', client.json<MethodView[]>('GET', '/v1/acl/auth-methods'))
     const rows = (each: MethodView): [string, string | undefined][] => [
       ['Type', each.Type],
+      ['Partition', each.Partition],
       ['DisplayName', each.DisplayName],
       ['Description', each.Description ?? ''],
       ...metaRows(each, flags.meta),
@@ -174,6 +178,7 @@ function methodOf({ displayName, description, maxTokenTtl, tokenLocality }: Flag
 }
 
 const ruleRows = (rule: RuleView, meta?: boolean): [string, string | undefined][] => [
+  ['Partition', rule.Partition],
   ['AuthMethod', rule.AuthMethod],
   ['Description', rule.Description],
   ['BindType', rule.BindType],

@@ -16,6 +16,8 @@ export interface NodeIdentity {
 }
 
 export interface Holder {
+  /** Absent in `default`. */
+  Partition?: string
   Description: string
   Policies?: Link[]
   ServiceIdentities?: ServiceIdentity[]
@@ -37,7 +39,7 @@ export interface RoleView extends Holder {
   ID: string
   Name: string
 }
-export interface PolicyView extends Pick<Holder, 'Description' | 'Hash' | 'CreateIndex' | 'ModifyIndex'> {
+export interface PolicyView extends Pick<Holder, 'Partition' | 'Description' | 'Hash' | 'CreateIndex' | 'ModifyIndex'> {
   ID: string
   Name: string
   Rules?: string
@@ -89,6 +91,7 @@ export function tokenText(token: TokenView, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['AccessorID', token.AccessorID],
     ['SecretID', token.SecretID],
+    ['Partition', token.Partition],
     ['Description', token.Description],
     ['Local', String(token.Local)],
     ['Auth Method', token.AuthMethod],
@@ -103,6 +106,7 @@ export function policyText(policy: PolicyView, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['ID', policy.ID],
     ['Name', policy.Name],
+    ['Partition', policy.Partition],
     ['Description', policy.Description],
     ['Datacenters', (policy.Datacenters ?? []).join(', ')],
     ...metaRows(policy, meta),
@@ -117,6 +121,7 @@ export function policyListText(policies: readonly PolicyView[], meta?: boolean):
       ...fields(
         [
           ['ID', policy.ID],
+          ['Partition', policy.Partition],
           ['Description', policy.Description],
           ['Datacenters', (policy.Datacenters ?? []).join(', ')],
           ...metaRows(policy, meta),
@@ -133,6 +138,7 @@ export function roleText(role: RoleView, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['ID', role.ID],
     ['Name', role.Name],
+    ['Partition', role.Partition],
     ['Description', role.Description],
     ...metaRows(role, meta),
   ]
@@ -143,7 +149,7 @@ export function roleListText(roles: readonly RoleView[], meta?: boolean): string
   return roles
     .flatMap(role => [
       `${role.Name}:`,
-      ...fields([['ID', role.ID], ['Description', role.Description], ...metaRows(role, meta)], 14, '   '),
+      ...fields([['ID', role.ID], ['Partition', role.Partition], ['Description', role.Description], ...metaRows(role, meta)], 14, '   '),
       ...grants(role, '   '),
     ])
     .concat('')

@@ -10,6 +10,8 @@ interface NodeView {
   Node: string
   Address: string
   Datacenter: string
+  /** Absent in `default`. */
+  Partition?: string
   TaggedAddresses?: Record<string, string> | null
   Meta?: Record<string, string> | null
   /** Present if the node was found through one of its services. */
@@ -45,10 +47,12 @@ function registerNodes(catalog: Command, context: CliContext): void {
     const found = await doing('listing nodes', call.client.json<NodeView[]>('GET', path, { query }))
     if (found.length === 0) return sayNone(call, 'No nodes match the given query - try expanding your search.')
     const nodes = [...new Map(found.map(node => [node.Node, node])).values()].sort((a, b) => (a.Node < b.Node ? -1 : 1))
-    const brief = nodes.map(node => [node.Node, detailed ? node.ID : node.ID.slice(0, 8), node.Address, node.Datacenter])
-    if (!detailed) return say(context, table([['Node', 'ID', 'Address', 'DC'], ...brief]))
+    const partition = nodes[0]!.Partition === undefined ? [] : [nodes[0]!.Partition]
+    const head = ['Node', 'ID', 'Address', ...partition.map(() => 'Partition'), 'DC']
+    const brief = nodes.map(node => [node.Node, detailed ? node.ID : node.ID.slice(0, 8), node.Address, ...partition, node.Datacenter])
+    if (!detailed) return say(context, table([head, ...brief]))
     const rows = brief.map((row, i) => [...row, pairs(nodes[i]!.TaggedAddresses), pairs(nodes[i]!.NodeMeta ?? nodes[i]!.Meta)])
-    return say(context, table([['Node', 'ID', 'Address', 'DC', 'TaggedAddresses', 'Meta'], ...rows]))
+    return say(context, table([[...head, 'TaggedAddresses', 'Meta'], ...rows]))
   })
     .option('--detailed', 'show full IDs, tagged addresses and metadata')
     .option('--near <node>', 'sort by network distance from this node; "_agent" is the node of the agent')

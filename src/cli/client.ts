@@ -14,8 +14,10 @@ import { findOwnAgent, withCaOfUser } from '../lib/own-agents.ts'
 import { ownHandle } from '../lib/own-handles.ts'
 import { shellWord } from '../lib/shell-word.ts'
 import { decodeText } from '../lib/text-file.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, type Dialled } from './agent-errors.ts'
 import { CliError, fromEnvironment, type CliContext } from './context.ts'
+import { namedPartition, partitionOption } from './partition-flag.ts'
 
 /** The flags that every command of the API has, as commander gives them. */
 export interface HttpFlags {
@@ -28,6 +30,8 @@ export interface HttpFlags {
   clientKey?: string
   tlsServerName?: string
   datacenter?: string
+  /** Empty for none, whatever the environment says. */
+  partition?: string
   stale?: boolean
 }
 
@@ -51,6 +55,7 @@ export function addressFlags(flags: HttpFlags): string {
     ['--client-key', flags.clientKey],
     ['--tls-server-name', flags.tlsServerName],
     ['--datacenter', flags.datacenter],
+    ['--partition', flags.partition || undefined],
   ] as const
   return given.map(([flag, value]) => (value === undefined ? '' : ` ${flag} ${shellWord(value)}`)).join('')
 }
@@ -69,6 +74,7 @@ export function withHttpFlags(command: Command): Command {
     .option('--client-key <file>', 'key of that certificate (ISTHMUS_CLIENT_KEY, CONSUL_CLIENT_KEY)')
     .option('--tls-server-name <name>', 'name to expect in the certificate of the agent (ISTHMUS_TLS_SERVER_NAME, CONSUL_TLS_SERVER_NAME)')
     .option('--datacenter <name>', 'datacenter to query; default: that of the agent')
+    .addOption(partitionOption())
     .option('--stale', 'accept an answer from any server, even if it is out of date')
 }
 
@@ -90,6 +96,8 @@ export const giveToken = 'add --token-file FILE, or set CONSUL_HTTP_TOKEN_FILE'
 
 const maxAnswerBytes = 256 * 1024 * 1024
 const defaultAddress = '127.0.0.1:8500'
+/** Commands of a partition read these, too. They are the same for all partitions. */
+const clusterPath = /^\/v1\/(?:agent\/self|acl\/(?:mode|token\/self)|catalog\/datacenters|connect\/ca\/roots|partitions)$/
 
 interface Target extends Dialled {
   options: RequestOptions
@@ -100,6 +108,10 @@ interface Target extends Dialled {
 }
 
 export class AgentClient {
+  /** As the flag or the environment names it. Without one, the agent takes the partition of the token, or its own. */
+  readonly partition: string | undefined
+  readonly #flags: HttpFlags
+  readonly #context: CliContext
   readonly #target: Target
   readonly #token: string | undefined
   /** A proxy reads the file again, because the token may be replaced while it runs. */
@@ -109,10 +121,15 @@ export class AgentClient {
   readonly #query: Record<string, string | undefined>
   readonly #timeoutMs: number
   #wasFiltered = false
+  /** The agent has refused `?partition=default`: it is of an earlier release, or Consul's community edition. */
+  #lacksPartitions = false
 
   /** `timeoutMs`: the longest time without data in a request or response. */
   constructor(flags: HttpFlags, context: CliContext, timeoutMs = 60_000) {
+    this.#flags = flags
+    this.#context = context
     this.#timeoutMs = timeoutMs
+    this.partition = namedPartition(flags.partition, context)
     this.#target = targetOf(flags, context)
     const { token, file } = tokenOf(flags, context)
     this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
@@ -141,7 +158,15 @@ export class AgentClient {
   /** Address and credentials for a proxy of this agent. */
   get endpoint(): AgentAddress {
     const { shown, tls } = this.#target
-    return { url: shown, ...(this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }), ...(tls && { tls }) }
+    const token = this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }
+    // An agent without partitions would refuse a proxy that names `default`.
+    const partition = this.partition === defaultPartition ? undefined : this.partition
+    return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }) }
+  }
+
+  /** A client of the same agent for that partition. */
+  inPartition(partition: string): AgentClient {
+    return partition === this.partition ? this : new AgentClient({ ...this.#flags, partition }, this.#context, this.#timeoutMs)
   }
 
   /** Returns responses with a status below 300 or in `also`. Throws for all others. */
@@ -181,13 +206,23 @@ export class AgentClient {
     if (path.startsWith('/v1/isthmus/') && isUnknownPath(answer)) {
       return new CliError(`${this.#target.shown} is not an isthmus agent, and this command needs one: it does not know ${path}`)
     }
+    if (this.partition !== undefined && refusesPartitions(answer))
+      return new CliError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
     const reason = answer.body.toString().trim()
     const next = !this.hasToken && reason.includes('anonymous token lacks permission') ? `\nTo give a token, ${giveToken}.` : ''
     return new CliError(`Unexpected response code: ${answer.status} (${reason})${next}`)
   }
 
   /** With `write`, the body of a successful response is passed there and not returned. */
-  #exchange(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
+  async #exchange(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
+    const partition = this.#lacksPartitions || clusterPath.test(path) ? undefined : this.partition
+    const answer = await this.#send(method, path, { ...call, query: { partition, ...call.query } }, write)
+    if (partition !== defaultPartition || !refusesPartitions(answer)) return answer
+    this.#lacksPartitions = true
+    return this.#send(method, path, call, write)
+  }
+
+  #send(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
     const { options, tls, shown } = this.#target
     const query = new URLSearchParams()
     for (const [name, value] of Object.entries({ ...this.#query, ...call.query })) {
@@ -232,6 +267,10 @@ export class AgentClient {
 /** True if the agent does not have the endpoint. A missing resource is a 404, too, but with another text. */
 function isUnknownPath({ status, body }: Answer): boolean {
   return status === 404 && body.toString('latin1', 0, 64).startsWith('Invalid URL path')
+}
+
+function refusesPartitions({ status, body }: Answer): boolean {
+  return status === 400 && body.includes('Partitions are a Consul Enterprise feature')
 }
 
 async function forward(incoming: IncomingMessage, write: (chunk: Buffer) => void): Promise<Buffer> {

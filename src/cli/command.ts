@@ -10,9 +10,10 @@ import { decodeText } from '../lib/text-file.ts'
 import { checkText } from './agent-path.ts'
 import { normaliseArguments } from './arguments.ts'
 import { addressFlags, AgentClient, readFile, withHttpFlags, type Answer, type HttpFlags } from './client.ts'
-import { missingCommand, withoutTenancy } from './consul-names.ts'
+import { missingCommand, withoutNamespaces } from './consul-names.ts'
 import { CliError, readStdin, type CliContext } from './context.ts'
 import { withNextStep } from './next-steps.ts'
+import { limitPartitionFlag } from './partition-flag.ts'
 import { withOtherAgents, withUsualAgent } from './usual-agent.ts'
 
 export type Register = (program: Command, context: CliContext) => void
@@ -75,10 +76,11 @@ export function agentCommand<Flags extends object>(
   context: CliContext,
   action: (call: AgentCall<Flags>) => Promise<void>,
 ): Command {
-  const command = withoutTenancy(withHttpFlags(parent.command(name).description(description)))
+  const command = withoutNamespaces(withHttpFlags(parent.command(name).description(description)))
+  const limited = limitPartitionFlag(command)
   command.action(async (...received: unknown[]) => {
     const flags = received.at(-2) as Flags & HttpFlags
-    const client = new AgentClient(await withUsualAgent(flags, context), context)
+    const client = new AgentClient({ ...(await withUsualAgent(flags, context)), ...limited }, context)
     try {
       await action({ client, flags, args: command.args, context, sameAgent: addressFlags(flags) })
     } catch (error) {

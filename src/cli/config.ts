@@ -10,10 +10,12 @@ import { warnOfDetached } from './detached-proxies.ts'
 import { withNextStep } from './next-steps.ts'
 import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 import { parseConfigEntry } from '../mesh/config/config-entry.ts'
+import { partitionOf } from '../mesh/partition-name.ts'
 
 interface CasFlags {
   cas?: boolean
   modifyIndex?: number
+  partition?: string
 }
 
 export function registerConfig(program: Command, context: CliContext): void {
@@ -54,16 +56,34 @@ function registerWrite(config: Command, context: CliContext): void {
     if (cas !== undefined && entries.length > 1) throw new CliError('-cas works for one config entry at a time')
     // Check the form of all entries before any is written. The agent checks the rest.
     for (const entry of entries) checkForm(entry, entries.length > 1)
-    const known = new KnownNames(call.client)
-    for (const entry of entries) await writeEntry(call, entry, cas, known)
-    const guarded = entries.filter(each => field(each, 'kind') === 'service-intentions').map(each => entryName(each, 'service-intentions'))
-    if (guarded.length > 0) await warnOfDetached(call, guarded)
+    const partitions = entries.map(entry => partitionOfFile(entry, call.flags))
+    for (const partition of new Set(partitions)) {
+      const some = entries.filter((_, i) => partitions[i] === partition)
+      const there = inPartition(call, partition)
+      const known = new KnownNames(there.client)
+      for (const entry of some) await writeEntry(there, entry, cas, known)
+      const guarded = some.filter(each => field(each, 'kind') === 'service-intentions').map(each => entryName(each, 'service-intentions'))
+      if (guarded.length > 0) await warnOfDetached(there, guarded)
+    }
   })
   withCas(command.argument('[files...]', 'HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
 }
 
+/** The `Partition` of an entry. It wins over the environment, but must not contradict the flag. */
+function partitionOfFile(entry: Record<string, unknown>, flags: Pick<CasFlags, 'partition'>): string | undefined {
+  const named = field(entry, 'partition')
+  if (typeof named !== 'string' || named === '') return undefined
+  if (!flags.partition || flags.partition === partitionOf(named)) return partitionOf(named)
+  throw new CliError(`the entry has Partition ${JSON.stringify(named)}, and --partition is ${flags.partition}; leave out one of them`)
+}
+
+function inPartition(call: AgentCall, partition: string | undefined): AgentCall {
+  return partition === undefined ? call : { ...call, client: call.client.inPartition(partition) }
+}
+
 function checkForm(entry: Record<string, unknown>, isOneOfSeveral: boolean): void {
-  const parsed = parseConfigEntry(entry)
+  // The agent takes the partition out of an entry before it reads the rest.
+  const parsed = parseConfigEntry(Object.fromEntries(Object.entries(entry).filter(([key]) => key.toLowerCase() !== 'partition')))
   if (parsed.ok || parsed.code !== 'bad-request') return
   const kind = field(entry, 'kind')
   const which = isOneOfSeveral && typeof kind === 'string' ? ` ${kind}/${entryName(entry, kind)}` : ''
@@ -94,9 +114,10 @@ function registerDelete(config: Command, context: CliContext): void {
     name?: string
     filename?: string
   }
-  const command = agentCommand<Flags>(config, 'delete', 'Delete a config entry', context, async call => {
-    const { kind, name } = await which(call.flags, context)
-    const cas = casOf(call.flags)
+  const command = agentCommand<Flags>(config, 'delete', 'Delete a config entry', context, async given => {
+    const { kind, name, partition } = await which(given.flags, context)
+    const cas = casOf(given.flags)
+    const call = inPartition(given, partition)
     const wasMissing = await isMissing(call.client, entryPath(kind, name))
     const answer = await doing(
       `deleting config entry ${kind}/${name}`,
@@ -115,15 +136,15 @@ function registerDelete(config: Command, context: CliContext): void {
 }
 
 async function which(
-  flags: { kind?: string; name?: string; filename?: string },
+  flags: { kind?: string; name?: string; filename?: string; partition?: string },
   context: CliContext,
-): Promise<{ kind: string; name: string }> {
+): Promise<{ kind: string; name: string; partition?: string | undefined }> {
   if (flags.filename === undefined && !flags.kind) throw new CliError('Must specify the -kind or -filename parameter')
   if (flags.filename === undefined) return kindAndName(flags)
   const entry = parseDocument(await readText(flags.filename, context), flags.filename)
   const kind = field(entry, 'kind')
   if (typeof kind !== 'string') throw new CliError(`${flags.filename} does not contain a kind/Kind key at the top level`)
-  return { kind, name: entryName(entry, kind) }
+  return { kind, name: entryName(entry, kind), partition: partitionOfFile(entry, flags) }
 }
 
 function withCas(command: Command): Command {

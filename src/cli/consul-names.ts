@@ -10,16 +10,13 @@ export function refuseFlag(command: Command, flags: string, why: string): Comman
   )
 }
 
-/** Accepts --namespace and --partition only with the value `default`. */
-export function withoutTenancy(command: Command): Command {
-  for (const what of ['namespace', 'partition']) {
-    const only = (text: string) => {
-      if (!/^(?:default)?$/i.test(text)) throw new InvalidArgumentError(`${what}s are not supported; leave it out, or write "default".`)
-      return text
-    }
-    command.addOption(new Option(`--${what} <name>`).hideHelp().argParser(only))
+/** Accepts --namespace only with the value `default`. */
+export function withoutNamespaces(command: Command): Command {
+  const only = (text: string) => {
+    if (!/^(?:default)?$/i.test(text)) throw new InvalidArgumentError('namespaces are not supported; leave it out, or write "default".')
+    return text
   }
-  return command
+  return command.addOption(new Option('--namespace <name>').hideHelp().argParser(only))
 }
 
 const absent: Readonly<Record<string, string>> = {

@@ -4,6 +4,7 @@
  */
 import { nearName } from '../lib/near-name.ts'
 import { shellWord } from '../lib/shell-word.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 import { isSameName } from '../mesh/service-name.ts'
 import type { AgentClient } from './client.ts'
 import type { CliContext } from './context.ts'
@@ -50,6 +51,14 @@ export class KnownNames {
     return [...new Set(names)]
       .filter(name => lacks(known, name))
       .map(name => `there is no peering ${shellWord(name)} yet; ${didYouMean(name, known) ?? '"isthmus peering list" shows the names'}`)
+  }
+
+  /** A token of another partition than `default` learns only of its own, so there is no note for it. */
+  async partitionNotes(names: readonly string[]): Promise<string[]> {
+    const known = names.length === 0 ? undefined : await this.#list('/v1/partitions')
+    return [...new Set(names)]
+      .filter(name => known?.includes(defaultPartition) && lacks(known, name))
+      .map(name => `there is no partition ${shellWord(name)} yet; ${didYouMean(name, known) ?? '"isthmus partition list" shows the names'}`)
   }
 
   #services(): Promise<string[] | undefined> {

@@ -35,6 +35,8 @@ const maxPrintedAges = 20
 interface PeeringView {
   ID: string
   Name: string
+  /** Absent in `default`. */
+  Partition?: string
   State: string
   DeletedAt?: string
   Meta?: Record<string, string>
@@ -182,6 +184,7 @@ function describe(peering: PeeringView, sameAgent: string): string {
   return [
     `Name:         ${peering.Name}`,
     `ID:           ${peering.ID}`,
+    ...(peering.Partition ? [`Partition:    ${peering.Partition}`] : []),
     ...(peering.DeletedAt ? [`DeletedAt:    ${peering.DeletedAt}`] : []),
     `State:        ${peering.State}`,
     ...(meta.length > 0 ? ['Meta:', ...indented(meta)] : []),

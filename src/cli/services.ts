@@ -1,15 +1,13 @@
-/** `isthmus services`: registers services with the agent, and exports them to peers. */
+/** `isthmus services`: registers services with the agent, and exports them to peers and partitions. */
 import type { Command } from 'commander'
 import { apiPath } from './agent-path.ts'
 import { decode, encode } from '../lib/shape.ts'
 import { checkServiceDefinition } from '../mesh/registration.ts'
 import { ServiceDefinition } from '../mesh/service.ts'
-import type { AgentClient } from './client.ts'
-import { agentCommand, collectPairs, collectTexts, commaSeparated, doing, readText, say, warnOf, wholeNumber } from './command.ts'
-import { refuseFlag } from './consul-names.ts'
+import { agentCommand, collectPairs, collectTexts, doing, readText, say, warnOf, wholeNumber } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
-import { KnownNames, printNotes } from './known-names.ts'
+import { registerExport } from './services-export.ts'
 
 export type Definition = Record<string, unknown>
 
@@ -26,7 +24,7 @@ interface RegisterFlags {
 }
 
 export function registerServices(program: Command, context: CliContext): void {
-  const services = program.command('services').description('Register services with the agent, and export them to peers')
+  const services = program.command('services').description('Register services with the agent, and export them to peers and partitions')
   registerRegister(services, context)
   agentCommand<{ id?: string }>(services, 'deregister', 'Deregister services from the agent', context, async call => {
     const { client, flags, args } = call
@@ -134,47 +132,4 @@ function textOf(definition: Definition, key: string): string {
 
 function idOf(definition: Definition): string {
   return textOf(definition, 'id') || textOf(definition, 'name')
-}
-
-interface ExportedEntry {
-  Kind: string
-  Name: string
-  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string }[] }[]
-  ModifyIndex?: number
-}
-
-function registerExport(services: Command, context: CliContext): void {
-  const command = agentCommand<{ name?: string; consumerPeers?: string[] }>(
-    services,
-    'export',
-    'Export a service to peers',
-    context,
-    async call => {
-      const { name, consumerPeers: peers } = call.flags
-      if (!name) throw new CliError('Missing the required -name flag')
-      if (!peers || peers.length === 0) throw new CliError('Missing the required -consumer-peers or -consumer-partitions flag')
-      const shown = JSON.stringify(peers.join(','))
-      await doing(`exporting service ${JSON.stringify(name)} to cluster peers ${shown}`, exportService(call.client, name, peers))
-      say(context, `Successfully exported service ${JSON.stringify(name)} to cluster peers ${shown}`)
-      const known = new KnownNames(call.client)
-      printNotes(context, [...(await known.serviceNotes([name])), ...(await known.peeringNotes(peers))])
-    },
-  )
-    .option('--name <name>', 'name of the service')
-    .option('--consumer-peers <peers>', 'names of the peerings: a,b', commaSeparated)
-  refuseFlag(command, '--consumer-partitions <names>', 'partitions are not supported; use --consumer-peers.')
-}
-
-/** Adds consumers to exported-services/default. Uses compare-and-set, because others may write the entry at the same time. */
-async function exportService(client: AgentClient, name: string, peers: string[]): Promise<void> {
-  const path = '/v1/config/exported-services/default'
-  const answer = await client.call('GET', path, {}, [404])
-  const entry: ExportedEntry =
-    answer.status === 404 ? { Kind: 'exported-services', Name: 'default' } : (client.parse(answer.body) as ExportedEntry)
-  const others = (entry.Services ?? []).filter(each => each.Name !== name)
-  const own = (entry.Services ?? []).find(each => each.Name === name)?.Consumers ?? []
-  const added = [...new Set(peers)].filter(peer => !own.some(each => each.Peer === peer)).map(peer => ({ Peer: peer }))
-  const body = { Kind: entry.Kind, Name: entry.Name, Services: [...others, { Name: name, Consumers: [...own, ...added] }] }
-  const written = await client.json<boolean>('PUT', '/v1/config', { query: { cas: entry.ModifyIndex ?? 0 }, body })
-  if (!written) throw new CliError('config entry was changed while attempting to update; run the command again')
 }

@@ -13,7 +13,7 @@ const agent = await agentWithHttp()
 t.teardown(() => agent.close())
 const run = against(agent.url)
 
-t.test('the default namespace and partition are taken, others are refused', async t => {
+t.test('the default namespace and partition are taken, other namespaces are refused', async t => {
   t.same(await run(['kv', 'put', '-namespace=default', '-partition', 'default', 'a', 'x']), {
     code: 0,
     stdout: 'Success! Data written to: a\n',
@@ -21,7 +21,6 @@ t.test('the default namespace and partition are taken, others are refused', asyn
   })
   t.match(await run(['kv', 'get', '-namespace=team', 'a']), { code: 1, stdout: '', stderr: 'namespaces are not supported' })
   t.match(await run(['members', '-segment=a']), { code: 1, stderr: 'network segments are not supported' })
-  t.match(await run(['services', 'export', '-name=a', '-consumer-partitions=b']), { code: 1, stderr: 'partitions are not supported' })
 })
 
 t.test('a command that only consul has is refused with what to do instead', async t => {

@@ -12,15 +12,17 @@ import { withUsualAgent } from '../cli/usual-agent.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { createLogger, type Logger } from '../lib/log.ts'
 import { leaveProcessToApp } from '../lib/own-handles.ts'
+import { parseMeshName, type Place } from '../mesh/mesh-names.ts'
 import { sidecarId } from '../mesh/service-name.ts'
+import type { UpstreamName } from '../mesh/snapshot.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { AppSidecar } from './app-sidecar.ts'
 import { passPortsOn } from './inherited-ports.ts'
-import { parseMeshName, standInFor, type MeshName } from './mesh-names.ts'
 import { hookConnections } from './node-hooks.ts'
 import type { Caller, RunningMesh } from './running-mesh.ts'
 import type { MeshSettings } from './settings.ts'
+import { standInFor } from './stand-ins.ts'
 import { takeConnection, type Destination, type Taken, type UpstreamPorts } from './upstream-ports.ts'
 
 /** An agent that is away must not use up the time to start, or that to end. */
@@ -74,6 +76,10 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     }
   }
 
+  get place(): Place | undefined {
+    return this.#sidecar?.place
+  }
+
   at(host: string, port: number): UpstreamPort | undefined {
     return this.#sidecar?.at(host, port)
   }
@@ -82,11 +88,11 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     return this.#sidecar?.atPath(path)
   }
 
-  named(name: MeshName): UpstreamPort | undefined {
+  named(name: UpstreamName): UpstreamPort | undefined {
     return this.#sidecar?.named(name)
   }
 
-  whyUnknown(name: MeshName): string {
+  whyUnknown(name: UpstreamName): string {
     return this.#isClosed ? 'the mesh was closed' : (this.#sidecar?.whyUnknown(name) ?? 'the mesh is starting: wait for mesh.start()')
   }
 
@@ -97,7 +103,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   addressFor(host: string): string {
     if (!this.#hasHook) hookConnections(this, { standInsOnly: true })
     this.#hasHook = true
-    return standInFor(parseMeshName(host)!)
+    return standInFor(parseMeshName(host, this.place)!)
   }
 
   callerOf(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>, xfcc: string | undefined): Caller | undefined {
@@ -123,14 +129,15 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   }
 
   async #open(): Promise<AppSidecar> {
-    const { service, isFile, agent: given, admin, cacheDir } = this.#settings
+    const { service, isFile, agent: given, partition, admin, cacheDir } = this.#settings
     const context: CliContext = {
       env: process.env,
       stdin: (async function* () {})(),
       stdout: { write: () => {} },
       stderr: { write: text => this.#logger.warn(text.trimEnd()) },
     }
-    const client = new AgentClient(given ? flagsFor(given) : await withUsualAgent({}, context), context, askMs)
+    const flags = given ? flagsFor(given) : await withUsualAgent({}, context)
+    const client = new AgentClient({ ...flags, ...(partition && { partition }) }, context, askMs)
     const registration = isFile ? await this.#register(client, context) : undefined
     const sidecar = (this.#sidecar = new AppSidecar({
       proxyId: registration?.proxyId ?? (await findProxy(service, client, cacheDir)),

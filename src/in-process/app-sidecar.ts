@@ -5,15 +5,15 @@
 import type { Socket } from 'node:net'
 import { Server as TlsServer } from 'node:tls'
 import { forwardedUri } from '../mesh/authorize.ts'
+import type { Place } from '../mesh/mesh-names.ts'
 import type { SidecarPlan } from '../mesh/plan.ts'
 import { isHttpLike } from '../mesh/protocol.ts'
-import { nameKey } from '../mesh/service-name.ts'
-import { names } from '../mesh/snapshot.ts'
+import { nameKey, shown } from '../mesh/service-name.ts'
+import { names, type UpstreamName } from '../mesh/snapshot.ts'
 import type { ProxyIdentity } from '../proxy/identity/tls.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { Sidecar, type SidecarOptions } from '../proxy/sidecar.ts'
 import { AppConnections, serverOf, watchServers } from './app-servers.ts'
-import { shownName, type MeshName } from './mesh-names.ts'
 import type { Caller } from './running-mesh.ts'
 import { reaches, type UpstreamPorts } from './upstream-ports.ts'
 
@@ -23,7 +23,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   /** Called when the app has begun to listen at the address of its service. */
   onAppListens: () => void = () => {}
   /** Called with each plan, when its ports are bound. */
-  onPorts: (ports: Iterable<UpstreamPort>) => void = () => {}
+  onPorts: (ports: Iterable<UpstreamPort>, place: Place) => void = () => {}
   readonly #connections: AppConnections
   readonly #unwatch: () => void
   readonly #nowCanCall: () => void
@@ -57,17 +57,24 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     return undefined
   }
 
-  named({ service, peer }: MeshName): UpstreamPort | undefined {
-    return this.#byName.get(names.upstream(service, peer))
+  get place(): Place | undefined {
+    return this.control.plan?.self
   }
 
-  whyUnknown(name: MeshName): string {
+  named(name: UpstreamName): UpstreamPort | undefined {
+    return this.#byName.get(names.of(name))
+  }
+
+  whyUnknown(name: UpstreamName): string {
     const { plan, identity, problem } = this.control
     if (plan === undefined || identity === undefined)
       return `the mesh has no ${plan ? 'certificate' : 'plan'} from the agent yet${problem && ` (${problem})`}`
-    const shown = shownName(name)
-    const cause = name.peer === '' ? 'add it to the upstreams of its registration' : 'it is missing in its registration, or is not imported'
-    return `${shown} is no upstream of ${plan.self.service}: ${cause}; for the cause run: isthmus why ${plan.self.service} ${shown}`
+    const wanted = shown(name)
+    const cause =
+      name.peer === '' && name.partition === undefined
+        ? 'add it to the upstreams of its registration'
+        : 'it is missing in its registration, or is not imported'
+    return `${wanted} is no upstream of ${plan.self.service}: ${cause}; for the cause run: isthmus why ${plan.self.service} ${wanted}`
   }
 
   /** `socket` is the app's end of a connection, and `xfcc` the header of a request on it. */
@@ -79,7 +86,8 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     const principal = uri && plan?.kind === 'sidecar' ? plan.authorizer.identify(uri) : undefined
     if (principal?.identity.kind !== 'service') return undefined
     const { service, datacenter } = principal.identity
-    return { service, peer: principal.peer, datacenter, spiffeId: principal.uri }
+    const { peer, partition, uri: spiffeId } = principal
+    return { service, peer, ...(partition && { partition }), datacenter, spiffeId }
   }
 
   /** Lets the callers of this service leave, and writes what is still to be logged. The app can make calls afterwards. */
@@ -93,7 +101,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     const applied = super.apply(plan, identity)
     this.#byName = new Map([...this.upstreamPorts].map(each => [nameKey(each.name), each]))
     await applied
-    this.onPorts(this.upstreamPorts)
+    this.onPorts(this.upstreamPorts, plan.self)
     this.#findApp()
     if (identity !== undefined) this.#nowCanCall()
   }

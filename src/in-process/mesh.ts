@@ -8,7 +8,7 @@ import { Socket, type NetConnectOpts } from 'node:net'
 import type * as Undici from 'undici'
 import { splitHostPort } from '../lib/address.ts'
 import { MeshError } from '../lib/errors.ts'
-import { hostOf, parseMeshName } from './mesh-names.ts'
+import { hostOf, parseMeshName } from '../mesh/mesh-names.ts'
 import { current, type Caller, type RunningMesh } from './running-mesh.ts'
 import type { MeshOptions } from './settings.ts'
 
@@ -43,7 +43,8 @@ export interface Mesh {
   /** The same for node:http, and for axios, got and ws. */
   readonly httpAgent: HttpAgent
   /**
-   * The arguments for a client of grpc-js, to be used with insecure credentials. `upstream` is `api` or `api@west`. grpc-js takes no sockets from
+   * The arguments for a client of grpc-js, to be used with insecure credentials. `upstream` is `api`, `api@west`, or a mesh name such as
+   * `api.virtual.team-b.ap.consul`. grpc-js takes no sockets from
    * its user, so this changes `socket.connect` for the one address in `target`.
    */
   grpc(upstream: string): { target: string; options: Record<string, string | number> }
@@ -159,7 +160,7 @@ export const mesh: Mesh = {
   },
   grpc(upstream) {
     const [service = '', peer = '', ...rest] = upstream.split('@')
-    const host = hostOf({ service, peer })
+    const host = parseMeshName(upstream) ? upstream : hostOf({ service, peer })
     if (rest.length > 0 || parseMeshName(host) === undefined)
       throw new MeshError('bad-request', `${JSON.stringify(upstream)} is no upstream: write SERVICE or SERVICE@PEER`)
     return { target: `ipv4:${running().addressFor(host)}:80`, options: { 'grpc.default_authority': host, 'grpc.enable_http_proxy': 0 } }

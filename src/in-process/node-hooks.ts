@@ -6,8 +6,8 @@ import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
 import { Server, Socket } from 'node:net'
 import { memoryEndOf } from './memory-socket.ts'
-import { nameOfStandIn, parseMeshName, standInFor } from './mesh-names.ts'
-import { takeConnection, unknownName, type Destination, type UpstreamPorts } from './upstream-ports.ts'
+import { nameOfStandIn, standInFor } from './stand-ins.ts'
+import { meshNameIn, takeConnection, unknownName, type Destination, type UpstreamPorts } from './upstream-ports.ts'
 
 type AnyFunction = (...args: unknown[]) => unknown
 
@@ -55,7 +55,7 @@ function connectArguments(args: unknown[]): [Destination | undefined, (() => voi
 
 /** Answers lookups of mesh names with addresses that stand for them. grpc-js looks a name up before it connects, and asks for its TXT record. */
 export function hookLookups(ports: UpstreamPorts): void {
-  const nameIn = ([host]: unknown[]) => (typeof host === 'string' ? parseMeshName(host) : undefined)
+  const nameIn = ([host]: unknown[]) => (typeof host === 'string' ? meshNameIn(host, ports) : undefined)
   const wantsAll = ([, options]: unknown[]) => (options as { all?: boolean } | undefined)?.all === true
   wrap(dns, 'lookup', (lookup, self, args) => {
     const [name, done] = [nameIn(args), args.at(-1)]

@@ -10,6 +10,8 @@ export interface Caller {
   service: string
   /** The name that this cluster has for the caller's peer; empty for a service of this cluster. */
   peer: string
+  /** Set if the caller is in another admin partition of this cluster. */
+  partition?: string
   datacenter: string
   spiffeId: string
 }

@@ -5,12 +5,15 @@ import type { AgentAddress } from '../lib/agent-address.ts'
 import { readDuration } from '../lib/duration.ts'
 import { MeshError } from '../lib/errors.ts'
 import { logLevel, type Logger } from '../lib/log.ts'
+import { partitionNameProblem, partitionOf } from '../mesh/partition-name.ts'
 
 export interface MeshOptions {
   /** The id of a registered service, or a file that defines one (ISTHMUS_SERVICE). */
   service?: string | undefined
   /** Default: as for commands, by ISTHMUS_HTTP_ADDR, ISTHMUS_HTTP_TOKEN_FILE and the like. */
   agent?: AgentAddress | undefined
+  /** The admin partition of the service (ISTHMUS_PARTITION or CONSUL_PARTITION). Default: that of the token, or else that of the agent. */
+  partition?: string | undefined
   /** How long the start waits for the plan and the certificate (ISTHMUS_WAIT). Default: 3 s. */
   waitMs?: number | undefined
   /** Fail the start if they have not come by then (ISTHMUS_REQUIRED). */
@@ -29,7 +32,7 @@ export interface MeshOptions {
   logger?: Logger | undefined
 }
 
-export interface MeshSettings extends Pick<MeshOptions, 'agent' | 'cacheDir' | 'node' | 'address' | 'logger'> {
+export interface MeshSettings extends Pick<MeshOptions, 'agent' | 'partition' | 'cacheDir' | 'node' | 'address' | 'logger'> {
   service: string
   isFile: boolean
   waitMs: number
@@ -61,12 +64,19 @@ export function readSettings(options: MeshOptions, env: NodeJS.ProcessEnv): Mesh
   const address = parsed('ADDRESS', options.address ?? variable('ADDRESS'), text => (isIP(text) ? text : undefined), 'write an IP address')
   if (!isFile && (node ?? address) !== undefined)
     throw new MeshError('invalid', 'ISTHMUS_NODE and ISTHMUS_ADDRESS need a file in ISTHMUS_SERVICE: name one, or leave them out')
+  const partition = partitionOf(
+    options.partition ?? options.agent?.partition ?? variable('PARTITION') ?? env['CONSUL_PARTITION']?.trim(),
+    '',
+  )
+  const problem = partition && partitionNameProblem(partition)
+  if (problem) throw new MeshError('invalid', `ISTHMUS_PARTITION: ${problem}`)
   return {
     service,
     isFile,
     node,
     address,
     agent: options.agent,
+    ...(partition && { partition }),
     logger: options.logger,
     cacheDir: options.cacheDir ?? variable('CACHE_DIR'),
     waitMs: duration('WAIT', options.waitMs) ?? defaults.waitMs,

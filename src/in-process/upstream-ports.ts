@@ -5,9 +5,12 @@
 import { isIP, Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { isLoopbackHost } from '../lib/address.ts'
+import { hostOf, parseForeignServiceName, parseMeshName, type Place } from '../mesh/mesh-names.ts'
+import { shown } from '../mesh/service-name.ts'
+import type { UpstreamName } from '../mesh/snapshot.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { connectFromApp } from './memory-socket.ts'
-import { hostOf, nameOfStandIn, parseMeshName, shownName, type MeshName } from './mesh-names.ts'
+import { nameOfStandIn } from './stand-ins.ts'
 
 /** The members of the options of `net.connect` that say where to. */
 export interface Destination {
@@ -21,22 +24,30 @@ export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port'> & Par
 
 /** The mesh of this process, or what stands for it where another process or thread has the mesh. */
 export interface UpstreamPorts {
+  /** Undefined until the plan is known. */
+  readonly place?: Place | undefined
   /** By its local address. */
   at(host: string, port: number): UpstreamPort | undefined
   atPath(path: string): UpstreamPort | undefined
-  named(name: MeshName): NamedPort | undefined
+  named(name: UpstreamName): NamedPort | undefined
   /** Why `named` has found none, with the next step. */
-  whyUnknown(name: MeshName): string
+  whyUnknown(name: UpstreamName): string
 }
 
 /** What has become of a connection: undefined if it is none for the mesh, or the address that the socket has to connect to by itself. */
 export type Taken = undefined | 'taken' | Destination
 
+/** A `.service.` name is one of the mesh only if it is that of an upstream in another partition. Otherwise DNS answers it. */
+export function meshNameIn(host: string, ports: UpstreamPorts): UpstreamName | undefined {
+  const foreign = parseForeignServiceName(host, ports.place)
+  return foreign && ports.named(foreign) ? foreign : parseMeshName(host, ports.place)
+}
+
 export function takeConnection(socket: Socket, destination: Destination, ports: UpstreamPorts): Taken {
   const { path } = destination
   const host = destination.host || 'localhost'
   const port = Number(destination.port)
-  const name = path ? undefined : (nameOfStandIn(host) ?? parseMeshName(host))
+  const name = path ? undefined : (nameOfStandIn(host) ?? meshNameIn(host, ports))
   const upstream = name ? ports.named(name) : path ? ports.atPath(path) : ports.at(host, port)
   if (upstream === undefined) return name && fail(socket, unknownName(name, ports))
   const isAnyProtocol = upstream.protocol === 'tcp'
@@ -47,7 +58,7 @@ export function takeConnection(socket: Socket, destination: Destination, ports: 
   }
   if (name === undefined) return undefined
   if (socket instanceof TLSSocket && !isAnyProtocol) {
-    const text = `${shownName(name)} is called with TLS, which the mesh adds by itself: call http://${hostOf(name)}`
+    const text = `${shown(name)} is called with TLS, which the mesh adds by itself: call http://${hostOf(name)}`
     return fail(socket, Object.assign(new Error(text), { code: 'EPROTO' }))
   }
   const { address, socketPath } = upstream.listen
@@ -55,7 +66,7 @@ export function takeConnection(socket: Socket, destination: Destination, ports: 
 }
 
 /** The error of a failed lookup, which clients treat as they do that of any unknown name. */
-export function unknownName(name: MeshName, ports: UpstreamPorts): NodeJS.ErrnoException {
+export function unknownName(name: UpstreamName, ports: UpstreamPorts): NodeJS.ErrnoException {
   const hostname = hostOf(name)
   return Object.assign(new Error(`${hostname}: ${ports.whyUnknown(name)}`), { code: 'ENOTFOUND', syscall: 'getaddrinfo', hostname })
 }

@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import { isLoopbackHost } from './address.ts'
 import { tlsConnectionOptions, type ClientTls } from './client-tls.ts'
 import { nodeCrypto } from './node-on-demand.ts'
+import { certificateBlocks } from './pem.ts'
 import { pidRealm, processExists, startOfProcess } from './process-identity.ts'
 import { replaceFile } from './replace-file.ts'
 
@@ -110,9 +111,7 @@ function certificatesOf(file: string | undefined): X509Certificate[] {
 }
 
 function certificatesIn(pem: string): X509Certificate[] {
-  return (pem.match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g) ?? []).map(
-    each => new (nodeCrypto().X509Certificate)(each),
-  )
+  return certificateBlocks(pem).map(each => new (nodeCrypto().X509Certificate)(each))
 }
 
 function isSameHost(one: string, other: string): boolean {

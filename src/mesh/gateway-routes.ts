@@ -1,9 +1,10 @@
 /**
  * Compiles a gateway's routes: which SNI leads where, for each listening address. A route whose server name does not belong to its cluster
- * is refused, and so are all routes of a name that several claim.
+ * and partition is refused, and so are all routes of a name that several may claim.
  */
 import type { Memo } from './memo.ts'
-import type { EndpointsPlan, GatewayRoute } from './plan.ts'
+import { partitionOf } from './partition-name.ts'
+import type { EndpointsPlan, GatewayRoute, RootsPlan } from './plan.ts'
 import { internalSni, isExternalSniOf, isPeeringServerName, peeringServerName } from './sni.ts'
 import type { Self, SniRoute } from './snapshot.ts'
 
@@ -15,10 +16,10 @@ export interface RouteRow {
 
 interface RouteContext {
   self: Self
-  /** Proxies of this cluster call the peer through this gateway. */
+  /** Proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
   passesTo(peer: string): boolean
-  /** By peer; the local cluster's under ''. */
-  trustDomains: ReadonlyMap<string, string>
+  /** The local cluster's under ''. */
+  rootsByPeer: ReadonlyMap<string, RootsPlan>
   /** Names of the upstreams and chains that requests may be routed to. */
   routableNames: ReadonlySet<string>
   memo: Memo
@@ -39,20 +40,27 @@ export function compileRoutes(rows: readonly RouteRow[], context: RouteContext):
   const { self, memo } = context
   const problems: string[] = []
   const claims = new Map<string, number>()
-  for (const { value } of rows) claims.set(value.sni.toLowerCase(), (claims.get(value.sni.toLowerCase()) ?? 0) + 1)
+  const checked = rows.map(row => ({ row, fault: rowProblem(row.scope, row.value, context) }))
+  // A peer must not disable the route of another one by naming its server name.
+  for (const {
+    row: { value },
+    fault,
+  } of checked)
+    if (fault === undefined) claims.set(value.sni.toLowerCase(), (claims.get(value.sni.toLowerCase()) ?? 0) + 1)
   const wan = new Map<string, GatewayRoute>()
   const lan = new Map<string, GatewayRoute>()
   const shared = new Map<string, GatewayRoute>()
-  for (const { scope, version, value } of rows) {
+  for (const { row, fault } of checked) {
+    const { scope, version, value } = row
     const sni = value.sni.toLowerCase()
-    const problem = claims.get(sni)! > 1 ? 'claimed more than once' : rowProblem(scope, value, context)
+    const problem = fault ?? (claims.get(sni)! > 1 ? 'claimed more than once' : undefined)
     if (problem !== undefined) {
       problems.push(`${scope} ${value.sni}: ${problem}: refused`)
       continue
     }
     const route = memo.part(`${scope}/${sni}`, `${version}/${context.endpointsVersion(value.endpoints)}`, (): GatewayRoute => {
       const { endpoints, picker } = context.endpoints(value.endpoints)
-      const { service, peer, upstream, hasRequests } = value
+      const { service, peer, partition, upstream, hasRequests } = value
       return {
         sni,
         service,
@@ -60,6 +68,7 @@ export function compileRoutes(rows: readonly RouteRow[], context: RouteContext):
         scope,
         endpoints,
         picker,
+        ...(partition && { partition }),
         ...(upstream === undefined ? {} : { upstream }),
         ...(hasRequests && { hasRequests }),
       }
@@ -77,10 +86,11 @@ function hasOwnLan({ listen, wan }: Self): boolean {
   return wan !== undefined && (wan.address !== listen.address || wan.port !== listen.port)
 }
 
-function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, trustDomains, routableNames }: RouteContext): string | undefined {
+function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsByPeer, routableNames }: RouteContext): string | undefined {
   const { datacenter, trustDomain } = self
+  const partition = partitionOf(self.partition)
   // Do not pass such connections through instead: that would skip the routing of their requests.
-  if (row.upstream !== undefined && (scope !== 'exported' || !routableNames.has(row.upstream)))
+  if (row.upstream !== undefined && (scope !== 'exported' || row.peer === '' || !routableNames.has(row.upstream)))
     return `no upstream ${row.upstream} for its requests`
   if (scope === 'server') return sameName(row.sni, peeringServerName(datacenter, trustDomain)) ? undefined : 'not our peering server'
   if (scope === 'peer-server') {
@@ -88,15 +98,25 @@ function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, trustDo
     return isPeeringServerName(row.sni) && !own ? undefined : "not the name of another cluster's peering server"
   }
   if (scope === 'internal') {
-    return sameName(row.sni, internalSni(row.service, datacenter, trustDomain)) ? undefined : `not the internal name of ${row.service}`
+    return sameName(row.sni, internalSni(row.service, datacenter, trustDomain, partition))
+      ? undefined
+      : `not the internal name of ${row.service}`
+  }
+  if (row.peer === '' && row.partition !== undefined) {
+    if (scope === 'imported' && row.partition === partition) return 'imported from the own partition'
+    const owner = scope === 'exported' ? partition : row.partition
+    const name = internalSni(row.service, datacenter, trustDomain, owner)
+    // The name of a subset has one label more.
+    const isValid = sameName(row.sni, name) || sameName(row.sni.slice(row.sni.indexOf('.') + 1), name)
+    return isValid ? undefined : `not the internal name of ${row.service} in the partition ${owner}`
   }
   if (scope === 'exported')
-    return isExternalSniOf(row.sni, trustDomain, row.service) ? undefined : 'not an external name in our own trust domain'
-  const theirs = trustDomains.get(row.peer)
+    return isExternalSniOf(row.sni, trustDomain, row.service, partition) ? undefined : 'not an external name in our own trust domain'
+  const theirs = rootsByPeer.get(row.peer)
   if (row.peer === '' || theirs === undefined) return `no trust bundle of peer ${row.peer} yet`
-  return isExternalSniOf(row.sni, theirs, row.service)
+  return isExternalSniOf(row.sni, theirs.trustDomain, row.service, theirs.exportedPartition)
     ? undefined
-    : `not an external name in the trust domain ${theirs} of peer ${row.peer}`
+    : `not an external name in the trust domain ${theirs.realm} of peer ${row.peer}`
 }
 
 function sameName(a: string, b: string): boolean {

@@ -22,10 +22,12 @@ import type { EdgeListener } from './edge/listener.ts'
 import { isHttpLike } from './protocol.ts'
 import { compileRoutes } from './gateway-routes.ts'
 import { Memo } from './memo.ts'
+import { defaultPartition, partitionNameProblem, partitionOf } from './partition-name.ts'
 import { compileRouting, type RoutingPlan } from './routing/routing.ts'
 import { isExternalSniOf } from './sni.ts'
 import {
   addressOf,
+  isBehindGateways,
   names,
   type ChainResource,
   type Endpoint,
@@ -38,7 +40,7 @@ import {
   type Self,
   type UpstreamResource,
 } from './snapshot.ts'
-import { trustDomainOf } from './spiffe.ts'
+import { partitionOfId, realmOf, trustDomainOf } from './spiffe.ts'
 
 /** By `resourceKey`. A deleted resource may be missing, or present with a null value. */
 export type Resources = ReadonlyMap<string, Resource>
@@ -47,11 +49,14 @@ export function resourceKey(resource: { kind: string; name: string }): string {
   return `${resource.kind}/${resource.name}`
 }
 
-/** The CA roots of one trust domain. */
+/** The CA roots of the local cluster, which are valid for all its partitions, or those of a peer, valid for its exported partition. */
 export interface RootsPlan {
   trustDomain: string
+  /** See `realmOf`. For the local cluster, the trust domain. */
+  realm: string
   /** Empty for the local cluster. */
   peer: string
+  /** Never empty. */
   exportedPartition: string
   pems: readonly string[]
   version: string
@@ -67,6 +72,8 @@ export interface UpstreamPlan extends EndpointsPlan {
   resource: UpstreamResource
   /** Trust domain of the cluster that owns the service; empty while unknown. */
   trustDomain: string
+  /** That of its roots; empty while unknown. */
+  realm: string
   spiffeIds: ReadonlySet<string>
   /** The only roots that may verify the server. */
   rootPems: readonly string[]
@@ -109,11 +116,11 @@ export interface SidecarPlan {
   authorizer: Authorizer
   /** The app's protocol has requests, and each is authorized. Otherwise the connection is. */
   l7: boolean
-  /** By trust domain: those of the local cluster and of every known peer. */
+  /** By realm: those of the local cluster and of every known peer. */
   roots: ReadonlyMap<string, RootsPlan>
-  /** Trust domains whose identities may connect: the local one and those of peers to which this service is exported. */
-  inboundTrustDomains: ReadonlySet<string>
-  /** By name: `NAME` or `NAME?peer=PEER`. */
+  /** By the realms whose identities may connect: the own partition, and the partitions and peers to which this service is exported. */
+  inboundRoots: ReadonlyMap<string, RootsPlan>
+  /** By `names.of`. */
   upstreams: ReadonlyMap<string, UpstreamPlan>
   /** By the name that the app dials. Their targets are in `upstreams`. */
   chains: ReadonlyMap<string, ChainPlan>
@@ -132,6 +139,8 @@ export interface GatewayRoute extends EndpointsPlan {
   sni: string
   service: string
   peer: string
+  /** See `SniRoute`. */
+  partition?: string | undefined
   scope: 'exported' | 'server' | 'internal' | 'imported' | 'peer-server'
   /** Set if TLS is terminated here: the upstream or chain that requests are routed to. */
   upstream?: string | undefined
@@ -153,7 +162,7 @@ export interface GatewayPlan {
   lan: ReadonlyMap<string, GatewayRoute>
   /** Routes at an address where callers of this cluster and of others arrive. */
   shared: ReadonlyMap<string, GatewayRoute>
-  /** By trust domain: those of the local cluster and of the peers that it deals with. */
+  /** By realm: those of the local cluster and of the peers that it deals with. */
   roots: ReadonlyMap<string, RootsPlan>
   /** Upstreams for requests whose TLS ends here, by name. */
   upstreams: ReadonlyMap<string, UpstreamPlan>
@@ -225,7 +234,7 @@ class Compiler {
       authorizer: this.#authorizer(inbound),
       l7: isHttpLike(self.protocol),
       roots,
-      inboundTrustDomains: new Set([self.trustDomain, ...inbound.map(each => each.trustDomain)]),
+      inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
@@ -244,16 +253,16 @@ class Compiler {
     const roots = this.#roots()
     const upstreams = this.#upstreams(roots)
     const chains = this.#chains()
-    const trustDomains = new Map([...roots.values()].map(({ peer, trustDomain }) => [peer, trustDomain]))
+    const rootsByPeer = new Map([...roots.values()].map(each => [each.peer, each]))
     const reverse = new Map<string, ReversePlan>()
     for (const { name, value } of allOf(this.#resources, 'reverse')) {
-      const pinned = roots.get(trustDomains.get(name) ?? '')
+      const pinned = rootsByPeer.get(name)
       if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
     }
     const { wan, lan, shared, problems } = compileRoutes(rows, {
       self,
       passesTo: peer => self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
-      trustDomains,
+      rootsByPeer,
       routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
       memo: this.#memo,
       endpoints: name => this.#endpoints(name),
@@ -283,12 +292,12 @@ class Compiler {
   #linked(): Map<string, LinkedPlan> {
     const linked = new Map<string, LinkedPlan>()
     const roots = allOf(this.#resources, 'roots').map(({ name }) => `roots/${name}`)
-    const { draining } = this.#self
+    const { draining, partition } = this.#self
     for (const { name, version, value } of allOf(this.#resources, 'linked')) {
       const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
       const own = keys.flatMap(key => this.#resources.get(key) ?? [])
       const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
-        const self: Resource = { kind: 'self', name, version, value: { ...value.self, draining } }
+        const self: Resource = { kind: 'self', name, version, value: { ...value.self, draining, ...(partition && { partition }) } }
         const resources = new Map([self, ...own].map(each => [resourceKey(each), each]))
         return { resource: value, plan: compile(resources, before?.plan) as SidecarPlan }
       })
@@ -301,28 +310,40 @@ class Compiler {
     return valueOf(this.#resources, kind, name)?.version ?? ''
   }
 
-  /** Each trust domain has one owner. The local one always belongs to this cluster; one claimed by two peers belongs to neither. */
+  /** Each realm has one owner. All of the local trust domain belong to this cluster; one claimed by two peers belongs to neither. */
   #roots(): Map<string, RootsPlan> {
-    const found = allOf(this.#resources, 'roots')
-    const claims = new Map<string, number>()
-    for (const { value } of found) claims.set(value.trustDomain, (claims.get(value.trustDomain) ?? 0) + 1)
-    const roots = new Map<string, RootsPlan>()
-    for (const { name, version, value } of found) {
-      const { trustDomain, exportedPartition, pems } = value
+    const found = allOf(this.#resources, 'roots').map(({ name, version, value: { trustDomain, pems, ...value } }) => {
       const local = name === names.localRoots
+      const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
+      const realm = realmOf(trustDomain, exportedPartition)
+      return { name, local, plan: { trustDomain, realm, peer: local ? '' : name, exportedPartition, pems, version } }
+    })
+    const claims = new Map<string, number>()
+    const isWellFormed = (plan: RootsPlan) => !plan.trustDomain.includes('/') && partitionNameProblem(plan.exportedPartition) === undefined
+    for (const { plan } of found) if (isWellFormed(plan)) claims.set(plan.realm, (claims.get(plan.realm) ?? 0) + 1)
+    const roots = new Map<string, RootsPlan>()
+    for (const { name, local, plan } of found) {
+      const { trustDomain, realm, version } = plan
       if (local !== (trustDomain === this.#self.trustDomain)) {
         this.#problems.push(`roots ${name}: the trust domain ${trustDomain} is ${local ? 'not that' : 'that'} of this cluster: refused`)
-      } else if (!local && claims.get(trustDomain)! > 1) {
-        this.#problems.push(`roots ${name}: the trust domain ${trustDomain} is claimed by several peers: refused`)
+      } else if (!isWellFormed(plan)) {
+        this.#problems.push(`roots ${name}: the trust domain or the exported partition is malformed: refused`)
+      } else if (!local && claims.get(realm)! > 1) {
+        this.#problems.push(`roots ${name}: the trust domain ${realm} is claimed by several peers: refused`)
       } else {
-        const peer = local ? '' : name
         roots.set(
-          trustDomain,
-          this.#memo.part(`roots/${name}`, version, () => ({ trustDomain, peer, exportedPartition, pems, version })),
+          realm,
+          this.#memo.part(`roots/${name}`, version, () => plan),
         )
       }
     }
     return roots
+  }
+
+  #inboundPartitions(roots: ReadonlyMap<string, RootsPlan>): (readonly [string, RootsPlan])[] {
+    const { trustDomain, partition, inboundPartitions = [] } = this.#self
+    const local = roots.get(trustDomain)
+    return local ? [partitionOf(partition), ...inboundPartitions].map(each => [realmOf(trustDomain, each), local] as const) : []
   }
 
   #inboundPeers(roots: ReadonlyMap<string, RootsPlan>): RootsPlan[] {
@@ -407,6 +428,7 @@ class Compiler {
           name,
           resource: value,
           trustDomain: owner?.trustDomain ?? '',
+          realm: owner?.realm ?? '',
           spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
           rootPems: owner?.pems ?? [],
           endpoints,
@@ -416,9 +438,8 @@ class Compiler {
           problem,
           hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
           limits: value.limits ?? defaultCircuitLimits,
-          // Endpoints of a peer are its gateways, which should not be ejected for errors of the apps behind them. So this is off for peers
-          // unless configured.
-          outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: value.peer === '' },
+          // Gateways should not be ejected for errors of the apps behind them, so this is off for them unless configured.
+          outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
           retry: value.retry ?? defaultRetryLimits,
           version: session,
         })),
@@ -433,12 +454,12 @@ function upstreamProblem({ service, peer, sni, spiffeIds }: UpstreamResource, ow
   if (owner === undefined) {
     return { code: 'no-trust-bundle', text: `no trust bundle of ${peer === '' ? 'our own cluster' : `peer ${peer}`} yet` }
   }
-  const { trustDomain } = owner
-  const foreign = spiffeIds.find(id => trustDomainOf(id) !== trustDomain)
-  if (foreign !== undefined) return { code: 'wrong-identity', text: `the identity ${foreign} is not in the trust domain ${trustDomain}` }
+  const { trustDomain, realm, exportedPartition } = owner
+  const foreign = spiffeIds.find(id => trustDomainOf(id) !== trustDomain || (peer !== '' && partitionOfId(id) !== exportedPartition))
+  if (foreign !== undefined) return { code: 'wrong-identity', text: `the identity ${foreign} is not in the trust domain ${realm}` }
   if (spiffeIds.length === 0) return { code: 'wrong-identity', text: 'no identity to verify' }
-  if (owner.peer !== '' && !isExternalSniOf(sni, trustDomain, service)) {
-    return { code: 'wrong-sni', text: `the SNI ${sni} has not the external form in the trust domain ${trustDomain}` }
+  if (owner.peer !== '' && !isExternalSniOf(sni, trustDomain, service, exportedPartition)) {
+    return { code: 'wrong-sni', text: `the SNI ${sni} has not the external form in the trust domain ${realm}` }
   }
   return undefined
 }

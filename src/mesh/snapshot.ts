@@ -44,7 +44,7 @@ export const Self = z.object({
   wan: address.optional(),
   /** Gateways: serve internal and imported names on the WAN address, too. Only if the operator configured it. */
   lanNamesOnWan: z.boolean().default(false),
-  /** Gateways: proxies of this cluster dial services of peers through them (mode `local`), at the WAN address if there is no other. */
+  /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
   passesToPeers: z.boolean().optional(),
   /** The app: an address, or a unix socket. */
   app: z.object({ address: z.string(), port: z.number().int(), socketPath: z.string().optional() }).optional(),
@@ -93,7 +93,7 @@ export const Self = z.object({
 })
 export type Self = z.infer<typeof Self>
 
-/** CA roots of one trust domain. Resource name: `names.localRoots` or the peer's name. */
+/** CA roots of one trust domain; a peer's count only for its `exportedPartition`. Resource name: `names.localRoots` or the peer's name. */
 export const Roots = z.object({
   trustDomain: z.string(),
   peer: z.string(),
@@ -126,7 +126,7 @@ const listen = z.object({
   socketMode: z.string().optional(),
 })
 
-/** A service that this sidecar may dial. Resource name: `NAME` or `NAME?peer=PEER`; for a target of a chain, `names.target`. */
+/** A service that this sidecar may dial. Resource name: `names.of`; for a target of a chain, `names.target`. */
 export const UpstreamResource = z.object({
   service: z.string(),
   /** Local name of the peer; empty for the local cluster. */
@@ -153,6 +153,11 @@ export const UpstreamResource = z.object({
   retry: RetryLimits.optional(),
 })
 export type UpstreamResource = z.infer<typeof UpstreamResource>
+
+/** False if the endpoints of an upstream are the sidecars of its instances. */
+export function isBehindGateways({ peer, throughGateways }: UpstreamResource): boolean {
+  return peer !== '' || throughGateways === true
+}
 
 /** A discovery chain with its listener. Resource name: the service that the app dials. */
 export const ChainResource = z.object({
@@ -286,6 +291,8 @@ export type Asks = z.infer<typeof Asks>
 
 export type SnapshotLine = Resource | SyncMarker
 
+export type UpstreamName = Pick<UpstreamResource, 'service' | 'peer' | 'partition'>
+
 /** Resource names. */
 export const names = {
   /** Of an upstream that leads to a prepared query. Differs from the names of all services. */
@@ -295,6 +302,14 @@ export const names = {
   upstream: (service: string, peer: string) => (peer === '' ? service : `${service}?peer=${peer}`),
   /** Of a service in another partition. */
   inPartition: (service: string, partition: string) => `${service}?partition=${partition}`,
+  /** Of a service here, at a peer or in another partition. */
+  of: ({ service, peer, partition }: UpstreamName): string =>
+    partition === undefined ? names.upstream(service, peer) : names.inPartition(service, partition),
+  /** The reverse of `of`. */
+  parse: (upstream: string): UpstreamName => {
+    const [, service = upstream, kind, place = ''] = /^(.*)\?(peer|partition)=(.*)$/.exec(upstream) ?? []
+    return kind === 'partition' ? { service, peer: '', partition: place } : { service, peer: place }
+  },
   /** Cannot be the name of a peer. */
   partitionSource: (partition: string) => `partition:${partition}`,
   /** The name of a chain's target. */

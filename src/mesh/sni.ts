@@ -26,13 +26,14 @@ export function isPeeringServerName(sni: string): boolean {
 
 /**
  * True if `sni` is an external name in exactly this trust domain: a service, three labels, `external`, and the domain. The service is one
- * label, unless `service` names one that contains dots.
+ * label, unless `service` names one that contains dots. With `partition`, the name must be of that one.
  */
-export function isExternalSniOf(sni: string, trustDomain: string, service = ''): boolean {
+export function isExternalSniOf(sni: string, trustDomain: string, service = '', partition?: string): boolean {
   const lower = sni.toLowerCase()
   const suffix = `.external.${trustDomain}`
   if (!lower.endsWith(suffix)) return false
   const name = nameKey(service)
   const labels = lower.slice(name.includes('.') && lower.startsWith(`${name}.`) ? name.lastIndexOf('.') + 1 : 0, -suffix.length)
-  return /^[a-z0-9_-]+\.[a-z0-9-]+\.[a-z0-9-]+\.[a-z0-9-]+$/.test(labels)
+  const match = /^[a-z0-9_-]+\.[a-z0-9-]+\.([a-z0-9-]+)\.[a-z0-9-]+$/.exec(labels)
+  return match !== null && (partition === undefined || match[1] === partition)
 }

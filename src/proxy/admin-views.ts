@@ -1,7 +1,10 @@
 /** The JSON documents of the admin server: the plan and the certificates of a proxy, without private keys. */
 import { X509Certificate } from 'node:crypto'
 import type { GatewayRoute } from '../mesh/plan.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 import type { Control } from './control/control.ts'
+
+const unlessDefault = (partition: string) => (partition === defaultPartition ? undefined : { partition })
 
 function commonView(control: Control): object {
   const { plan } = control
@@ -36,7 +39,9 @@ export function sidecarView(control: Control, unbound: readonly string[]): objec
     chain: resource.chain,
     targets: resource.targets,
   }))
-  const inbound = [...plan.inboundTrustDomains].map(trustDomain => ({ trustDomain, peer: plan.roots.get(trustDomain)?.peer }))
+  const inbound = plan.authorizer
+    .callerRules()
+    .map(({ trustDomain, peer, partition }) => ({ trustDomain, peer, ...unlessDefault(partition) }))
   return { ...commonView(control), inbound, upstreams, chains }
 }
 
@@ -44,7 +49,15 @@ export function gatewayView(control: Control): object {
   const { plan } = control
   if (plan?.kind !== 'gateway') return commonView(control)
   const rows = (table: ReadonlyMap<string, GatewayRoute>) =>
-    [...table.values()].map(({ sni, service, peer, scope, endpoints, upstream }) => ({ sni, service, peer, scope, endpoints, upstream }))
+    [...table.values()].map(({ sni, service, peer, partition, scope, endpoints, upstream }) => ({
+      sni,
+      service,
+      peer,
+      ...(partition && { partition }),
+      scope,
+      endpoints,
+      upstream,
+    }))
   return { ...commonView(control), wan: rows(plan.wan), lan: plan.lan === plan.wan ? 'the same as wan' : rows(plan.lan) }
 }
 
@@ -60,6 +73,11 @@ export function certsView(control: Control): object {
       validAfter: new Date(identity.validAfterMs).toISOString(),
       validBefore: new Date(identity.validBeforeMs).toISOString(),
     },
-    roots: roots.map(({ trustDomain, peer, pems }) => ({ trustDomain, peer, certificates: pems.length })),
+    roots: roots.map(({ trustDomain, peer, exportedPartition, pems }) => ({
+      trustDomain,
+      peer,
+      ...unlessDefault(exportedPartition),
+      certificates: pems.length,
+    })),
   }
 }

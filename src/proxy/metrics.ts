@@ -5,7 +5,8 @@
 import { Counter, createRegistry, Gauge, type Registry } from '../lib/metrics.ts'
 import type { EjectionCause } from '../mesh/balance/outlier.ts'
 import { isServerError } from '../mesh/balance/request-attempts.ts'
-import type { ServiceName, WhyCode } from '../mesh/explain/why-report.ts'
+import type { WhyCode } from '../mesh/explain/why-report.ts'
+import type { Self, UpstreamName } from '../mesh/snapshot.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from './http1/request-handler.ts'
 import type { Reason } from '../mesh/records/request-facts.ts'
@@ -57,6 +58,7 @@ export class ProxyMetrics {
   readonly registry: Registry
   /** The service of the proxy, from its plan. */
   service = ''
+  readonly #component: string
   readonly durations = new Map<string, Durations>()
   /** For traffic reports: the detail of the last failure, by the tally of its series. */
   readonly #details = new Map<Tally, string>()
@@ -81,6 +83,7 @@ export class ProxyMetrics {
   }
 
   constructor(component: string) {
+    this.#component = component
     this.registry = createRegistry(component)
     const { registry, gauges } = this
     this.#counter('isthmus_proxy_requests_total', 'Requests answered.', ['door', 'upstream', 'class', 'decision'])
@@ -89,7 +92,7 @@ export class ProxyMetrics {
     this.#counter(
       'isthmus_proxy_denials_total',
       `Requests and TCP connections that were denied, with the code of isthmus why as reason. Beyond ${maxDenialSeries} series the caller is *.`,
-      ['service', 'caller', 'peer', 'reason'],
+      ['service', 'caller', 'peer', 'reason', 'caller_partition'],
     )
     this.#counter(
       'isthmus_proxy_failures_total',
@@ -177,6 +180,12 @@ export class ProxyMetrics {
     by('isthmus_proxy_ejected_endpoints', 'Endpoints that are currently ejected.', 'upstream', 'max', gauges.ejected)
   }
 
+  /** Outside the default partition, every series has the label `partition`. */
+  setSelf({ service, partition }: Self): void {
+    this.service = service
+    this.registry.setDefaultLabels({ component: this.#component, ...(partition && { partition }) })
+  }
+
   /** `decision` is empty where nothing is authorized: for outbound requests, and for requests refused before authorization. */
   requests(direction: Direction, upstream: string, decision: DecisionLabel | '' = ''): RequestTallies {
     const of = (cls: StatusClass) => this.#tally('isthmus_proxy_requests_total', { door: direction, upstream, class: cls, decision })
@@ -195,10 +204,10 @@ export class ProxyMetrics {
     return this.#tally('isthmus_proxy_decisions_total', { decision })
   }
 
-  denials({ service: caller, peer }: ServiceName, reason: WhyCode, service = this.service): Tally {
+  denials({ service: caller, peer, partition }: UpstreamName, reason: WhyCode, service = this.service): Tally {
     const name = 'isthmus_proxy_denials_total'
     const { tallies } = this.#families.get(name)!
-    const labels = { service, caller, peer, reason }
+    const labels = { service, caller, peer, reason, ...(partition && { caller_partition: partition }) }
     const fits = tallies.size < maxDenialSeries || tallies.has(Object.values(labels).join('\0'))
     return this.#tally(name, fits ? labels : { ...labels, caller: '*' })
   }

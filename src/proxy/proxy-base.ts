@@ -274,7 +274,7 @@ export abstract class ProxyBase implements RunningProxy {
 
   #applyChange(plan: Plan, identity: ProxyIdentity | undefined): void {
     if (this.closed) return
-    this.metrics.service = plan.self.service
+    this.metrics.setSelf(plan.self)
     this.recorder.update(plan)
     this.#applyOutlets(plan.self)
     this.apply(plan, identity)

@@ -10,7 +10,7 @@ import type { Decision } from '../../src/mesh/authorize.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
 import { compile, resourceKey, type SidecarPlan } from '../../src/mesh/plan.ts'
 import { names, type Resource, type ResourceKind, type ResourceValue } from '../../src/mesh/snapshot.ts'
-import { parseSpiffeId, serviceId, trustDomainOf } from '../../src/mesh/spiffe.ts'
+import { parseSpiffeId, partitionOfId, realmOf, serviceId, trustDomainOf } from '../../src/mesh/spiffe.ts'
 import { bindSidecar, type SidecarBinding } from '../../src/proxy/control/binding.ts'
 import { RequestHead } from '../../src/proxy/http1/head.ts'
 import { defaultHttp1Limits } from '../../src/proxy/http1/limits.ts'
@@ -283,7 +283,15 @@ export class OwnJudge {
   #tlsPeer(tls: TlsPeer): PeerIdentity {
     const uri = tlsPeers[tls]
     const chain = readBundle([this.#identities.leaves[tls].certPem])
-    return { uri, trustDomain: trustDomainOf(uri)!, identity: parseSpiffeId(uri), chain, validUntilMs: Infinity }
+    const trustDomain = trustDomainOf(uri)!
+    return {
+      uri,
+      trustDomain,
+      realm: realmOf(trustDomain, partitionOfId(uri)),
+      identity: parseSpiffeId(uri),
+      chain,
+      validUntilMs: Infinity,
+    }
   }
 
   #binding(entries: readonly ServiceIntentions[], defaultAction: Action): SidecarBinding {

@@ -101,7 +101,7 @@ function said(plan: Plan | undefined): unknown {
     const principal = plan.authorizer.identify(uri)
     return principal && plan.authorizer.authorize(principal, undefined)
   })
-  return { upstreams, decisions, roots: [...plan.roots], inbound: [...plan.inboundTrustDomains], problems: plan.problems }
+  return { upstreams, decisions, roots: [...plan.roots], inbound: [...plan.inboundRoots.keys()], problems: plan.problems }
 }
 
 const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 1500

@@ -92,7 +92,7 @@ t.test('a sidecar plan holds who may come in and where to go', t => {
   t.same(plan.problems, [])
   t.equal(plan.revision, 7)
   t.equal(plan.l7, true)
-  t.same([...plan.inboundTrustDomains], [own, east])
+  t.same([...plan.inboundRoots.keys()], [own, east])
   t.same([...plan.roots.keys()].sort(), [own, east, west])
   const one = plan.upstreams.get('api?peer=east')!
   t.equal(one.trustDomain, east)
@@ -150,7 +150,7 @@ t.test('a change of who may come in makes new rules', t => {
   const first = sidecar(compile(set(self(), ...base)))
   const closed = sidecar(compile(set(self({ inboundPeers: [] }, '2'), ...base), first))
   t.equal(closed.authorizer.identify(serviceId(east, 'dc1', 'app')), undefined)
-  t.same([...closed.inboundTrustDomains], [own])
+  t.same([...closed.inboundRoots.keys()], [own])
   const denied = sidecar(compile(set(self({ defaultAction: 'deny' }, '3'), ...base), closed))
   const stranger = denied.authorizer.identify(serviceId(own, 'dc1', 'stranger'))!
   t.equal(denied.authorizer.authorize(stranger, undefined).allow, false)
@@ -209,7 +209,7 @@ t.test('a bundle that claims our trust domain, or that of another peer, is refus
   )
   t.equal(twice.problems.length, 2)
   t.equal(twice.roots.get(east), undefined)
-  t.same([...twice.inboundTrustDomains], [own])
+  t.same([...twice.inboundRoots.keys()], [own])
   t.end()
 })
 

@@ -78,6 +78,10 @@ export class EnvoyPlan {
     this.#snapshots.start()
   }
 
+  get partition(): string | undefined {
+    return this.#plan?.self.partition
+  }
+
   /** Settings that could not be used, and the lack of a registration. */
   get problems(): number {
     const self = this.#plan?.self

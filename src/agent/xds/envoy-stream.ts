@@ -7,6 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { plainAddress, type Origin } from '../../lib/origin.ts'
 import { isLoopbackHost } from '../../lib/address.ts'
 import type { ResourceType } from '../../mesh/envoy/forms.ts'
+import { partitionNameProblem } from '../../mesh/partition-name.ts'
 import { AgentClient } from '../../proxy/control/agent-client.ts'
 import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
 import type { DiscoveryCall } from '../../wire/envoy/service.ts'
@@ -78,7 +79,9 @@ export class EnvoyStream {
     if (!node?.id || node.id.length + node.nodeName.length > limits.nameLength)
       throw new MeshError('invalid', 'node.id of the bootstrap must be the id of a registered proxy')
     clearTimeout(this.#silence)
-    const { id: proxyId, nodeName, grpc } = node
+    const { id: proxyId, nodeName, partition, grpc } = node
+    const problem = partition && partitionNameProblem(partition)
+    if (problem) throw new MeshError('invalid', `node.metadata.partition of the bootstrap: ${problem}`)
     if (grpc) this.#exchange.asksForListenersFirst = true
     const token = grpc?.token || this.#call.metadata.get('x-consul-token')[0]
     const address = plainAddress(this.#call.getPeer().replace(/:\d+$/, ''))
@@ -87,8 +90,11 @@ export class EnvoyStream {
       this.#options.serveApi(theirs, { kind: isLoopbackHost(address) ? 'loopback' : 'tcp', address })
       return ours
     }
-    const agent = new AgentClient({ url: 'http://localhost', token: token?.toString(), node: nodeName || undefined }, { connect })
-    const logger = (this.#logger = this.#options.logger.child({ envoy: proxyId }))
+    const agent = new AgentClient(
+      { url: 'http://localhost', token: token?.toString(), node: nodeName || undefined, partition },
+      { connect },
+    )
+    const logger = (this.#logger = this.#options.logger.child({ envoy: proxyId, partition }))
     const onResources = (resources: Resources) => {
       const refusal = this.#options.refusal()
       if (refusal === undefined) this.#exchange.update(resources)
@@ -102,7 +108,7 @@ export class EnvoyStream {
       onResources,
       onFailure: error => this.#fail(error),
     })
-    this.#proxy = { proxyId, agent, plan, problems: () => plan.problems + this.#exchange.refused }
+    this.#proxy = { proxyId, agent, plan, partition: () => plan.partition, problems: () => plan.problems + this.#exchange.refused }
     this.#options.metrics.add(this.#proxy)
   }
 

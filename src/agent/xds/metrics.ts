@@ -3,6 +3,8 @@ import { Gauge, type Registry } from '../../lib/metrics.ts'
 
 export interface EnvoyState {
   proxyId: string
+  /** Undefined for `default`. */
+  partition(): string | undefined
   /** The names of what it has refused, or did not get because a setting cannot be used. */
   problems(): number
 }
@@ -21,11 +23,14 @@ export function envoyMetrics(registry: Registry): EnvoyMetrics {
   const problems: Gauge = new Gauge({
     name: 'isthmus_xds_problems',
     help: 'Parts of its configuration that an Envoy has refused, and settings for it that cannot be used. The log of the agent names them.',
-    labelNames: ['proxy'],
+    labelNames: ['proxy', 'partition'],
     registers: [registry],
     collect() {
       problems.reset()
-      for (const each of streams) if (each.problems() > 0) problems.set({ proxy: each.proxyId }, each.problems())
+      for (const each of streams) {
+        const partition = each.partition()
+        if (each.problems() > 0) problems.set({ proxy: each.proxyId, ...(partition && { partition }) }, each.problems())
+      }
     },
   })
   return streams

@@ -2,6 +2,7 @@
 import { splitHostPort } from '../../lib/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
+import { partitionOf } from '../partition-name.ts'
 import { appCluster } from './clusters.ts'
 import { routerFilter } from './filters.ts'
 import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'
@@ -15,6 +16,8 @@ export interface BootstrapFacts {
   /** That of the app, or the gateway's own. */
   service: string
   datacenter: string
+  /** That of the proxy; absent for `default`. */
+  partition?: string | undefined
   token: string
   /** With `caPem`, over TLS. */
   agent: Place & { caPem?: string }
@@ -59,7 +62,11 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
   ]
   const log = adminLog && extension('envoy.access_loggers.file', 'access_loggers.file.v3.FileAccessLog', { path: adminLog })
   return {
-    node: { id: proxyId, cluster: service, metadata: { namespace: 'default', partition: 'default', node_name: facts.nodeName } },
+    node: {
+      id: proxyId,
+      cluster: service,
+      metadata: { namespace: 'default', partition: partitionOf(facts.partition), node_name: facts.nodeName },
+    },
     admin: { address: addressAt(admin), access_log: log ? [log] : undefined },
     static_resources: {
       clusters: [...clusters, ...listIn(config, 'envoy_extra_static_clusters_json')],
@@ -116,7 +123,7 @@ function scrapersTls({ certFile, keyFile, caPem }: NonNullable<BootstrapFacts['p
   return extension('tls', 'transport_sockets.tls.v3.DownstreamTlsContext', { common_tls_context: { tls_certificates, validation_context } })
 }
 
-function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {
+function statsOf({ config, env, service, datacenter, partition }: BootstrapFacts): Json {
   const settings = metricsSettings(config, undefined)
   const sinks = [
     ['statsd', 'StatsdSink', settings?.statsd],
@@ -133,7 +140,7 @@ function statsOf({ config, env, service, datacenter }: BootstrapFacts): Json {
     local_cluster: service,
     'consul.source.service': service,
     'consul.source.namespace': 'default',
-    'consul.source.partition': 'default',
+    'consul.source.partition': partitionOf(partition),
     'consul.source.datacenter': datacenter,
   }
   const given = (settings?.tags ?? []).map(tag => /^([^:]*):?(.*)$/.exec(tag)!).map(([, name, value]) => [name!, value || '1'])

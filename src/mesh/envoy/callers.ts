@@ -37,7 +37,7 @@ export class Callers {
     const { self, authorizer, jwtProviders } = plan
     this.#into = into
     this.#plan = plan
-    const roots = [...plan.inboundTrustDomains].flatMap(each => plan.roots.get(each) ?? [])
+    const roots = [...new Set(plan.inboundRoots.values())]
     this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots), self.incomingTls, `leaf${suffix}`)
     this.#tokens = plan.l7 ? notingTokens(tokenProviders(into, jwtProviders)) : []
     this.#tracing = tracingOf(into, self)
@@ -91,9 +91,10 @@ export class Callers {
   }
 
   #naming(): Json {
+    const hasPeers = [...this.#plan.inboundRoots.values()].some(({ peer }) => peer !== '')
     return {
       // Only a gateway that passes on the call of a peer has anything to say in this header.
-      forward_client_cert_details: this.#plan.inboundTrustDomains.size > 1 ? 'APPEND_FORWARD' : 'SANITIZE_SET',
+      forward_client_cert_details: hasPeers ? 'APPEND_FORWARD' : 'SANITIZE_SET',
       set_current_client_cert_details: { subject: true, cert: true, chain: true, dns: true, uri: true },
     }
   }

@@ -1,7 +1,7 @@
 /** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
 import type { UpstreamPlan } from '../plan.ts'
 import { isHttp2 } from '../protocol.ts'
-import { names, type Endpoint, type Self, type UpstreamResource } from '../snapshot.ts'
+import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
 import { readOwn } from './own-json.ts'
@@ -72,7 +72,7 @@ export class Clusters {
   }
 
   /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
-  #own({ name: upstream, resource, endpoints, trustDomain }: UpstreamPlan): string | undefined {
+  #own({ name: upstream, resource, endpoints, realm }: UpstreamPlan): string | undefined {
     const text = resource.listen && this.#self.envoy?.upstreams?.[upstream]?.clusterJson
     const own = readOwn(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
     if (own === undefined) return undefined
@@ -82,7 +82,7 @@ export class Clusters {
     if (name !== wanted) this.renamed.add(upstream)
     const source = own['eds_cluster_config'] as { eds_config?: { ads?: object } } | undefined
     const eds_cluster_config = source?.eds_config?.ads ? { ...source, service_name: undefined } : source
-    const tls = () => meshCluster(resource, trustDomain, this.#self.outgoingTls)['transport_socket']
+    const tls = () => meshCluster(resource, realm, this.#self.outgoingTls)['transport_socket']
     this.#into.add('cluster', name, () => ({ ...own, name, eds_cluster_config, transport_socket: tls() }), [this.#self, resource])
     this.#into.add('endpoints', name, () => assignment(name, endpoints), [endpoints])
     return name
@@ -102,8 +102,8 @@ export class Clusters {
     return owner === targets || settingsOf(owner) === settingsOf(targets) ? usual : `${own}~${usual}`
   }
 
-  #add(name: string, { resource, endpoints, trustDomain }: UpstreamPlan, first: UpstreamPlan): string {
-    const settings = () => meshCluster(behind(first, resource), trustDomain, this.#self.outgoingTls)
+  #add(name: string, { resource, endpoints, realm }: UpstreamPlan, first: UpstreamPlan): string {
+    const settings = () => meshCluster(behind(first, resource), realm, this.#self.outgoingTls)
     return this.#withEndpoints(name, endpoints, settings, [resource, first.resource])
   }
 
@@ -158,7 +158,7 @@ function endpointOf(endpoint: Endpoint): Json {
   }
 }
 
-function meshCluster(resource: UpstreamResource, trustDomain: string, tls?: Self['outgoingTls']): Json {
+function meshCluster(resource: UpstreamResource, realm: string, tls?: Self['outgoingTls']): Json {
   const { sni, spiffeIds, protocol, limits } = resource
   const thresholds = limits && {
     max_connections: limits.maxConnections || undefined,
@@ -172,7 +172,7 @@ function meshCluster(resource: UpstreamResource, trustDomain: string, tls?: Self
     transport_socket: clientTls(
       sni,
       verifiedBy(
-        trustDomain,
+        realm,
         spiffeIds.map(exact => ({ exact })),
       ),
       tls,
@@ -182,9 +182,10 @@ function meshCluster(resource: UpstreamResource, trustDomain: string, tls?: Self
   }
 }
 
-/** The endpoints of a peer are its gateways, which the errors of an app must not eject unless that is configured. */
-function ejectionsOf({ passiveHealthCheck: check, peer }: UpstreamResource): Json | undefined {
-  if (check === undefined) return peer === '' ? {} : undefined
+/** The errors of an app must not eject a gateway, unless that is configured. */
+function ejectionsOf(resource: UpstreamResource): Json | undefined {
+  const check = resource.passiveHealthCheck
+  if (check === undefined) return isBehindGateways(resource) ? undefined : {}
   return {
     interval: seconds(check.intervalMs),
     consecutive_5xx: check.maxFailures,

@@ -2,9 +2,10 @@
  * What a gRPC client without a proxy gets for `xds:///NAME`: the upstreams of a sidecar, in the part of xDS that gRPC takes (gRFCs A27 to A44). Its certificate and
  * the roots come from files, which its bootstrap names as providers (gRFC A29).
  */
+import { hostOf } from '../mesh-names.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan.ts'
 import { isHttp2 } from '../protocol.ts'
-import { addressOf, type Endpoint } from '../snapshot.ts'
+import { addressOf, names, type Endpoint } from '../snapshot.ts'
 import { balanceOf } from './clusters.ts'
 import { Configuration, type Surroundings } from './configuration.ts'
 import { routerFilter } from './filters.ts'
@@ -29,11 +30,11 @@ export function translateForGrpc(
     if (!isHttp2(resource.protocol)) continue
     const called = new Called(name, plan, clusters)
     into.put('routes', routeTable(name, called.routes().map(withDeadline)))
-    const [service, peer] = name.split('?peer=') as [string, string?]
-    const names = peer === undefined ? [service, `${service}.virtual.consul`] : [`${service}.virtual.${peer}.consul`]
+    const upstream = names.parse(name)
+    const hosts = [...(upstream.service === name ? [name] : []), hostOf(upstream)]
     // A client that does not take the server name from its cluster sends the name that it dials.
     const serverName = plan.upstreams.get(name)?.resource.sni
-    for (const each of [...names, ...(serverName && !taken.has(serverName) ? [serverName] : [])]) {
+    for (const each of [...hosts, ...(serverName && !taken.has(serverName) ? [serverName] : [])]) {
       const manager = { rds: { route_config_name: name, config_source: sameStream }, http_filters: [routerFilter] }
       into.put('listener', {
         name: each,

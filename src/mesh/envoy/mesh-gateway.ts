@@ -1,4 +1,5 @@
 /** An Envoy as a mesh gateway: a filter chain for each server name. At each address, it serves the names that callers of any cluster may use. */
+import { partitionOf } from '../partition-name.ts'
 import type { GatewayPlan, GatewayRoute } from '../plan.ts'
 import type { Self } from '../snapshot.ts'
 import { internalSni } from '../sni.ts'
@@ -24,29 +25,29 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
       from.push(sni, scope, cluster)
       continue
     }
-    const trustDomain = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.trustDomain
-    if (trustDomain === undefined) continue
+    const realm = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.realm
+    if (realm === undefined) continue
     const called = new Called(upstream, plan, clusters)
     into.put('routes', routeTable(upstream, called.routes()))
-    chains.set(sni, () => endingTls(plan, route, called.protocol, trustDomain))
-    from.push(sni, upstream, called.protocol, trustDomain)
+    chains.set(sni, () => endingTls(plan, route, called.protocol, realm))
+    from.push(sni, upstream, called.protocol, realm)
   }
   addByServerName(into, self, chains, from)
 }
 
 /** Names the cluster for bytes that pass through. Consul's name for an HTTP export is that of a cluster with TLS, which a router may need. */
-function passedTo({ datacenter, trustDomain }: Self, { sni, scope, service, hasRequests }: GatewayRoute): string {
-  return scope === 'exported' && !hasRequests ? exported + internalSni(service, datacenter, trustDomain) : sni
+function passedTo({ datacenter, trustDomain, partition }: Self, { sni, scope, service, peer, hasRequests }: GatewayRoute): string {
+  return scope === 'exported' && peer !== '' && !hasRequests ? exported + internalSni(service, datacenter, trustDomain, partition) : sni
 }
 
-function statsOf({ datacenter }: Self, { scope, service, peer }: GatewayRoute): string {
-  if (scope === 'exported') return `mesh_gateway_local_peered.${service}.default.default.${datacenter}`
+function statsOf({ datacenter, partition }: Self, { scope, service, peer }: GatewayRoute): string {
+  if (scope === 'exported' && peer !== '') return `mesh_gateway_local_peered.${service}.default.${partitionOf(partition)}.${datacenter}`
   return scope === 'server' || scope === 'peer-server' ? `mesh_gateway_local.${service}.${peer}` : 'mesh_gateway_local.default'
 }
 
-/** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer. */
-function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, trustDomain: string): Json {
-  const element = String.raw`By=[^;,]*;Hash=[0-9a-f]*;Cert="[^";,]*";URI=spiffe://${quoted(trustDomain)}/[^;,"\s]+`
+/** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer and its partition. */
+function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, realm: string): Json {
+  const element = String.raw`By=[^;,]*;Hash=[0-9a-f]*;Cert="[^";,]*";URI=spiffe://${quoted(realm)}/ns/[^;,"\s]+`
   const policy = {
     permissions: [{ any: true }],
     principals: [{ header: { name: 'x-forwarded-client-cert', string_match: regex(element) } }],
@@ -57,6 +58,6 @@ function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string,
   const naming = { forward_client_cert_details: 'SANITIZE_SET', set_current_client_cert_details: { cert: true, uri: true } }
   return {
     filters: [httpManager(self, statsOf(self, route), route.upstream!, [guard], naming)],
-    transport_socket: serverTls(alpnOf(protocol), verifiedBy(trustDomain, [{ prefix: `spiffe://${trustDomain}/` }]), self.incomingTls),
+    transport_socket: serverTls(alpnOf(protocol), verifiedBy(realm, [{ prefix: `spiffe://${realm}/` }]), self.incomingTls),
   }
 }

@@ -1,7 +1,8 @@
 /** The listeners at which the app of an Envoy calls its upstreams. */
+import { partitionOf } from '../partition-name.ts'
 import type { SidecarPlan } from '../plan.ts'
 import { isHttpLike } from '../protocol.ts'
-import { names } from '../snapshot.ts'
+import { names, type Self } from '../snapshot.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
@@ -29,7 +30,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
       continue
     }
-    const { id, stats } = namesOf(name, self.datacenter)
+    const { id, stats } = namesOf(name, self)
     const make = () => {
       const filters = [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
       return listenerAt(id, listen, { filter_chains: [{ filters }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
@@ -50,12 +51,12 @@ function addOwnListener(into: Configuration, upstream: string, text: string, has
 }
 
 /** Those of the listener and of its metrics, as in Consul. */
-function namesOf(upstream: string, datacenter: string): { id: string; stats: string } {
+function namesOf(upstream: string, self: Self): { id: string; stats: string } {
   const query = names.queryOf(upstream)
   if (query !== undefined) return { id: `prepared_query:${query}`, stats: `upstream.prepared_query_${query}` }
-  const [service, peer] = upstream.split('?peer=') as [string, string?]
+  const { service, peer, partition = partitionOf(self.partition) } = names.parse(upstream)
   return {
     id: upstream,
-    stats: peer === undefined ? `upstream.${service}.default.default.${datacenter}` : `upstream_peered.${service}.default.${peer}`,
+    stats: peer === '' ? `upstream.${service}.default.${partition}.${self.datacenter}` : `upstream_peered.${service}.default.${peer}`,
   }
 }

@@ -1,6 +1,7 @@
 /** The intentions of a service as rules of Envoy's RBAC, which allow what authorize.ts allows. */
 import type { CallerRules } from '../authorize.ts'
 import type { Intentions } from '../snapshot.ts'
+import { realmOf } from '../spiffe.ts'
 import { quoted, regex, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'
 
@@ -19,10 +20,11 @@ const none = (ids: readonly Json[]): Json[] => (ids.length === 0 ? [] : [{ not_i
 const shows = (principal_name: Json): Json => ({ authenticated: { principal_name } })
 const spelled = (name: string) => quoted(encodeURIComponent(name))
 
-/** `sides` begins with the local cluster. */
+/** `sides` begins with the own partition. */
 export function rbacRules(sides: readonly CallerRules[], judged: Judged): Json {
   const policies: Record<string, Json> = {}
   for (const side of sides) {
+    const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
     const ruleOf = (source: Source | undefined): Condition =>
       source === undefined
         ? side.defaultAllow
@@ -34,7 +36,7 @@ export function rbacRules(sides: readonly CallerRules[], judged: Judged): Json {
       const principals = waysIn(side, sides, judged).map(({ before, matching }) =>
         and(...before, or(...inGroups(names ?? [segment]).map(matching)), ...none(inGroups(except).map(matching))),
       )
-      policies[`${side.peer && `peer:${side.peer}/`}${name}`] = { principals, permissions: [rule === true ? { any: true } : rule] }
+      policies[origin + name] = { principals, permissions: [rule === true ? { any: true } : rule] }
     }
     const otherwise = ruleOf(side.otherwise)
     const open: string[] = []
@@ -68,19 +70,20 @@ interface WayIn {
   matching: (names: string) => Json
 }
 
-/** A caller shows its own certificate; one of a peer may also be named by a gateway of this cluster. */
+/** A caller shows its own certificate; one of a peer may also be named by a gateway of the own partition. */
 function waysIn(side: CallerRules, sides: readonly CallerRules[], judged: Judged): WayIn[] {
-  const partition = side.partition === 'default' ? '' : `/ap/${spelled(side.partition)}`
-  const id = (names: string) => `spiffe://${quoted(side.trustDomain)}${partition}/ns/default/dc/${segment}/svc/${names}`
+  const start = ({ trustDomain, partition }: CallerRules) => `spiffe://${quoted(realmOf(trustDomain, partition))}`
+  const id = (names: string) => `${start(side)}/ns/default/dc/${segment}/svc/${names}`
   const direct: WayIn = { before: onlyOf(side, sides), matching: names => shows(regex(id(names))) }
   if (side.peer === '' || judged === 'connection') return [direct]
   const local = sides[0]!
-  const gateway = shows(regex(`spiffe://${quoted(local.trustDomain)}/gateway/mesh/dc/[^/]+`))
+  const gateway = shows(regex(`${start(local)}/gateway/mesh/dc/[^/]+`))
   const named = (names: string) => ({ header: { name: 'x-forwarded-client-cert', string_match: regex(`[^,]+;URI=${id(names)}(?:,.*)?`) } })
   return [direct, { before: [gateway, ...onlyOf(local, sides)], matching: named }]
 }
 
 /** Envoy verifies a certificate by its first URI, but matches each of its names. The CA of a peer could add one of another cluster. */
 function onlyOf(side: CallerRules, sides: readonly CallerRules[]): Json[] {
-  return none(sides.filter(each => each !== side).map(({ trustDomain }) => shows({ prefix: `spiffe://${trustDomain}/` })))
+  const others = new Set(sides.map(each => each.trustDomain).filter(each => each !== side.trustDomain))
+  return none([...others].map(trustDomain => shows({ prefix: `spiffe://${trustDomain}/` })))
 }

@@ -16,7 +16,9 @@ function tagsOf(family: string, before: string, pattern: string): { tag_name: st
 
 const part = '[^.~]+'
 const target = String.raw`(?:[^.]*~)?<target>(?:<service_subset>${part}</service_subset>\.)?<service>${part}</service>\.<namespace>default</namespace>`
-const place = String.raw`\.${part}</target>\.<routing_type>internal|external|query</routing_type>\.<trust_domain>${part}</trust_domain>`
+/** Only the names of a partition other than `default` have this label. */
+const inPartition = String.raw`(?:${part}\.(?=${part}\.internal-v1\.))?`
+const place = String.raw`\.${inPartition}${part}</target>\.<routing_type>internal|internal-v1|external|query</routing_type>\.<trust_domain>${part}</trust_domain>`
 const anyService = String.raw`(?:[^.]+\.){1,2}default\.`
 
 export const statTags = [
@@ -24,7 +26,12 @@ export const statTags = [
   ...tagsOf(
     'destination',
     String.raw`cluster\.`,
-    String.raw`${anyService}<datacenter>${part}</datacenter>\.(?:internal|query)\.${part}\.consul\.`,
+    String.raw`${anyService}${inPartition}<datacenter>${part}</datacenter>\.(?:internal|internal-v1|query)\.${part}\.consul\.`,
+  ),
+  ...tagsOf(
+    'destination',
+    String.raw`cluster\.`,
+    String.raw`${anyService}<partition>${part}</partition>\.${part}\.internal-v1\.${part}\.consul\.`,
   ),
   ...tagsOf('destination', String.raw`cluster\.`, String.raw`${anyService}<peer>${part}</peer>\.external\.${part}\.consul\.`),
   ...tagsOf(
@@ -35,7 +42,7 @@ export const statTags = [
   ...tagsOf(
     'upstream',
     String.raw`(?:tcp|http)\.upstream\.`,
-    String.raw`${part}\.default\.<partition>default</partition>\.<datacenter>${part}</datacenter>\.`,
+    String.raw`${part}\.default\.<partition>${part}</partition>\.<datacenter>${part}</datacenter>\.`,
   ),
   ...tagsOf('upstream', String.raw`(?:tcp|http)\.upstream_peered\.`, String.raw`${part}\.default\.<peer>${part}</peer>\.`),
 ]

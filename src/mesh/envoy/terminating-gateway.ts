@@ -9,6 +9,7 @@ import { addByServerName } from './filters.ts'
 import { extension, isIpAddress, seconds, type Json } from './forms.ts'
 import { hashPolicyOf } from './routes.ts'
 import { addLeaf, type EnvoyKeys } from './tls.ts'
+import { partitionOf } from '../partition-name.ts'
 
 export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, keys: EnvoyKeys): void {
   const clusters = new Clusters(into, plan.self)
@@ -31,7 +32,12 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
       const cluster = clusters.outside(upstream.resource, endpoints, tlsOf(resource), resource)
-      const chain = callers.chain({ cluster, routes: sni, stats: `upstream.${service}.default.default.${plan.self.datacenter}`, action })
+      const chain = callers.chain({
+        cluster,
+        routes: sni,
+        stats: `upstream.${service}.default.${partitionOf(plan.self.partition)}.${plan.self.datacenter}`,
+        action,
+      })
       chains.set(name, chain)
       from.push(name, cluster)
     }

@@ -19,7 +19,7 @@ export interface EnvoyKeys {
 }
 
 export const secret = (name: string): Json => ({ name, sds_config: sameStream })
-const bundle = ({ pems }: RootsPlan) => ({ inline_string: pems.map(pem => `${pem.trim()}\n`).join('') })
+const bundle = ({ pems }: Pick<RootsPlan, 'pems'>) => ({ inline_string: pems.map(pem => `${pem.trim()}\n`).join('') })
 
 export function addLeaf(into: Configuration, name: string, leaf: EnvoyLeaf): void {
   const tls_certificate = { certificate_chain: { inline_string: leaf.certPem }, private_key: { inline_string: leaf.keyPem } }
@@ -28,15 +28,25 @@ export function addLeaf(into: Configuration, name: string, leaf: EnvoyLeaf): voi
 
 export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void {
   for (const each of roots) {
-    const name = `roots:${each.trustDomain}`
+    const name = `roots:${each.realm}`
     into.add('secret', name, () => ({ name, validation_context: { trusted_ca: bundle(each) } }), [each])
   }
 }
 
 /** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. */
 export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[]): Json {
+  const trusted = [...new Set(roots.map(each => each.trustDomain))].flatMap(trustDomain => {
+    const owners = roots.filter(each => each.trustDomain === trustDomain)
+    const pems = commonRoots(owners)
+    if (pems.length > 0 || owners.length === 1) return [{ trustDomain, pems }]
+    const peers = owners.map(({ peer }) => peer).join(' and ')
+    into.problems.add(
+      `the callers of the peers ${peers} are refused: they have one trust domain and no common root; export to only one of them`,
+    )
+    return []
+  })
   const make = () => {
-    const trust_domains = roots.map(each => ({ name: each.trustDomain, trust_bundle: bundle(each) }))
+    const trust_domains = trusted.map(each => ({ name: each.trustDomain, trust_bundle: bundle(each) }))
     const validator = extension('envoy.tls.cert_validator.spiffe', 'transport_sockets.tls.v3.SPIFFECertValidatorConfig', { trust_domains })
     return { name, validation_context: { custom_validator_config: validator } }
   }
@@ -44,12 +54,17 @@ export function addCallerRoots(into: Configuration, name: string, roots: readonl
   return { validation_context_sds_secret_config: secret(name) }
 }
 
-/** Accepts the URIs that one of the matchers names, signed by the roots of this trust domain. */
-export function verifiedBy(trustDomain: string, matchers: readonly Json[]): Json {
+/** Envoy has one bundle for a trust domain. A root that only one of its peers lists could sign for the partition of another. */
+function commonRoots([first, ...others]: readonly RootsPlan[]): string[] {
+  return first!.pems.filter(pem => others.every(({ pems }) => pems.some(each => each.trim() === pem.trim())))
+}
+
+/** Accepts the URIs that one of the matchers names, signed by the roots of this realm. */
+export function verifiedBy(realm: string, matchers: readonly Json[]): Json {
   return {
     combined_validation_context: {
       default_validation_context: { match_typed_subject_alt_names: matchers.map(matcher => ({ san_type: 'URI', matcher })) },
-      validation_context_sds_secret_config: secret(`roots:${trustDomain}`),
+      validation_context_sds_secret_config: secret(`roots:${realm}`),
     },
   }
 }

@@ -18,6 +18,8 @@ export type FormatPart = string | Placeholder
 export interface FormatSettings {
   jsonFormat?: string | undefined
   textFormat?: string | undefined
+  /** Set outside the default partition, where the default format has one member more. */
+  partition?: string | undefined
 }
 
 /** The members that pipelines for Consul's logs expect, and the words of `why`. */
@@ -44,9 +46,9 @@ const namedMembers = `duration bytes_received bytes_sent trace_id protocol respo
   requested_server_name connection_termination_details`.split(/\s+/)
 
 /** The parts of one line, with its line break. Throws for a format that cannot be used. */
-export function parseFormat({ jsonFormat = '', textFormat = '' }: FormatSettings): FormatPart[] {
+export function parseFormat({ jsonFormat = '', textFormat = '', partition }: FormatSettings): FormatPart[] {
   if (jsonFormat.length + textFormat.length > formatLimits.length) throw invalid(`it is longer than ${formatLimits.length} characters`)
-  const parts = textFormat === '' ? jsonParts(objectOf(jsonFormat), 0) : textParts(textFormat.replace(/\n$/, ''))
+  const parts = textFormat === '' ? jsonParts(objectOf(jsonFormat, partition !== undefined), 0) : textParts(textFormat.replace(/\n$/, ''))
   if (placeholdersOf(parts).length > formatLimits.operators) throw invalid(`it has more than ${formatLimits.operators} operators`)
   return [...parts, '\n']
 }
@@ -67,9 +69,10 @@ export function formatNotes(settings: FormatSettings): string[] {
 const invalid = (text: string) => new MeshError('invalid', text)
 const placeholdersOf = (parts: readonly FormatPart[]) => parts.filter(part => typeof part !== 'string')
 
-function objectOf(jsonFormat: string): object {
+function objectOf(jsonFormat: string, hasPartition: boolean): object {
   if (jsonFormat === '') {
     const members = [...Object.entries(defaultMembers), ...namedMembers.map(name => [name, name.toUpperCase()] as const)]
+    if (hasPartition) members.push(['partition', 'ISTHMUS_PARTITION'])
     return Object.fromEntries(members.map(([name, operator]) => [name, `%${operator}%`]))
   }
   try {

@@ -2,6 +2,7 @@
 import { addressParts, type CallFacts, type Reason, type RequestFacts } from './request-facts.ts'
 import { hidden, holdsUrl, withoutUrlSecrets, type Secrets } from './secrets.ts'
 import { defaultTimeFormat, timeFormatter } from './time-format.ts'
+import { defaultPartition } from '../partition-name.ts'
 
 export type Value = string | number | undefined
 
@@ -87,6 +88,7 @@ const ofCall: Readonly<Record<string, (call: CallFacts, argument: string) => Val
   DOWNSTREAM_LOCAL_URI_SAN: call => call.peerUri && call.localUri,
   REQUESTED_SERVER_NAME: call => call.serverName,
   ISTHMUS_DOOR: call => call.door,
+  ISTHMUS_PARTITION: call => call.partition ?? defaultPartition,
   ISTHMUS_CALLER: call => call.caller,
   ISTHMUS_DESTINATION: call => call.destination,
   ISTHMUS_TARGET: call => call.target,

@@ -26,6 +26,8 @@ export interface CallFacts {
   readonly door: Door
   /** The service of the proxy. */
   readonly service: string
+  /** That of the proxy; absent for `default`. */
+  readonly partition?: string
   /** As `why` writes them: `web`, `api@west`. */
   readonly caller: string
   readonly destination: string

@@ -11,7 +11,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 export interface SidecarBinding {
   plan: SidecarPlan
   identity: ProxyIdentity
-  /** Parsed roots of the trust domains whose services may connect. */
+  /** Parsed roots by the realms whose services may connect. */
   inboundRoots: ReadonlyMap<string, readonly X509Certificate[]>
   /** The same roots as PEM, for the TLS handshake. */
   inboundPems: readonly string[]
@@ -21,14 +21,9 @@ export interface SidecarBinding {
 
 /** `keys` are those of the providers that have a `keySource`. Without them, the tokens of these providers are refused. */
 export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity, keys?: ReadonlyMap<string, LoadedKeys>): SidecarBinding {
-  const inboundRoots = new Map<string, readonly X509Certificate[]>()
-  const inboundPems: string[] = []
-  for (const trustDomain of plan.inboundTrustDomains) {
-    const roots = plan.roots.get(trustDomain)
-    if (!roots) continue
-    inboundRoots.set(trustDomain, readBundle(roots.pems))
-    inboundPems.push(...roots.pems)
-  }
+  const bundles = new Map([...new Set(plan.inboundRoots.values())].map(roots => [roots, readBundle(roots.pems)]))
+  const inboundRoots = new Map([...plan.inboundRoots].map(([realm, roots]) => [realm, bundles.get(roots)!]))
+  const inboundPems = [...bundles.keys()].flatMap(({ pems }) => pems)
   const tokens = plan.jwtProviders.size > 0 ? new Tokens(plan.jwtProviders, keys) : undefined
   return { plan, identity, inboundRoots, inboundPems, tokens }
 }

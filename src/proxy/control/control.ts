@@ -11,6 +11,8 @@ import { resourceKey } from '../../mesh/plan.ts'
 import { names, type Asks, type Resource, type Roots, type Self } from '../../mesh/snapshot.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
+import { partitionOf } from '../../mesh/partition-name.ts'
+import { realmOf } from '../../mesh/spiffe.ts'
 import { AgentClient } from './agent-client.ts'
 import { DefaultCalls } from './default-calls.ts'
 import { ProxyCache } from './cache.ts'
@@ -78,7 +80,10 @@ export class Control {
     this.#defaultCalls = new DefaultCalls({ agent, proxyId, logger, signal: this.#abort.signal })
     const { cacheDir } = options
     this.#cache = cacheDir ? new ProxyCache(cacheDir, proxyId, logger) : undefined
-    this.#ownCache = cacheDir === undefined ? new OwnCache({ proxyId, agent: agent.at, logger }) : undefined
+    this.#ownCache =
+      cacheDir === undefined
+        ? new OwnCache({ proxyId, agent: [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
+        : undefined
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
     this.#client = new SnapshotClient({
@@ -163,7 +168,9 @@ export class Control {
     const leaf = (this.#cache ?? this.#ownCache)?.loadLeaf()
     if (leaf) this.#leaf.restore(leaf)
     const saved = this.#cache?.loadResources()
-    if (saved) {
+    const { partition } = this.#options.agent
+    // Proxies of two partitions may have the same id and cache directory.
+    if (saved && (partition === undefined || partition === partitionOf(selfIn(saved.resources)?.partition))) {
       this.#savedAtMs = saved.savedAtMs
       this.#options.logger.info(
         { ageSeconds: Math.round(this.ageSeconds), revision: saved.revision },
@@ -212,24 +219,33 @@ export class Control {
   }
 
   /**
-   * Refuses an agent that comes back with another trust domain: started with the wrong data, it has none of the intentions. Not refused are
+   * Refuses an agent that comes back with another trust domain or partition: started with the wrong data, it has none of the intentions. Not refused are
    * a restore, which changes the trust domain on an open connection; any agent after a plan from disk, because the proxy was restarted; and
    * any agent after one that stored nothing.
    */
   #otherCluster(resources: ReadonlyMap<string, Resource>): string | undefined {
     const own = this.#plan?.self
-    const offered = ([...resources.values()].find(({ kind }) => kind === 'self')?.value as Self | undefined)?.trustDomain
-    if (own === undefined || own.isTemporary || this.#savedAtMs !== undefined || offered === undefined || offered === own.trustDomain) {
+    const self = selfIn(resources)
+    const offered = self && realmOfSelf(self)
+    if (own === undefined || own.isTemporary || this.#savedAtMs !== undefined || offered === undefined || offered === realmOfSelf(own)) {
       this.#refusedDomain = undefined
       return undefined
     }
-    if (offered !== this.#refusedDomain) {
+    const isNew = offered !== this.#refusedDomain
+    this.#refusedDomain = offered
+    if (self!.trustDomain === own.trustDomain) {
+      const facts = { partition: partitionOf(own.partition), ofAgent: partitionOf(self!.partition) }
+      const text =
+        'the agent now has this proxy in another admin partition; keeping the last plan and its intentions. Check the partition of the agent and of the token; to move this proxy, restart it'
+      if (isNew) this.#options.logger.error(facts, text)
+      return `the agent has this proxy in another partition, ${facts.ofAgent}`
+    }
+    if (isNew) {
       this.#options.logger.error(
         { trustDomain: own.trustDomain, ofAgent: offered },
         'the agent now belongs to another cluster; keeping the last plan and its intentions. Start the agent with its former data_dir or restore its backup; to move this proxy to the other cluster, restart it',
       )
     }
-    this.#refusedDomain = offered
     return `the agent belongs to another cluster, with the trust domain ${offered}`
   }
 
@@ -272,6 +288,8 @@ export class Control {
         'this proxy now belongs to another cluster; the intentions of the former one no longer apply',
       )
     }
+    const { partition } = plan.self
+    if (partition !== this.#plan?.self.partition) logger.info({ partition: partitionOf(partition) }, 'this proxy is in an admin partition')
     warnOfMissingRules(plan.self, this.#plan?.self, logger)
     this.#plan = plan
     this.#received = received
@@ -312,6 +330,14 @@ export class Control {
     const identity = this.#leaf.identity
     return identity?.uri === plan.self.spiffeId ? identity : undefined
   }
+}
+
+function selfIn(resources: ReadonlyMap<string, Resource>): Self | undefined {
+  return [...resources.values()].find(({ kind }) => kind === 'self')?.value as Self | undefined
+}
+
+function realmOfSelf({ trustDomain, partition }: Self): string {
+  return realmOf(trustDomain, partitionOf(partition))
 }
 
 /** Keys of resources that were added, removed or changed. Equal content always has an equal version. */

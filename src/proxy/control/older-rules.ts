@@ -13,8 +13,16 @@ export function hasOlderRules(offered: Resources, sync: SyncMarker, held: Resour
 
 /** Without what the agent corrects by the checks of its host. */
 function rulesOf(resources: Resources): string {
-  const accessOf = ({ defaultAction, inboundPeers, protocol, expose, incomingTls, outgoingTls, hidesClientCert }: Self) =>
-    JSON.stringify([defaultAction, inboundPeers, protocol, expose, incomingTls, outgoingTls, hidesClientCert])
+  const accessOf = ({
+    defaultAction,
+    inboundPeers,
+    inboundPartitions,
+    protocol,
+    expose,
+    incomingTls,
+    outgoingTls,
+    hidesClientCert,
+  }: Self) => JSON.stringify([defaultAction, inboundPeers, inboundPartitions, protocol, expose, incomingTls, outgoingTls, hidesClientCert])
   return [...resources]
     .filter(([, { kind }]) => kind !== 'endpoints')
     .map(([key, each]) => `${key} ${each.kind === 'self' && each.value ? accessOf(each.value) : each.version}`)

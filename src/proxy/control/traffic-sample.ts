@@ -1,5 +1,6 @@
 /** Copies the counters of a proxy, and says what was counted between two copies. Requests pay nothing for it. */
 import type { Plan } from '../../mesh/plan.ts'
+import { names, type UpstreamName } from '../../mesh/snapshot.ts'
 import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
 import type { ProxyMetrics } from '../metrics.ts'
 
@@ -76,8 +77,14 @@ export function countedBetween(
     .sort((a, b) => failed(b) - failed(a) || b.requests - a.requests)
   const callers = [...after.denials]
     .map(([labels, count]) => {
-      const { caller = '', peer = '', reason = '' } = labels
-      return { service: caller === '*' ? '' : shortened(caller), peer, reason, count: count - (before.denials.get(labels) ?? 0) }
+      const { caller = '', peer = '', reason = '', caller_partition: partition } = labels
+      return {
+        service: caller === '*' ? '' : shortened(caller),
+        peer,
+        ...(partition && { partition }),
+        reason,
+        count: count - (before.denials.get(labels) ?? 0),
+      }
     })
     .filter(({ count }) => count > 0)
     .sort((a, b) => b.count - a.count)
@@ -129,10 +136,9 @@ function noCounts(): Counts {
   return { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0, buckets: [] }
 }
 
-/** The reverse of `names.upstream`. */
-function namesOf(upstream: string): { service: string; peer: string } {
-  const [service = '', peer = ''] = upstream.split('?peer=')
-  return { service: shortened(service), peer: shortened(peer) }
+function namesOf(upstream: string): UpstreamName {
+  const { service, peer, partition } = names.parse(upstream)
+  return { service: shortened(service), peer: shortened(peer), ...(partition && { partition: shortened(partition) }) }
 }
 
 function shortened(name: string): string {

@@ -274,8 +274,8 @@ export class Gateway {
       return this.#refuse(client, 'unknown-server-name', sni)
     }
     stream.write(hello)
-    // The peer of an exported service is its caller.
-    const upstream = names.upstream(now.service, now.scope === 'exported' ? '' : now.peer)
+    // The peer or partition of an exported service is its caller.
+    const upstream = now.scope === 'exported' ? now.service : names.of(now)
     this.#options.recorder.connection('gateway', upstream, client, { serverName: sni }).recordAtClose().endpoint = endpoint
     const onClose = () => this.#forwarded.delete(connection)
     const tunnel = openTunnel(client, stream, { idleMs: this.#limits.tunnelIdleMs, onClose })

@@ -80,8 +80,8 @@ export class RouteDialer {
     }
   }
 
-  #dialsOf({ service, peer }: GatewayRoute): { ok: Tally; failed: Tally; ejected: Tally } {
-    const name = names.upstream(service, peer)
+  #dialsOf({ service, peer, partition, scope }: GatewayRoute): { ok: Tally; failed: Tally; ejected: Tally } {
+    const name = names.of({ service, peer, partition: scope === 'imported' ? partition : undefined })
     let dials = this.#dials.get(name)
     if (!dials) {
       const metrics = this.#metrics

@@ -9,7 +9,7 @@ import { FailureLog } from '../failure-log.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
-import type { GatewayPlan, GatewayRoute, RootsPlan } from '../../mesh/plan.ts'
+import type { GatewayPlan, GatewayRoute } from '../../mesh/plan.ts'
 import { noRouter } from '../outbound/router.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
@@ -134,8 +134,8 @@ export class Terminator {
   #rootsOf(servername: string): RootsOf | undefined {
     const route = this.#routeOf(servername)
     if (route === undefined) return undefined
-    return trustDomain => {
-      const roots: RootsPlan | undefined = this.#plan!.roots.get(trustDomain)
+    return realm => {
+      const roots = this.#plan!.roots.get(realm)
       return roots?.peer === route.peer ? readBundle(roots.pems) : undefined
     }
   }

@@ -1,17 +1,19 @@
 /**
  * Authenticates the other end of a TLS connection. `authenticate` accepts a certificate chain only if it leads from the leaf to a root of
- * the trust domain in the leaf's URI SAN. Node's own check accepts the roots of every peer, so without this one a certificate signed by
- * peer B could claim the trust domain of peer A. Requests are authorized by the resulting `PeerIdentity`.
+ * the trust domain and partition in the leaf's URI SAN. Node's own check accepts the roots of every peer, so without this one a certificate
+ * signed by peer B could claim an identity of peer A. Requests are authorized by the resulting `PeerIdentity`.
  */
 import { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { LRUCache } from 'lru-cache'
-import { parseSpiffeId, trustDomainOf, type Identity } from '../../mesh/spiffe.ts'
+import { certificateBlocks } from '../../lib/pem.ts'
+import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/spiffe.ts'
 
 export interface PeerIdentity {
   /** The SPIFFE id, byte for byte as in the certificate. */
   uri: string
   trustDomain: string
+  realm: string
   /** Undefined if the path of the SPIFFE id has no form that Consul uses. Such a caller is authenticated, but no intention allows it. */
   identity: Identity | undefined
   /** As presented, leaf first. */
@@ -32,7 +34,7 @@ const parsed = new LRUCache<string, X509Certificate>({ max: 1024 })
 export function readBundle(pems: readonly string[]): X509Certificate[] {
   const certificates: X509Certificate[] = []
   for (const pem of pems) {
-    for (const block of pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []) {
+    for (const block of certificateBlocks(pem)) {
       const known = parsed.get(block)
       if (known) {
         certificates.push(known)
@@ -85,8 +87,8 @@ export function spiffeUriOf(leaf: X509Certificate): string | undefined {
   return uris.length === 1 && !ambiguous.test(uris[0]!) ? uris[0]!.slice(4) : undefined
 }
 
-/** Roots of a trust domain. Undefined if callers from it may not connect. */
-export type RootsOf = (trustDomain: string) => readonly X509Certificate[] | undefined
+/** Roots of a realm (mesh/spiffe.ts). Undefined if callers from it may not connect. */
+export type RootsOf = (realm: string, trustDomain: string) => readonly X509Certificate[] | undefined
 
 /** Returns the identity that a certificate chain proves, or the reason why it proves none. */
 export function authenticate(
@@ -99,11 +101,12 @@ export function authenticate(
   const uri = spiffeUriOf(leaf)
   const trustDomain = uri === undefined ? undefined : trustDomainOf(uri)
   if (uri === undefined || trustDomain === undefined || leaf.ca) return { ok: false, reason: 'no-identity' }
-  const roots = rootsOf(trustDomain)
+  const realm = realmOf(trustDomain, partitionOfId(uri))
+  const roots = rootsOf(realm, trustDomain)
   if (!roots) return { ok: false, reason: 'unknown-trust-domain' }
   const validUntilMs = expiryOf(chain, roots, nowMs)
   if (validUntilMs === undefined) return { ok: false, reason: 'untrusted' }
-  return { ok: true, tlsPeer: { uri, trustDomain, identity: parseSpiffeId(uri), chain, validUntilMs } }
+  return { ok: true, tlsPeer: { uri, trustDomain, realm, identity: parseSpiffeId(uri), chain, validUntilMs } }
 }
 
 /**

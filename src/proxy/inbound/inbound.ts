@@ -120,7 +120,7 @@ export class Inbound {
       alpn: offered => chooseAlpn(offered, this.#binding?.plan.self.protocol ?? ''),
       rootsOf: () => {
         const binding = options.binding()
-        return binding && (domain => binding.inboundRoots.get(domain))
+        return binding && (realm => binding.inboundRoots.get(realm))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       helloWasRead: false,
@@ -327,7 +327,7 @@ export class Inbound {
       this.#appHttp2Pool.setKey(appAddress)
     }
     this.#appAddress = appAddress
-    const rootsChanged = before === undefined || before.inboundPems.join() !== binding.inboundPems.join()
+    const rootsChanged = before === undefined || trustOf(before) !== trustOf(binding)
     for (const caller of this.#tlsServer.callers) {
       const trusted = !rootsChanged || this.#tlsServer.isStillTrusted(caller)
       if (!trusted || caller.protocol !== protocol) caller.socket.destroy()
@@ -357,6 +357,11 @@ export class Inbound {
     this.#appPool.close()
     this.#appHttp2Pool.close()
   }
+}
+
+/** Changes with the roots, and with the realms that they are valid for. */
+function trustOf({ plan, inboundPems }: SidecarBinding): string {
+  return [...[...plan.inboundRoots].map(([realm, { pems }]) => `${realm} ${pems.length}`), ...inboundPems].join()
 }
 
 function decisionLabel(decision: Decision): DecisionLabel {

@@ -52,7 +52,7 @@ export interface UpstreamPort {
 /** An open listener and the connections accepted from it. */
 interface OpenListener extends UpstreamPort {
   router: Router
-  trustDomain: string
+  realm: string
   listener: Listener
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
@@ -63,8 +63,8 @@ interface OpenListener extends UpstreamPort {
 interface ListenerPlan {
   name: string
   router: Router
-  /** Of the cluster that has the service. */
-  trustDomain: string
+  /** That of the roots which verify the service. */
+  realm: string
   listen: NonNullable<ChainResource['listen']>
   protocol: string
 }
@@ -121,7 +121,7 @@ export class Outbound {
       if (next && keyOf(next) === open.key) continue
       this.#listeners.delete(name)
       open.listener.close()
-      if (!next && plan.roots.has(open.trustDomain)) gone.push(open)
+      if (!next && plan.roots.has(open.realm)) gone.push(open)
       else cut(open)
       if (next) continue
       const text =
@@ -133,7 +133,7 @@ export class Outbound {
       const open = this.#listeners.get(name)
       if (open) {
         open.router = next.router
-        open.trustDomain = next.trustDomain
+        open.realm = next.realm
         for (const connection of open.connections.values()) connection.reauthorize()
       } else tried.push(this.#add(next).listener.firstAttempt())
     }
@@ -166,8 +166,8 @@ export class Outbound {
     for (const { name, resource } of [...upstreams.values(), ...chains.values()]) {
       const router = this.#upstreams.router(name)
       const { listen, protocol } = resource
-      const { trustDomain } = upstreams.get(name) ?? self
-      if (listen && router) planned.set(name, { name, router, trustDomain, listen, protocol })
+      const realm = upstreams.get(name)?.realm ?? self.trustDomain
+      if (listen && router) planned.set(name, { name, router, realm, listen, protocol })
     }
     return planned
   }

@@ -19,7 +19,7 @@ export interface RoutedPlan {
   self: Pick<Self, 'outgoingTls'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
-  /** By trust domain. */
+  /** By realm. */
   roots: ReadonlyMap<string, unknown>
 }
 
@@ -68,7 +68,7 @@ export class Upstreams {
     this.#updateChains(plan.chains)
     return () => {
       for (const held of gone) {
-        if (plan.roots.has(held.upstream.plan.trustDomain)) this.#drain(held, identity)
+        if (plan.roots.has(held.upstream.plan.realm)) this.#drain(held, identity)
         else held.upstream.close()
       }
     }

@@ -5,7 +5,8 @@ import { callerOf, decisionCode } from '../../mesh/explain/decision-facts.ts'
 import { shown } from '../../mesh/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan.ts'
 import type { CallFacts, Reason } from '../../mesh/records/request-facts.ts'
-import { parseSpiffeId } from '../../mesh/spiffe.ts'
+import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
+import { names } from '../../mesh/snapshot.ts'
 import { noWebSockets } from '../http1/request-handler.ts'
 import { denied, denyHeader } from '../inbound/inbound-authorizer.ts'
 import type { Cause, RequestRecord } from './request-record.ts'
@@ -67,7 +68,7 @@ function protocolOf({ head }: RequestRecord): string {
   return head.version === undefined ? 'HTTP/2' : head.version === 1 ? 'HTTP/1.1' : 'HTTP/1.0'
 }
 
-/** What the server's sidecar said when it denied the request. A peer names no rule, so its denial is known only by the form of the response. */
+/** What the server's sidecar said when it denied the request. A peer or another partition names no rule, so its denial is known only by the form of the response. */
 function toldDenial(record: RequestRecord): string | undefined {
   if (record.connection.door === 'inbound') return undefined
   const header = (name: string) => record.responseHeader(name)
@@ -86,7 +87,7 @@ function toldDecision(told: string): Decision {
 function describe(record: RequestRecord, plan: Plan, told: string | undefined): CallFacts {
   const { connection, outcome, upstream, head } = record
   const { door, serverName, peerUri } = connection
-  const { service, spiffeId, app } = plan.self
+  const { service, partition, spiffeId, app } = plan.self
   const decision = told === undefined ? record.decision : toldDecision(told)
   const isInbound = door === 'inbound'
   const isForwarded = outcome.source === 'app' && outcome.reason !== 'denied'
@@ -96,8 +97,9 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
   return {
     door,
     service,
+    ...(partition && { partition }),
     caller: door === 'outbound' ? service : callerName(record, plan),
-    destination: isInbound ? service : connection.upstream.replace('?peer=', '@') || (upstream ? shown(upstream.resource) : ''),
+    destination: isInbound ? service : shown(names.parse(connection.upstream)) || (upstream ? shown(upstream.resource) : ''),
     target: upstream ? targetName(upstream) : '',
     route: record.route,
     cluster: isInbound && app ? 'local_app' : (upstream?.resource.sni ?? ''),
@@ -122,7 +124,9 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
 function callerName({ connection: { peerUri }, xfcc }: RequestRecord, plan: Plan): string {
   if (plan.kind === 'sidecar') return shown(callerOf(plan.authorizer, peerUri, xfcc))
   const identity = parseSpiffeId(peerUri)
-  return identity?.kind === 'service' ? shown({ service: identity.service, peer: plan.roots.get(identity.trustDomain)?.peer ?? '' }) : ''
+  return identity?.kind === 'service'
+    ? shown({ service: identity.service, peer: plan.roots.get(realmOf(identity.trustDomain, identity.partition))?.peer ?? '' })
+    : ''
 }
 
 /** The server name of a subset begins with the subset. */

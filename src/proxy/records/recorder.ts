@@ -145,7 +145,8 @@ export class Recorder {
 
   #updateLog(plan: Plan): void {
     const { metrics, logger } = this.#options
-    const settings = plan.self.accessLogs
+    const { accessLogs, partition } = plan.self
+    const settings = accessLogs && { ...accessLogs, partition }
     const secrets = new Secrets(plan.kind === 'sidecar' ? plan.jwtProviders.values() : [])
     if (!this.#changes('format', [settings, secrets.names])) return
     for (const note of settings ? formatNotes(settings) : []) logger.warn(note)

@@ -47,6 +47,7 @@ export class Tracer {
       'service.instance.id': self.proxyId,
       'host.name': hostname(),
       'isthmus.datacenter': self.datacenter,
+      ...(self.partition && { 'isthmus.partition': self.partition }),
     }
     this.#exporter = new SpanExporter(tracing, resource, losses)
   }

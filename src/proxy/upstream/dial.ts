@@ -98,7 +98,8 @@ export function serverIdentity(
   socket: TLSSocket,
   target: Pick<TlsTarget, 'trustDomain' | 'spiffeIds' | 'roots'>,
 ): PeerIdentity | undefined {
-  const made = authenticate(presentedChain(socket), domain => (domain === target.trustDomain ? target.roots : undefined), Date.now())
+  // The accepted ids name the partition.
+  const made = authenticate(presentedChain(socket), (_, domain) => (domain === target.trustDomain ? target.roots : undefined), Date.now())
   return made.ok && target.spiffeIds.has(made.tlsPeer.uri) ? made.tlsPeer : undefined
 }
 

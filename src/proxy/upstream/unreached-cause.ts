@@ -1,7 +1,7 @@
 /** Says in the words of `why` why an upstream gives no connection. */
 import { hostPort } from '../../lib/address.ts'
 import type { UpstreamPlan } from '../../mesh/plan.ts'
-import type { Endpoint } from '../../mesh/snapshot.ts'
+import { isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
 import type { Cause } from '../records/request-record.ts'
 import type { DialFailure } from './dial.ts'
 
@@ -13,7 +13,7 @@ export interface FailedDial {
 export function unreachedCause({ problem, endpoints, picker, resource }: UpstreamPlan, last: FailedDial | undefined): Cause {
   if (problem !== undefined) return { reason: problem.code, detail: problem.text }
   if (picker.size === 0) return { reason: endpoints.length === 0 ? 'no-endpoint' : 'no-healthy-endpoint', detail: '' }
-  const unreachable = resource.peer === '' ? 'endpoint-unreachable' : 'gateway-unreachable'
+  const unreachable = isBehindGateways(resource) ? 'gateway-unreachable' : 'endpoint-unreachable'
   if (last === undefined) return { reason: unreachable, detail: '' }
   const { reason, cause = reason, dateFault } = last.failure
   const address = hostPort(last.endpoint.address, last.endpoint.port)

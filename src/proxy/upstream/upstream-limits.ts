@@ -5,7 +5,7 @@ import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamShare } from '../../mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../mesh/balance/retry-budget.ts'
 import type { UpstreamPlan } from '../../mesh/plan.ts'
-import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
+import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import { resetText } from '../http1/writer.ts'
 import type { CircuitLimit, ProxyMetrics, RetryOutcome, Tally } from '../metrics.ts'
@@ -78,7 +78,7 @@ export class UpstreamLimits implements UpstreamShare {
    */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void {
     const { resource, instances = 1 } = this.#plan
-    const reports = resource.peer === '' || instances < 2 ? 1 : Math.max(minGatewayConnections, instances)
+    const reports = !isBehindGateways(resource) || instances < 2 ? 1 : Math.max(minGatewayConnections, instances)
     if (reports > 1 && !isFirstReport) return
     if (this.outlier.unreached(addressOf(endpoint), reports)) this.#ejections['app-unreached'].count += 1
   }

@@ -11,7 +11,7 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import { Redeal } from '../../mesh/balance/redeal.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
+import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan.ts'
 import { dialTls, serverIdentity, type Dialed, type DialFailure, type TlsTarget } from './dial.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
@@ -369,15 +369,15 @@ export class Upstream {
       spiffeIds: plan.spiffeIds,
       roots: readBundle(plan.rootPems),
       context,
-      isOfPeer: plan.resource.peer !== '',
+      isOfPeer: isBehindGateways(plan.resource),
     }
     return { key: this.#outside?.key ?? `${key}/${sni}`, target }
   }
 }
 
-/** Multiplexed connections to each endpoint. The endpoints of a peer are gateways; local ones are the instances themselves. */
+/** Multiplexed connections to each endpoint. An instance needs one; a gateway leads each connection to one instance. */
 function connectionsFor({ resource, endpoints, instances }: UpstreamPlan): number {
-  if (resource.peer === '') return 1
+  if (!isBehindGateways(resource)) return 1
   const healthy = endpoints.filter(endpoint => endpoint.healthy).length
   return Math.max(minGatewayConnections, Math.ceil((instances ?? 0) / Math.max(1, healthy)))
 }

@@ -1,11 +1,14 @@
 /** The requests and responses of xDS. The incremental protocol (`delta`) and that of whole states are read into, and written from, one form. */
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
 import { BinaryReader } from '@bufbuild/protobuf/wire'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { schemaOf } from './messages.ts'
 
 export interface DiscoveryNode {
   id: string
   nodeName: string
+  /** Absent for `default`, which a bootstrap also has if it was made without a partition. */
+  partition?: string
   /** Set for a gRPC client, which cannot send a header: the token and the certificate providers of its bootstrap. */
   grpc?: { token: string; providers: string[] }
 }
@@ -89,7 +92,8 @@ function without(bytes: Uint8Array, field: number): Uint8Array {
 function nodeOf({ id, userAgentName, metadata = {} }: NonNullable<Decoded['node']>): DiscoveryNode {
   const text = (key: string) => (typeof metadata[key] === 'string' ? metadata[key] : '')
   const grpc = /^grpc/i.test(userAgentName) && { token: text('token'), providers: text('certificate_providers').split(' ') }
-  return { id, nodeName: text('node_name'), ...(grpc && { grpc }) }
+  const partition = otherPartition(text('partition'), defaultPartition)
+  return { id, nodeName: text('node_name'), ...(partition && { partition }), ...(grpc && { grpc }) }
 }
 
 export function writeResponse({ typeName, nonce, resources, removed }: DiscoveryResponse, isDelta: boolean): Buffer {

@@ -32,11 +32,7 @@ export function parseReverseServerName(sni: string, trustDomain: string): Sessio
 
 /** The identity of the other end, if that is a mesh gateway of this peer. */
 export function gatewayOf(socket: TLSSocket, roots: RootsPlan): PeerIdentity | undefined {
-  const made = authenticate(
-    presentedChain(socket),
-    domain => (domain === roots.trustDomain ? readBundle(roots.pems) : undefined),
-    Date.now(),
-  )
+  const made = authenticate(presentedChain(socket), realm => (realm === roots.realm ? readBundle(roots.pems) : undefined), Date.now())
   return made.ok && made.tlsPeer.identity?.kind === 'mesh-gateway' ? made.tlsPeer : undefined
 }
 
@@ -52,9 +48,9 @@ export function dialGateway(
   { identity, roots, contexts }: PeerTls,
   call: { name: SessionName; protocol: string; timeoutMs: number },
 ): Promise<Dialed<TLSSocket>> {
-  const { trustDomain, pems } = roots
+  const { trustDomain, realm, pems } = roots
   // Its datacenter, which is part of the id, is not known here.
-  const spiffeIds = { has: (uri: string) => uri.startsWith(`spiffe://${trustDomain}/gateway/mesh/`) }
+  const spiffeIds = { has: (uri: string) => uri.startsWith(`spiffe://${realm}/gateway/mesh/`) }
   const target = { sni: reverseServerName(call.name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems) }
   return dialTls(at, { ...target, context: contexts.get(identity, pems).context }, [call.protocol], call.timeoutMs)
 }

@@ -1,7 +1,7 @@
 /**
  * Lets a cluster export services although its peer cannot dial it. Its gateways dial sessions to those of the peer, and the peer's calls come back over
  * them, each as a stream with its TLS untouched. A gateway dials for the peerings that its cluster has established, and accepts for those whose token
- * it made. Both ends must prove a gateway of the trust domain that the peering has pinned.
+ * it made. Both ends must prove a gateway of the trust domain and partition that the peering has pinned.
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -71,8 +71,8 @@ export class ReverseSessions {
       metrics,
       logger,
       alpn: offered => offered.find(each => each === sessionProtocol || each === probeProtocol),
-      rootsOf: () => domain => {
-        const pems = this.#peerOf(domain)?.plan.roots.pems
+      rootsOf: () => realm => {
+        const pems = this.#peerOf(realm)?.plan.roots.pems
         return pems && readBundle(pems)
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
@@ -97,7 +97,7 @@ export class ReverseSessions {
     this.#identity = identity ?? this.#identity
     for (const [name, peer] of this.#peers) {
       const next = plan.reverse.get(name)
-      if (next?.role !== peer.plan.role || next.roots.trustDomain !== peer.plan.roots.trustDomain) this.#remove(name, peer)
+      if (next?.role !== peer.plan.role || next.roots.realm !== peer.plan.roots.realm) this.#remove(name, peer)
     }
     if (identity === undefined) return
     const pems = [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
@@ -200,12 +200,12 @@ export class ReverseSessions {
     return { identity: this.#identity!, roots: plan.roots, contexts: this.#contexts }
   }
 
-  #peerOf(trustDomain: string): Peer | undefined {
-    return [...this.#peers.values()].find(({ plan }) => plan.roots.trustDomain === trustDomain)
+  #peerOf(realm: string): Peer | undefined {
+    return [...this.#peers.values()].find(({ plan }) => plan.roots.realm === realm)
   }
 
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): PeerGateway | undefined {
-    const peer = this.#peerOf(tlsPeer.trustDomain)!
+    const peer = this.#peerOf(tlsPeer.realm)!
     const refuse = (why: string, reason: 'no-identity' | 'limit' = 'no-identity') => {
       this.#options.metrics.refused('gateway', reason).count += 1
       this.#failures.report('warn', '', `refused a reverse session of peer ${peer.plan.roots.peer}: ${why}`)

@@ -20,6 +20,7 @@ import { centralConfigOf } from './client/central-config.ts'
 import { ClientAccess, KeptClusterAcl } from './client/client-access.ts'
 import { Connection } from './client/connection.ts'
 import { RemoteNames } from './client/dns-names.ts'
+import { partitionOfNode } from './client/identity.ts'
 import { KeptNames } from './client/kept-names.ts'
 import { KeptSnapshots } from './client/kept-snapshots.ts'
 import { measureLink } from './client/link-metrics.ts'
@@ -31,6 +32,7 @@ import { adoptSidecarToken } from './client/sidecar-token.ts'
 import { ReadCache } from './client/read-cache.ts'
 import { Relay } from './client/relay.ts'
 import { ReportedCatalog, Reporter } from './client/reporter.ts'
+import { checkPartitions } from './config/definitions.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import type { AgentConfig } from './config/load.ts'
 import { mistakenFile, withMistakenToken } from './config/mistaken-token.ts'
@@ -88,7 +90,13 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   if (mistaken !== undefined) logger.warn(mistaken)
   const membership = closing.keep(
     await Membership.open({
-      applicant: { node: nodeName, datacenter: means.datacenter, nodeId: id, domain: given.domain.replace(/\.$/, '') },
+      applicant: {
+        node: nodeName,
+        datacenter: means.datacenter,
+        partition: means.partition,
+        nodeId: id,
+        domain: given.domain.replace(/\.$/, ''),
+      },
       means: joinMeans,
       directory: dataDir && join(dataDir, clientDirectory),
       ...means,
@@ -101,7 +109,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     each => each.close(),
   )
   const { datacenter } = membership.identity
+  const partition = partitionOfNode(membership.identity)
   const config = { ...given, datacenter }
+  checkPartitions(config, partition)
   const connection = closing.keep(
     new Connection({
       addresses: () => membership.addresses,
@@ -154,12 +164,13 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   await acl.start()
   await reporter.settled()
 
-  const facts = factsOf(config, node, undefined, clock)
+  const facts = { ...factsOf(config, node, undefined, clock), partition }
   let leave = () => {}
   const left = new Promise<void>(resolve => (leave = resolve))
   const lifecycle = {
     async reload() {
       const next = await options.reread()
+      checkPartitions(next, partition)
       if (next.join) membership.reload({ ...next.join, trustsAnyone: next.allowUnauthenticatedClients })
       acl.reload(next.acl)
       await files.apply(next)
@@ -230,7 +241,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     }),
     each => each.close(),
   )
-  const names = closing.keep(new RemoteNames({ link: connection, defaultToken, metrics, clock, logger }), each => each.close())
+  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken, metrics, clock, logger }), each => each.close())
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')
     const { updates } = names

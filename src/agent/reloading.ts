@@ -43,6 +43,7 @@ function settingsThatNeedRestart(before: AgentConfig, next: AgentConfig): string
   const changed = keys
     .filter(key => !reloaded.has(key) && !isDeepStrictEqual(before[key], next[key]))
     .map(key => fileKeys[key] ?? key.replace(/Ms$/, '').replaceAll(/[A-Z]/g, letter => `_${letter.toLowerCase()}`))
+  if (next.join?.partition !== before.join?.partition) changed.push('partition')
   return [...new Set(changed)]
 }
 

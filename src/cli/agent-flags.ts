@@ -20,6 +20,7 @@ const settings: readonly SettingFlag[] = [
     read: collectTexts,
     what: 'join a cluster with a join token, or @ and the file that has it',
   },
+  { flag: '--partition <name>', key: 'partition', what: 'admin partition of a client; default: that of its join token' },
   { flag: '--retry-join <address>', key: 'retry_join', read: collectTexts, what: 'server to join as its client; repeatable' },
   { flag: '--retry-interval <duration>', key: 'retry_interval', what: 'time between two attempts to join' },
   { flag: '--retry-max <number>', key: 'retry_max', read: wholeNumber, what: 'number of attempts to join; 0: no limit' },

@@ -82,7 +82,7 @@ function briefTable(members: MemberView[]): string {
 function detailedTable(members: MemberView[]): string {
   const rows = members.map(member => {
     // Consul's command adds these tags for servers of the community edition.
-    const own = { ap: 'default', ...(member.Tags['role'] === 'consul' ? { segment: '<all>' } : {}) }
+    const own = { ap: member.Tags['ap'] ?? 'default', ...(member.Tags['role'] === 'consul' ? { segment: '<all>' } : {}) }
     const tags = Object.entries({ ...member.Tags, ...own })
       .map(([key, value]) => `${key}=${value}`)
       .sort()

@@ -5,6 +5,7 @@
 import { MeshError } from '../../lib/errors.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { unknownFreshness, type Freshness } from '../../mesh/freshness.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import {
   nameKeyOf,
   volatileKinds,
@@ -46,8 +47,11 @@ export function nameMetrics(registry: Registry, updates: { ageMs: number; cache:
 /** The names that all DNS listeners of this agent share. */
 export class RemoteNames {
   readonly updates: NameUpdates
+  /** That of this agent. */
+  readonly partition: string
 
-  constructor(options: NameUpdatesOptions & { metrics: Registry }) {
+  constructor(options: NameUpdatesOptions & { metrics: Registry; partition?: string }) {
+    this.partition = options.partition ?? defaultPartition
     this.updates = new NameUpdates(options)
     nameMetrics(options.metrics, this.updates)
   }
@@ -66,10 +70,20 @@ class View implements Names {
   readonly #updates: NameUpdates
   readonly #onlyPassing: boolean
   readonly #random: () => number
+  /** Undefined for that of this agent. */
+  readonly #partition: string | undefined
+  /** The view of the agent's partition, which has `#arrived` for all. */
+  readonly #own: View
   /** Answers that the present query was waiting for. */
   #arrived: ReadonlyMap<string, NameAnswer<NameKind>> | undefined
 
-  constructor(updates: NameUpdates, { onlyPassing, random }: { onlyPassing: boolean; random: () => number }) {
+  constructor(
+    updates: NameUpdates,
+    { onlyPassing, random }: { onlyPassing: boolean; random: () => number },
+    other?: { partition: string; own: View },
+  ) {
+    this.#partition = other?.partition
+    this.#own = other?.own ?? this
     this.#updates = updates
     this.#onlyPassing = onlyPassing
     this.#random = random
@@ -105,22 +119,26 @@ class View implements Names {
     return this.#read<'freshness'>({ kind: 'freshness', name, peer }).value
   }
 
+  of(partition: string): Names {
+    return new View(this.#updates, { onlyPassing: this.#onlyPassing, random: this.#random }, { partition, own: this.#own })
+  }
+
   #read<K extends NameKind>(subject: NameSubject): Found<NameAnswer<K>> {
-    const key = nameKeyOf(subject)
+    const key = nameKeyOf(subject, this.#partition)
     const isVolatile = volatileKinds.has(subject.kind)
     const topics = isVolatile ? undefined : [key]
-    const arrived = this.#arrived
+    const arrived = this.#own.#arrived
     if (arrived?.has(key)) return { value: arrived.get(key) as NameAnswer<K>, topics }
     const known = isVolatile ? undefined : this.#updates.cache.get(key)
     if (known) return { value: known.value as NameAnswer<K>, topics }
     throw new NameAwaited(async again => {
       const answer = await this.#ask(key, subject.kind)
-      this.#arrived = new Map([...(arrived ?? []), [key, answer]])
+      this.#own.#arrived = new Map([...(arrived ?? []), [key, answer]])
       try {
         // Not awaited here: what it reads at once is read with this answer, and nothing else is.
         return again()
       } finally {
-        this.#arrived = undefined
+        this.#own.#arrived = undefined
       }
     })
   }

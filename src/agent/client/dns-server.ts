@@ -22,7 +22,8 @@ export function startClientDnsServer(options: ClientDnsOptions): Promise<DnsServ
     ...options,
     responders(config, recursors) {
       const view = names.view({ onlyPassing: config.dnsConfig.onlyPassing, random })
-      const create = (seen: Names) => createResponder({ ...options, config, recursors, names: seen, versions: names.updates.cache })
+      const create = (seen: Names) =>
+        createResponder({ ...options, config, recursors, names: seen, partition: names.partition, versions: names.updates.cache })
       const responder = create(view)
       const refusing = (token: string, problem: MeshError) => {
         return { token, problem: problem.message, responder: create(new RefusedNames(view, resolver, problem)) }

@@ -12,6 +12,8 @@ import { makeDirectory } from '../../lib/make-directory.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
 import { createKey } from '../../lib/signing-request.ts'
 import type { Validity } from '../../lib/validity.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import { parseSpiffeId } from '../../mesh/spiffe.ts'
 import type { JoinReply } from '../../wire/node-link.ts'
 
 const StoredIdentity = z.object({
@@ -124,6 +126,13 @@ export function identityOf(
     generation,
     ...(living && { living }),
   }
+}
+
+/** The certificate says which partition the node is in. */
+export function partitionOfNode({ certPem }: Pick<Identity, 'certPem'>): string {
+  const uri = (new X509Certificate(certPem).subjectAltName ?? '').split(', ').find(each => each.startsWith('URI:'))
+  const identity = parseSpiffeId(uri?.slice('URI:'.length) ?? '')
+  return identity?.kind === 'node' ? identity.partition : defaultPartition
 }
 
 export function validityOf({ certPem }: Pick<Identity, 'certPem'>): Validity {

@@ -11,13 +11,22 @@ import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { createCsr } from '../../lib/signing-request.ts'
 import { version } from '../../lib/version.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { exportedBytes, isMacOf, macOf, proofLabels, signatureOf } from '../../wire/join-proofs.ts'
 import { decodeJoinToken, loopbackAdvice, type JoinToken } from '../../wire/join-token.ts'
-import { JoinReply, nodeApi, nodeLinkVersion, ServerProof, type JoinProof, type JoinRequest } from '../../wire/node-link.ts'
+import {
+  JoinReply,
+  nodeApi,
+  nodeLinkVersion,
+  partitionLinkVersion,
+  ServerProof,
+  type JoinProof,
+  type JoinRequest,
+} from '../../wire/node-link.ts'
 import { answerOf, greet, settled } from './connection.ts'
 import { dialFirst, type DialledServer } from './dial-first.ts'
 import { serversOf, type ServerAddress, type ServerTrust } from './dial.ts'
-import { identityOf, type Identity } from './identity.ts'
+import { identityOf, partitionOfNode, type Identity } from './identity.ts'
 
 /** What the operator has given this agent to join with. */
 export interface JoinMeans {
@@ -38,6 +47,8 @@ export interface Applicant {
   node: string
   /** Undefined: that of the token or the former identity. */
   datacenter: string | undefined
+  /** Undefined: that of the former identity or the token, else the default one. */
+  partition?: string | undefined
   /** The id that the agent would like to have; empty for any. */
   nodeId: string
   /** The DNS domain of the cluster, which is in the operator's certificates of its servers. */
@@ -83,7 +94,8 @@ export async function join(
 ): Promise<Identity> {
   const { means, former, key, clock } = options
   const problems: { what: string; error: unknown }[] = []
-  for (const way of waysOf(applicant, means, former, key)) {
+  const partition = partitionFor(applicant, means, former)
+  for (const way of waysOf({ ...applicant, partition }, means, former, key)) {
     const untried = new Set(way.addresses)
     const failed = (address: ServerAddress, error: unknown) => {
       untried.delete(address)
@@ -94,7 +106,7 @@ export async function join(
       if (server === undefined) break
       try {
         const datacenter = applicant.datacenter ?? way.datacenter ?? defaultDatacenter
-        const request = { ...applicant, nodeId: former?.nodeId ?? applicant.nodeId, datacenter }
+        const request = { ...applicant, nodeId: former?.nodeId ?? applicant.nodeId, datacenter, partition }
         const generation = former?.generation ?? 0
         const reply = await ask(server, way, request, { key, clock, generation })
         const living = reply.servers && { servers: reply.servers, given: givenTo(means) }
@@ -111,7 +123,19 @@ export async function join(
   throw new JoinError(problems, token && isRefused && means.addresses.length === 0 ? loopbackAdvice(token) : undefined)
 }
 
-function waysOf({ datacenter, domain }: Applicant, means: JoinMeans, former: Identity | undefined, key: KeyObject): Way[] {
+/** The one partition that the agent asks for, whichever way it tries. */
+function partitionFor({ partition }: Applicant, means: JoinMeans, former: Identity | undefined): string {
+  if (former) return partitionOfNode(former)
+  if (means.token === undefined) return partition ?? defaultPartition
+  const named = decodeJoinToken(means.token).partition ?? defaultPartition
+  if (partition === undefined || partition === named) return named
+  throw new MeshError(
+    'invalid',
+    `the join token is for the partition ${named}, and this agent is to join ${partition}; leave partition out, or make a token with "isthmus join-token create --partition ${partition}"`,
+  )
+}
+
+function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, former: Identity | undefined, key: KeyObject): Way[] {
   const { addresses, encryptKey, caFiles, aclToken } = means
   const ways: Way[] = []
   const token = means.token === undefined ? undefined : readJoinToken(means.token, former !== undefined)
@@ -138,12 +162,21 @@ function waysOf({ datacenter, domain }: Applicant, means: JoinMeans, former: Ide
   const others = { addresses: merged(addresses, known) }
   const serverName = `server.${datacenter ?? defaultDatacenter}.${domain}`
   const trustAt = (): ServerTrust => ({ ca: undefined, serverName, problemOf: () => undefined })
-  if (encryptKey) ways.push({ ...others, what: 'the key of "encrypt"', trustAt, prove: channel => proveEncrypt(encryptKey, channel) })
-  if (aclToken && caFiles.length > 0) {
-    const operators = operatorsServers(caFiles.map(readCa), serverName)
-    ways.push({ ...others, what: 'its ACL token', trustAt: operators, prove: () => ({ kind: 'acl', secret: aclToken }) })
+  const operators = aclToken && caFiles.length > 0 ? operatorsServers(caFiles.map(readCa), serverName) : undefined
+  // Hosts of other partitions may have the key of `encrypt`, too. So it proves no right to join this one, and no server if a CA can do that.
+  const withToken = partition !== defaultPartition && aclToken ? { aclSecret: aclToken } : undefined
+  if (encryptKey) {
+    ways.push({
+      ...others,
+      what: 'the key of "encrypt"',
+      trustAt: (withToken && operators) ?? trustAt,
+      prove: async channel => ({ kind: 'encrypt', mac: await proveEncrypt(encryptKey, channel), ...withToken }),
+    })
   }
-  if (means.trustsAnyone) ways.push({ ...others, what: 'allow_unauthenticated_clients', trustAt, prove: () => ({ kind: 'none' }) })
+  if (aclToken && operators)
+    ways.push({ ...others, what: 'its ACL token', trustAt: operators, prove: () => ({ kind: 'acl', secret: aclToken }) })
+  if (means.trustsAnyone)
+    ways.push({ ...others, what: 'allow_unauthenticated_clients', trustAt, prove: () => ({ kind: 'none', ...withToken }) })
   if (ways.length > 0) return ways
   throw new MeshError(
     'invalid',
@@ -175,7 +208,7 @@ function operatorsServers(ca: string[], serverName: string): Way['trustAt'] {
 }
 
 /** The server goes first. A program in the middle cannot answer, because the proof belongs to its own connection. */
-async function proveEncrypt(key: Uint8Array, channel: Channel): Promise<JoinProof> {
+async function proveEncrypt(key: Uint8Array, channel: Channel): Promise<string> {
   const { mac } = ServerProof.parse(await channel.call(nodeApi.proof, {}))
   if (!isMacOf(mac, key, channel.exported(proofLabels.serverEncrypt))) {
     throw new MeshError(
@@ -183,13 +216,13 @@ async function proveEncrypt(key: Uint8Array, channel: Channel): Promise<JoinProo
       'the server has another key of "encrypt" than this agent; write the same one, or use a join token',
     )
   }
-  return { kind: 'encrypt', mac: macOf(key, channel.exported(proofLabels.agentEncrypt)) }
+  return macOf(key, channel.exported(proofLabels.agentEncrypt))
 }
 
 async function ask(
   { address, socket }: DialledServer,
   way: Way,
-  { node, nodeId, datacenter }: Pick<JoinRequest, 'node' | 'nodeId' | 'datacenter'>,
+  { node, nodeId, datacenter, partition }: Required<Pick<JoinRequest, 'node' | 'nodeId' | 'datacenter' | 'partition'>>,
   { key, clock, generation }: { key: KeyObject; clock: Clock; generation: number },
 ): Promise<JoinReply> {
   const session = connect(`https://${hostPort(address.host, address.port)}`, { createConnection: () => socket })
@@ -201,7 +234,8 @@ async function ask(
     const channel = channelOf(session, socket)
     const proof = await way.prove(channel)
     const csr = createCsr(key, 'urn:isthmus:node')
-    const request: JoinRequest = { linkVersion: nodeLinkVersion, version, datacenter, node, nodeId, csr, nowMs: clock.nowMs(), proof }
+    const place = partition === defaultPartition ? { linkVersion: nodeLinkVersion } : { linkVersion: partitionLinkVersion, partition }
+    const request: JoinRequest = { ...place, version, datacenter, node, nodeId, csr, nowMs: clock.nowMs(), proof }
     return JoinReply.parse(await channel.call(nodeApi.join, request))
   } finally {
     timer.cancel()

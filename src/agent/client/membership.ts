@@ -12,9 +12,10 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { createCsr } from '../../lib/signing-request.ts'
 import { outOfDate, pointOfLife, untilRenewal, whenDue, type DueTimer } from '../../lib/validity.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { type Greeting, JoinReply, nodeApi, type RenewRequest } from '../../wire/node-link.ts'
 import type { ServerAddress } from './dial.ts'
-import { IdentityFile, identityOf, validityOf, type Identity } from './identity.ts'
+import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
 import { addressOf, givenTo, join, JoinError, namedBy, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
 import type { SeenServers } from './connection.ts'
 import type { ServerLink } from './server-link.ts'
@@ -84,6 +85,7 @@ export class Membership implements SeenServers {
     const file = new IdentityFile(options.directory)
     const former = file.read()
     if (former) checkCluster(former, options.means.token, file.path)
+    if (former) checkPartition(former, options, file.path)
     const identity = former ?? (await joinFirst(options, file))
     return new Membership(options, file, identity)
   }
@@ -238,7 +240,9 @@ async function joinFirst(options: MembershipOptions, file: IdentityFile): Promis
     try {
       const identity = await join(applicant, { means, former: undefined, key, clock })
       file.write(identity)
-      logger.info({ node: applicant.node, id: identity.nodeId, datacenter: identity.datacenter }, 'this agent has joined its cluster')
+      const partition = partitionOfNode(identity)
+      const facts = { node: applicant.node, id: identity.nodeId, datacenter: identity.datacenter }
+      logger.info({ ...facts, ...(partition !== defaultPartition && { partition }) }, 'this agent has joined its cluster')
       return identity
     } catch (error) {
       const isOver = !(error instanceof JoinError) || error.isFinal || tried >= maxAttempts || signal?.aborted
@@ -248,6 +252,19 @@ async function joinFirst(options: MembershipOptions, file: IdentityFile): Promis
     await pause(clock, backoff.nextMs(), signal)
     if (signal?.aborted) throw new MeshError('unavailable', 'the agent was stopped before it had joined a cluster')
   }
+}
+
+/** The services of a host were registered for one partition, with its tokens. */
+function checkPartition(identity: Identity, { applicant, means }: MembershipOptions, path: string): void {
+  const joined = partitionOfNode(identity)
+  const token = means.token === undefined ? undefined : readJoinToken(means.token, true)
+  const wanted = [applicant.partition, token && (token.partition ?? defaultPartition)]
+  const at = wanted.findIndex(each => each !== undefined && each !== joined)
+  if (at === -1) return
+  throw new MeshError(
+    'invalid',
+    `this agent is a node of the partition ${joined}, and its ${at === 0 ? 'configuration' : 'join token'} names ${wanted[at]}; correct that, or to move it: let it leave, and start it with an empty data_dir (${path} has its certificate)`,
+  )
 }
 
 /** A host is a node of one cluster. Its services would vanish there if a new token moved it by itself. */

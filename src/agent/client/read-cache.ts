@@ -184,7 +184,10 @@ export class ReadCache {
     if (!isWatched && !fetched.test(path)) return undefined
     const query = new URLSearchParams(url.slice(at))
     if (!query.has('cached') || query.has('consistent')) return undefined
-    if (headers['x-consul-namespace'] !== undefined || headers['x-consul-partition'] !== undefined) return undefined
+    if (headers['x-consul-namespace'] !== undefined) return undefined
+    // The parameter is part of the key, and wins over the header.
+    const partition = headers['x-consul-partition']
+    if (partition && !query.get('partition')) query.set('partition', String(partition))
     const index = Number(query.get('index') ?? '0')
     const wait = query.get('wait') ?? ''
     const waitMs = wait === '' ? defaultWaitMs : parseDuration(wait)

@@ -3,6 +3,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { parseConfigEntry } from '../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../mesh/config/entry-notes.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
+import { otherPartition } from '../../mesh/partition-name.ts'
 import { checkCheck, checkServiceDefinition, definedChecks, isScriptCheck } from '../../mesh/registration.ts'
 import { readConfiguration } from '../ca/configuration.ts'
 import { hasOwnData } from './own-data.ts'
@@ -16,6 +17,22 @@ type Definitions = Pick<
 export function hasScriptChecks({ services, checks }: Pick<Definitions, 'services' | 'checks'>): boolean {
   const ofServices = services.flatMap(each => [...definedChecks(each), ...definedChecks(each.connect?.sidecarService ?? {})])
   return [...checks, ...ofServices].some(isScriptCheck)
+}
+
+/** Throws if a definition names another partition than that of the agent. */
+export function checkPartitions({ services, checks }: Pick<Definitions, 'services' | 'checks'>, own: string): void {
+  const named = [
+    ...services.flatMap(({ name, partition, connect }) =>
+      [partition, connect?.sidecarService?.partition].map(each => ['service', name, each]),
+    ),
+    ...checks.map(({ name, id, partition }) => ['check', name || id, partition]),
+  ]
+  const problems = named.flatMap(([kind, name, partition]) =>
+    otherPartition(partition, own) === undefined
+      ? []
+      : `${kind} ${JSON.stringify(name)} is for the partition ${partition}, and this agent is in ${own}; remove the key, or define it on a host of that partition`,
+  )
+  if (problems.length > 0) throw new MeshError('invalid', [...new Set(problems)].join('\n'))
 }
 
 /** Returns a note for each setting that has no effect. Throws one error that lists all problems. */

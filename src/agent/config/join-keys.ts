@@ -1,6 +1,7 @@
 /** The keys by which an agent is a server or a client of other servers, and by which a client joins them. */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
+import { partitionNameProblem } from '../../mesh/partition-name.ts'
 import { ofClients, ofServers } from './noted.ts'
 
 const onServer = 'servers meet in the store that they share'
@@ -15,6 +16,15 @@ export const joinKeys = {
   bootstrapExpect: ofServers(z.number().int().min(0).default(0), undefined, 0),
   /** A join token, or `@` and the file that has it. */
   joinToken: z.string().optional(),
+  /** The admin partition of a client. Default: the one that it has joined, or that its join token names. */
+  partition: z
+    .string()
+    .toLowerCase()
+    .refine(
+      name => name === '' || partitionNameProblem(name) === undefined,
+      'must be up to 63 letters, digits and dashes, with a letter first and no dash last',
+    )
+    .optional(),
   retryJoin: z.array(z.string()).default([]),
   /** The former name of `retryJoin`. */
   startJoin: z.array(z.string()).default([]),

@@ -7,6 +7,7 @@ import { isIP } from 'node:net'
 import { join as joinPath, resolve } from 'node:path'
 import { splitHostPort } from '../../lib/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { defaultNodePort } from '../../wire/node-link.ts'
 import { hasJoined, hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
@@ -32,6 +33,8 @@ export interface JoinSettings {
   aclToken?: string
   /** Undefined: that of the servers. */
   datacenter?: string
+  /** Undefined: that of the join token or of an earlier join, else the default one. */
+  partition?: string
   retryIntervalMs: number
   /** Infinity: it tries until it has joined. */
   maxAttempts: number
@@ -53,9 +56,18 @@ export function isClient(file: FileConfig, { autoConfig, autoEncrypt }: Unserved
   return file.retryJoin.length > 0 || file.startJoin.length > 0 || autoConfig?.enabled === true || autoEncrypt?.tls === true
 }
 
+/** Throws if a server is to be in another partition than the default one. */
+export function refusePartitionOfServer({ partition }: FileConfig): void {
+  if (!partition || partition === defaultPartition) return
+  throw new MeshError(
+    'invalid',
+    `partition = "${partition}": this agent is a server, and servers are in the partition default, because they serve all partitions; remove the key, or make it a client: ${withToken}`,
+  )
+}
+
 /** The settings of a client. Reads no files: `withFiles` does. */
 export function joinSettings(file: FileConfig, unserved: UnservedConfig, warnings: string[]): JoinSettings {
-  const { joinToken: token, encrypt, datacenter } = file
+  const { joinToken: token, encrypt, datacenter, partition } = file
   const knowsServers = Boolean(token) || hasJoined(file.dataDir)
   if (unserved.autoConfig?.enabled && !knowsServers) {
     throw new MeshError('unsupported', `auto_config: agents do not join with a JWT; ${withToken}`)
@@ -77,6 +89,7 @@ export function joinSettings(file: FileConfig, unserved: UnservedConfig, warning
     caFiles: authorities ? [resolve(authorities)] : [],
     ...(aclToken && { aclToken }),
     ...(datacenter && { datacenter }),
+    ...(partition && { partition }),
     retryIntervalMs: Math.max(minRetryMs, file.retryIntervalMs),
     maxAttempts: file.retryMax || Infinity,
   }

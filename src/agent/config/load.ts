@@ -4,9 +4,10 @@
  */
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { decode, isObject, type DecodeIssue } from '../../lib/shape.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { withPresentAclNames } from './acl-settings.ts'
 import { withAddresses } from './address-template.ts'
-import { hasScriptChecks } from './definitions.ts'
+import { checkPartitions, hasScriptChecks } from './definitions.ts'
 import { divide, fileKey } from './divide.ts'
 import { environmentFragment } from './environment.ts'
 import { lineOfKey, parseConfigFile, readConfigPath, type ConfigFile } from './files.ts'
@@ -55,6 +56,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   }
   const settled = settle(file, unserved, dev, host)
   const { join, etcd } = settled
+  if (!join) checkPartitions(settled, defaultPartition)
   judgeDataOf(join ? 'client' : 'server', file.dataDir)
   if (!join) judgeStoreOf(etcd ? 'etcd' : 'own', file.dataDir)
   const keyless = hasClusterKey(file.dataDir) ? undefined : lackingKey(settled)
@@ -81,6 +83,7 @@ export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, ne
   }
   // Chooses no address to advertise, because the agent may run on another host.
   const settled = settle(file, unserved, false, () => [])
+  if (file.partition) checkPartitions(settled, file.partition)
   return { ...settled, warnings: [...warnings, ...settled.warnings, ...judgeRole(file, unserved, settled)] }
 }
 

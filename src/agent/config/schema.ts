@@ -67,6 +67,15 @@ export const DnsConfig = z.object({
 })
 export type DnsConfig = z.infer<typeof DnsConfig>
 
+/** In a file, a definition may name the partition of the agent. */
+const inPartition = { partition: z.string().optional() }
+const connect = ServiceDefinition.shape.connect.unwrap()
+const FileService = ServiceDefinition.extend({
+  ...inPartition,
+  connect: connect.extend({ sidecarService: connect.shape.sidecarService.unwrap().extend(inPartition).optional() }).optional(),
+})
+const FileCheck = CheckDefinition.extend(inPartition)
+
 export const FileConfig = z.object({
   datacenter: z
     .string()
@@ -134,10 +143,10 @@ export const FileConfig = z.object({
   acl: AclConfig.prefault({}),
   /** Applies to calls within this cluster that match no intention. Default: `acl.defaultPolicy`. Calls from peers are denied in any case. */
   defaultIntentionPolicy: ofServers(z.enum(['allow', 'deny']).optional()),
-  service: ServiceDefinition.optional(),
-  services: z.array(ServiceDefinition).default([]),
-  check: CheckDefinition.optional(),
-  checks: z.array(CheckDefinition).default([]),
+  service: FileService.optional(),
+  services: z.array(FileService).default([]),
+  check: FileCheck.optional(),
+  checks: z.array(FileCheck).default([]),
   configEntries: z.object({ bootstrap: ofServers(z.array(z.record(z.string(), z.unknown())).default([])) }).prefault({}),
   checkUpdateIntervalMs: duration('check_update_interval').default(300_000),
   httpConfig: z

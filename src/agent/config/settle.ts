@@ -9,7 +9,7 @@ import { aclSettings } from './acl-settings.ts'
 import { checkDefinitions } from './definitions.ts'
 import { advertisedAddress, type HostAddress } from './host-addresses.ts'
 import { defaultReconnectTimeoutMs, joinKeys, type JoinKey } from './join-keys.ts'
-import { isClient, joinSettings, namedServers, type JoinSettings, type ServerAddress } from './join-settings.ts'
+import { isClient, joinSettings, namedServers, refusePartitionOfServer, type JoinSettings, type ServerAddress } from './join-settings.ts'
 import { hasOwnData } from './own-data.ts'
 import { maxStoredBytes, splitAddresses, type FileConfig } from './schema.ts'
 import { etcdSettings, type EtcdSettings } from './store-settings.ts'
@@ -86,6 +86,7 @@ export function settle(given: FileConfig, unserved: UnservedConfig, dev: boolean
   const checks = file.checks.map(each => ({ ...each, name: each.name || each.id }))
   const warnings = [...ignored, ...checkDefinitions({ ...file, checks }), ...telemetryWarnings(file.telemetry)]
   const join = isClient(file, unserved, dev) ? joinSettings(file, unserved, warnings) : undefined
+  if (!join) refusePartitionOfServer(file)
   if (file.startJoin.length > 0) warnings.push('start_join is the former name of retry_join; rename it')
   const meta = checkMeta(file.nodeMeta)
   if (meta !== undefined) throw new MeshError('invalid', `node_meta: ${meta}`)

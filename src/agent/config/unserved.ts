@@ -210,7 +210,6 @@ const enterpriseKeys = {
   licensePollMaxTime: noted(span, enterprise),
   licenseUpdateBaseTime: noted(span, enterprise),
   licenseUpdateMaxTime: noted(span, enterprise),
-  partition: noted(text, enterprise, 'default'),
   readReplica: noted(flag, enterprise, false),
   nonVotingServer: noted(flag, enterprise, false),
   reporting: noted(block({ license: block({ enabled: flag }) }), enterprise),

@@ -8,9 +8,13 @@ import type { Freshness } from '../../mesh/freshness.ts'
 import type { Node } from '../../mesh/node.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { InstanceKind, NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { Resolver } from '../acl/resolver.ts'
+import type { Tables } from '../catalog/tables.ts'
 import type { Reading } from '../catalog/topics.ts'
-import type { ReadTables } from '../catalog/visible-tables.ts'
-import type { Found, Names } from './names.ts'
+import { VisibleTables, type ReadTables } from '../catalog/visible-tables.ts'
+import type { DnsViewer } from './dns-viewer.ts'
+import { noNames, type Found, type Names } from './names.ts'
+import { placeLabels } from './question.ts'
 import { canonicalAddress, type WholeCatalog } from './whole-catalog.ts'
 
 /** The result of executing a prepared query. */
@@ -19,7 +23,30 @@ export interface QueryResult extends Omit<NamedQuery, 'instances'> {
   nodes: readonly CheckServiceNode[]
 }
 
-export interface CatalogNamesOptions {
+/** What the names of one admin partition are read from. */
+export interface DnsPartition {
+  tables: Tables
+  resolver: Resolver
+  /** Executes a prepared query by name or id. `visibleTo` filters instances by what the token stored with the query may read. */
+  query: (nameOrId: string, visibleTo: VisibleTo) => QueryResult | undefined
+  /** How old the imported data of a peer's service may be. */
+  freshness: (peer: string, service: string) => Freshness
+}
+
+export type VisibleTo = (secretId: string) => (nodes: CheckServiceNode[]) => CheckServiceNode[]
+
+/** What the catalog says to one viewer; without a viewer, everything. */
+export function namesFor(
+  viewer: DnsViewer | undefined,
+  options: Pick<DnsPartition, 'tables' | 'query'> & Omit<CatalogNamesOptions, 'tables' | 'query' | 'partition'>,
+): CatalogNames {
+  const { tables, query, ...rest } = options
+  const visibleTo: VisibleTo = secretId => viewer?.filter(secretId) ?? (nodes => nodes)
+  const seen = viewer?.isUnrestricted !== false ? tables : new VisibleTables(tables, viewer)
+  return new CatalogNames({ ...rest, tables: seen, partition: tables.partitionName, query: nameOrId => query(nameOrId, visibleTo) })
+}
+
+interface CatalogNamesOptions {
   /** What the agent's default token may read. */
   tables: ReadTables
   whole: WholeCatalog
@@ -27,7 +54,11 @@ export interface CatalogNamesOptions {
   query: (nameOrId: string) => QueryResult | undefined
   freshness: (peer: string, service: string) => Freshness
   datacenter: string
+  /** That of the tables. */
+  partition: string
   onlyPassing: boolean
+  /** Without it, other partitions have no names. */
+  foreign?: Pick<Names, 'of'>
 }
 
 /** Usable instances of one service as of the last revision that touched its topics. */
@@ -59,12 +90,7 @@ export class CatalogNames implements Names {
       return known
     }
     const { value, topics, index } = readInstances(tables, kind, service, peer)
-    const instances: NamedInstance[] = []
-    for (const instance of value) {
-      const status = aggregateStatus(instance.checks)
-      if (status !== 'passing' && (onlyPassing || status !== 'warning')) continue
-      instances.push({ instance, weight: weightOf(instance), isPassing: status === 'passing' })
-    }
+    const instances = usableOf(value, onlyPassing)
     const usable = { value: instances, topics, index, checkedAtRevision: revision }
     // Only services with instances are cached, so that a flood of unknown names does not evict them.
     if (instances.length > 0) this.#usable.set(key, usable)
@@ -95,13 +121,14 @@ export class CatalogNames implements Names {
   }
 
   reverse(address: string): string | undefined {
-    const { tables, whole, datacenter } = this.#options
+    const { tables, whole, datacenter, partition } = this.#options
+    const place = placeLabels({ datacenter, partition, peer: '' }, partition)
     for (const owner of whole.owners(address)) {
       if ('node' in owner) {
         const node = tables.node(owner.node).value
-        if (node && canonicalAddress(node.address) === address) return `${node.node}.node.${datacenter}`
+        if (node && canonicalAddress(node.address) === address) return `${node.node}.node.${place}`
       } else if (tables.instances(owner.service).value.some(each => canonicalAddress(each.service.address) === address)) {
-        return `${owner.service}.service.${datacenter}`
+        return `${owner.service}.service.${place}`
       }
     }
     return undefined
@@ -110,6 +137,21 @@ export class CatalogNames implements Names {
   freshness(peer: string, service: string): Freshness {
     return this.#options.freshness(peer, service)
   }
+
+  of(partition: string): Names {
+    return this.#options.foreign?.of(partition) ?? noNames
+  }
+}
+
+/** Those without a critical check. */
+export function usableOf(all: readonly CheckServiceNode[], onlyPassing: boolean): NamedInstance[] {
+  const instances: NamedInstance[] = []
+  for (const instance of all) {
+    const status = aggregateStatus(instance.checks)
+    if (status !== 'passing' && (onlyPassing || status !== 'warning')) continue
+    instances.push({ instance, weight: weightOf(instance), isPassing: status === 'passing' })
+  }
+  return instances
 }
 
 export function readInstances(tables: ReadTables, kind: InstanceKind, service: string, peer: string): Reading<CheckServiceNode[]> {

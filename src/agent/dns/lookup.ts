@@ -1,5 +1,6 @@
 /** Finds what a parsed name asks for: names of other datacenters do not exist here, tags select instances, and their order is random. */
 import type { Freshness } from '../../mesh/freshness.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Found, Names } from './names.ts'
 import type { Form } from './question.ts'
@@ -7,31 +8,35 @@ import type { Form } from './question.ts'
 export interface LookupOptions {
   names: Names
   datacenter: string
+  /** That of the agent. */
+  partition: string
   random: () => number
 }
 
 export class Lookup {
   readonly #names: Names
   readonly #datacenter: string
+  readonly partition: string
   readonly #random: () => number
 
-  constructor({ names, datacenter, random }: LookupOptions) {
+  constructor({ names, datacenter, partition, random }: LookupOptions) {
     this.#names = names
     this.#datacenter = datacenter
+    this.partition = partition
     this.#random = random
   }
 
   /** Usable instances, by node name, then service id. */
   instances(form: Extract<Form, { form: InstanceKind }>): Found<readonly NamedInstance[]> {
     if (!this.#isOurs(form.datacenter)) return { value: [], topics: [] }
-    const { value, topics } = this.#names.instances(form.form, form.service, form.form === 'service' ? form.peer : '')
+    const { value, topics } = this.#namesOf(form.partition).instances(form.form, form.service, form.form === 'service' ? form.peer : '')
     const tag = form.form === 'service' ? form.tag : ''
     const tagged = tag === '' ? value : value.filter(({ instance }) => instance.service.tags.some(each => each.toLowerCase() === tag))
     return { value: tagged, topics }
   }
 
   query(form: Extract<Form, { form: 'query' }>): NamedQuery | undefined {
-    return this.#isOurs(form.datacenter) ? this.#names.query(form.query) : undefined
+    return this.#isOurs(form.datacenter) ? this.#namesOf(form.partition).query(form.query) : undefined
   }
 
   /** All in random order, picked one at a time: taking 3 of 10,000 costs 3 picks. */
@@ -46,17 +51,19 @@ export class Lookup {
   }
 
   node(form: Extract<Form, { form: 'node' }>): Found<NamedNode | undefined> {
-    return this.#isOurs(form.datacenter) ? this.#names.node(form.node, form.peer) : { value: undefined, topics: [] }
+    return this.#isOurs(form.datacenter) ? this.#namesOf(form.partition).node(form.node, form.peer) : { value: undefined, topics: [] }
   }
 
   virtualAddress(form: Extract<Form, { form: 'virtual' }>): Found<string | undefined> {
-    return this.#isOurs(form.datacenter) ? this.#names.virtualAddress(form.service, form.peer) : { value: undefined, topics: [] }
+    return this.#isOurs(form.datacenter)
+      ? this.#namesOf(form.partition).virtualAddress(form.service, form.peer)
+      : { value: undefined, topics: [] }
   }
 
   /** The name servers of the zone: nodes with a usable instance of the service `consul`. */
   *servers(): Generator<NamedNode> {
     const seen = new Set<string>()
-    for (const { instance } of this.drawn(this.#names.instances('service', 'consul', '').value)) {
+    for (const { instance } of this.drawn(this.#namesOf(defaultPartition).instances('service', 'consul', '').value)) {
       if (seen.has(instance.node.node)) continue
       seen.add(instance.node.node)
       yield instance.node
@@ -68,8 +75,12 @@ export class Lookup {
     return this.#names.reverse(address)
   }
 
-  freshness(peer: string, service: string): Freshness {
-    return this.#names.freshness(peer, service)
+  freshness(peer: string, service: string, partition: string | undefined): Freshness {
+    return this.#namesOf(partition).freshness(peer, service)
+  }
+
+  #namesOf(partition: string | undefined): Names {
+    return partition === undefined || partition === this.partition ? this.#names : this.#names.of(partition)
   }
 
   #isOurs(datacenter: string): boolean {

@@ -5,13 +5,14 @@
 import { pause } from '../../lib/abort.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { NamesCall, namesCallLimits, parseNameKey, volatileKinds } from '../../wire/dns/remote-names.ts'
-import { unrestricted } from '../acl/resolver.ts'
+import { NamesCall, namesCallLimits, parseNameKey, volatileKinds, type NameSubject } from '../../wire/dns/remote-names.ts'
 import { VisibleTables, type ReadTables } from '../catalog/visible-tables.ts'
-import type { CatalogNames } from './catalog-names.ts'
+import { namesFor, type CatalogNames } from './catalog-names.ts'
 import { DnsViewer } from './dns-viewer.ts'
-import { namesFor, type DnsServerOptions } from './server.ts'
-import { lacking, read, seesAll, WatchedNames, write } from './watched-names.ts'
+import { ForeignNames, topicsOfToken } from './foreign-names.ts'
+import { noNames, type Names } from './names.ts'
+import type { DnsServerOptions } from './server.ts'
+import { lacking, read, seesAll, WatchedNames, write, type WrittenAnswer } from './watched-names.ts'
 import { WholeCatalog } from './whole-catalog.ts'
 
 export type NameServiceOptions = Pick<DnsServerOptions, 'tables' | 'resolver' | 'query' | 'datacenter' | 'freshness' | 'partitionOf'> & {
@@ -66,7 +67,7 @@ export class NameService {
     for (const key of call.drop) {
       session.names.delete(key)
       session.changed.delete(key)
-      this.#watched.unwatch(key, session)
+      this.#unwatch(key, session)
     }
     if (call.watch) {
       const changes = await this.#changes(from.id, session, signal)
@@ -104,7 +105,7 @@ export class NameService {
     this.#sessions.delete(node)
     session.idle?.cancel()
     session.wake?.()
-    for (const key of session.names.keys()) this.#watched.unwatch(key, session)
+    for (const key of session.names.keys()) this.#unwatch(key, session)
     const { access } = session
     access.sessions.delete(session)
     if (access.sessions.size > 0) return
@@ -112,22 +113,36 @@ export class NameService {
     this.#access.delete(access.token)
   }
 
+  #unwatch(key: string, session: Session): void {
+    this.#watched.unwatch(key, session)
+    session.access.foreign.watched.unwatch(key, session)
+  }
+
   /** The present answer for a name, as a part of a NamesReply. The name is watched from now on. */
   #tell(session: Session, key: string, known: string): string {
     const subject = parseNameKey(key)
     if (!subject) throw new MeshError('bad-request', `${JSON.stringify(key)} names nothing that DNS asks for`)
-    const { access, names } = session
+    const { names } = session
     const isVolatile = volatileKinds.has(subject.kind)
     if (!isVolatile && !names.has(key) && names.size >= namesCallLimits.watched) {
       throw new MeshError('too-large', `an agent may have ${namesCallLimits.watched} names watched; it has to drop some first`)
     }
-    const whole = isVolatile ? undefined : this.#watched.watch(key, subject, session)
-    const answer = whole && seesAll(this.#options.tables, access.tables, subject) ? whole : write(read(access.names, subject).value)
+    const answer = this.#answerOf(session, key, subject)
     if (!isVolatile) names.set(key, answer.version)
     this.#told += 1
     const rest = lacking(answer, known)
     const head = JSON.stringify({ key, version: answer.version, revision: this.#told })
     return rest === '' ? head : `${head.slice(0, -1)},${rest}}`
+  }
+
+  #answerOf(session: Session, key: string, subject: NameSubject): WrittenAnswer {
+    const { access } = session
+    const isVolatile = volatileKinds.has(subject.kind)
+    if (subject.partition !== undefined) {
+      return isVolatile ? write(read(access.foreign.names, subject).value) : access.foreign.watched.watch(key, subject, session)
+    }
+    const whole = isVolatile ? undefined : this.#watched.watch(key, subject, session)
+    return whole && seesAll(this.#options.tables, access.tables, subject) ? whole : write(read(access.names, subject).value)
   }
 
   /** Waits until names of the session have changed, and returns their answers. */
@@ -175,13 +190,21 @@ class Access {
   #names: CatalogNames | undefined
   readonly token: string
   readonly sessions = new Set<Session>()
+  /** Names of other partitions are watched as this token sees them: a change that it may not see must not wake its agents. */
+  readonly foreign: { names: Names; watched: WatchedNames<Session> }
 
   constructor(options: NameServiceOptions & { whole: WholeCatalog }, token: string) {
     this.#options = options
     this.token = token
     this.#viewer = new DnsViewer(options.resolver, token)
+    const foreign = new ForeignNames({ ...options, token: () => token, onlyPassing: false, monotonicMs: () => options.clock.monotonicMs() })
+    const names = { ...noNames, of: (partition: string) => foreign.of(partition) }
+    this.foreign = {
+      names,
+      watched: new WatchedNames({ tables: options.tables, names, onChange: (key, sessions) => note(sessions, [key]) }),
+    }
     this.#subscription = options.tables.subscribe(
-      () => this.#topics(),
+      () => topicsOfToken(options.resolver, token),
       () => this.#check(),
     )
   }
@@ -203,11 +226,6 @@ class Access {
     this.#subscription.close()
   }
 
-  #topics(): readonly string[] {
-    const resolved = this.#options.resolver.resolve(this.token)
-    return resolved instanceof MeshError ? anyToken : resolved.topics
-  }
-
   /** If the token may see something else than before, its agents are told about all of their names. */
   #check(): void {
     if (this.#viewer.isCurrent(this.token)) return
@@ -216,9 +234,6 @@ class Access {
     for (const session of this.sessions) note([session], session.names.keys())
   }
 }
-
-/** What an unknown token depends on. */
-const anyToken = [...unrestricted.topics, 'acl-token']
 
 /** The answers for these names may be others now. */
 function note(sessions: Iterable<Session>, keys: Iterable<string>): void {

@@ -1,5 +1,5 @@
 /** Where the DNS server finds out what a name stands for: in the catalog on a server (`catalog-names.ts`), from a server on other hosts. */
-import type { Freshness } from '../../mesh/freshness.ts'
+import { unknownFreshness, type Freshness } from '../../mesh/freshness.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
 /** `topics` is what the value depends on; undefined if topics cannot express it, so that the value must not be cached. */
@@ -16,10 +16,23 @@ export interface Names {
   virtualAddress(service: string, peer: string): Found<string | undefined>
   /** Executes the prepared query of this name or id; undefined when there is none. */
   query(nameOrId: string): NamedQuery | undefined
-  /** `NODE.node.DC` or `SERVICE.service.DC` for an address of our own cluster; imported addresses have no reverse name. */
+  /** `NODE.node.DC` or `SERVICE.service.DC` for an address of the agent's partition, outside the default one with `PARTITION.ap.DC.dc`; imported addresses have no reverse name. */
   reverse(address: string): string | undefined
   /** How old the imported data of a peer's service may be. */
   freshness(peer: string, service: string): Freshness
+  /** The names of another partition than that of the agent. */
+  of(partition: string): Names
+}
+
+/** Of a partition that does not exist, or in which nothing may be read. */
+export const noNames: Names = {
+  instances: () => ({ value: [], topics: [] }),
+  node: () => ({ value: undefined, topics: [] }),
+  virtualAddress: () => ({ value: undefined, topics: [] }),
+  query: () => undefined,
+  reverse: () => undefined,
+  freshness: () => unknownFreshness,
+  of: () => noNames,
 }
 
 /** Thrown when a server has to be asked first. `resume` asks it and then runs `again`; it rejects if no server answers. */

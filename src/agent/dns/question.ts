@@ -3,26 +3,29 @@
  * without regard to case. The zone keeps the spelling of the question, because answers repeat it.
  */
 import { isIP } from 'node:net'
+import { defaultPartition, partitionNameProblem } from '../../mesh/partition-name.ts'
 import { rrTypes } from '../../wire/dns/records.ts'
 import { addressText } from '../../lib/address-bytes.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 
-/** Where to look a name up. An empty `datacenter` is our own; at most one of the two is set. */
+/** Where to look a name up. An empty `datacenter` is our own; at most one of it and `peer` is set. */
 export interface Locality {
   datacenter: string
   peer: string
+  /** Absent for that of the agent. */
+  partition?: string
 }
 
 export type Form =
   | ({ form: 'service'; service: string; tag: string } & Locality)
-  | { form: 'connect'; service: string; datacenter: string }
+  | ({ form: 'connect'; service: string } & Omit<Locality, 'peer'>)
   /** The ingress gateways that expose a service. */
-  | { form: 'ingress'; service: string; datacenter: string }
+  | ({ form: 'ingress'; service: string } & Omit<Locality, 'peer'>)
   | ({ form: 'virtual'; service: string } & Locality)
   | ({ form: 'node'; node: string } & Locality)
   /** A prepared query, by name or id. */
-  | { form: 'query'; query: string; datacenter: string }
+  | ({ form: 'query'; query: string } & Omit<Locality, 'peer'>)
   /** `name` is the owner of the record: lower case left of the zone. */
   | { form: 'address'; address: string; name: string }
   /** An `addr` name whose length fits no address: an empty answer without an error. */
@@ -72,26 +75,34 @@ function endsWith(labels: string[], suffix: string[]): boolean {
 }
 
 const keywords = new Set(['service', 'connect', 'virtual', 'ingress', 'node', 'query', 'addr'])
+const pairKinds = new Set(['ns', 'ap', 'dc', 'peer'])
 const unknown: Form = { form: 'unknown' }
 
-/** The form of a name inside a zone. Reads keywords from the right, so that a service may be called `node`. */
-export function parseForm(match: ZoneMatch, type: number): Form {
+/** The form of a name inside a zone. Reads keywords from the right, so that a service may be called `node`. `datacenter` is our own. */
+export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form {
   const { rest } = match
   for (let i = rest.length - 1; i >= 0; i--) {
     const label = rest[i]!
-    if (keywords.has(label)) return formOf(label, rest.slice(0, i), rest.slice(i + 1), match)
+    if (isKeyword(rest, i, datacenter)) return formOf(label, rest.slice(0, i), rest.slice(i + 1), match)
     // `_web._tcp.consul` means the service `web`, for SRV queries only.
     if (type === rrTypes.srv && label.startsWith('_')) return serviceForm(rest.slice(0, i + 1), rest.slice(i + 1))
   }
   return unknown
 }
 
-/** True for names that only have other names below them: the zone, `service.consul`, `_tcp.service.dc1.consul`, `east.peer.consul`. */
+/** A partition may be called `node`, too: `web.service.node.ap`. Not in a datacenter called `ap`, where that is the name of a node. */
+function isKeyword(labels: readonly string[], at: number, datacenter: string): boolean {
+  if (!keywords.has(labels[at]!)) return false
+  return labels[at + 1] !== 'ap' || datacenter === 'ap' || !labels.slice(0, at).some(label => keywords.has(label))
+}
+
+/** True for names that only have other names below them: the zone, `service.consul`, `_tcp.service.dc1.consul`, `east.peer.consul`, `ap.dc1.dc.consul`. */
 export function isEmptyNonTerminal({ rest }: ZoneMatch, datacenter: string): boolean {
-  const at = rest.findLastIndex(label => keywords.has(label))
+  const at = rest.findLastIndex((_, i) => isKeyword(rest, i, datacenter))
   if (at > 1 || (at === 1 && rest[0] !== '_tcp')) return false
-  if (rest.length === 1 && (rest[0] === 'dc' || rest[0] === 'peer')) return true
-  const locality = parseLocality(rest.slice(at + 1), 'datacenter')
+  // The second half of a pair. `ns.consul` is the name server in the SOA, and does not exist, as in Consul.
+  const isHalf = at === -1 && rest.length % 2 === 1 && pairKinds.has(rest[0]!) && (rest.length > 1 || rest[0] !== 'ns')
+  const locality = parseLocality(rest.slice(isHalf ? 1 : at + 1), 'datacenter')
   return locality !== undefined && (locality.datacenter === '' || locality.datacenter === nameKey(datacenter))
 }
 
@@ -104,7 +115,7 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
       const locality = parseLocality(suffix, 'datacenter')
       // Not supported for peers. Without this check a local service of that name would be returned.
       if (!locality || locality.peer !== '' || parts.length === 0) return unknown
-      return { form: keyword, service: parts.at(-1)!, datacenter: locality.datacenter }
+      return { form: keyword, service: parts.at(-1)!, ...withoutPeer(locality) }
     }
     case 'virtual': {
       const locality = parseLocality(suffix, 'peer')
@@ -119,7 +130,7 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
     case 'query': {
       const locality = parseLocality(suffix, 'datacenter')
       if (!locality || locality.peer !== '' || parts.length === 0) return unknown
-      return { form: 'query', query: queryName(parts), datacenter: locality.datacenter }
+      return { form: 'query', query: queryName(parts), ...withoutPeer(locality) }
     }
     default:
       return unknown
@@ -144,14 +155,34 @@ function serviceForm(parts: string[], suffix: string[]): Form {
   return { form: 'service', service: parts.at(-1)!, tag: parts.slice(0, -1).join('.'), ...locality }
 }
 
-/** The datacenter or peer at the end of a name. `single` says what a lone label means. */
+/** The end of a name: pairs such as `dc1.dc`, each kind once and in any order, or a lone label. `single` says what that means. */
 function parseLocality(suffix: string[], single: 'datacenter' | 'peer'): Locality | undefined {
-  const [name, kind] = suffix
-  if (name === undefined) return { datacenter: '', peer: '' }
-  if (suffix.length > 2) return undefined
-  const meaning = kind === undefined ? single : kind === 'dc' ? 'datacenter' : kind === 'peer' ? 'peer' : undefined
-  if (meaning === undefined) return undefined
-  return meaning === 'peer' ? { datacenter: '', peer: name } : { datacenter: name, peer: '' }
+  const locality: Locality = { datacenter: '', peer: '' }
+  if (suffix.length === 1) return { ...locality, [single]: suffix[0]! }
+  for (let i = 0; i < suffix.length; i += 2) {
+    const name = suffix[i]!
+    const kind = suffix[i + 1]
+    for (let before = 1; before < i; before += 2) if (suffix[before] === kind) return undefined
+    if (kind === 'dc') locality.datacenter = name
+    else if (kind === 'peer') locality.peer = name
+    else if (kind === 'ap' && partitionNameProblem(name) === undefined) locality.partition = name
+    else if (kind !== 'ns' || name !== 'default') return undefined
+  }
+  return locality.datacenter !== '' && locality.peer !== '' ? undefined : locality
+}
+
+function withoutPeer({ peer: _, ...rest }: Locality): Omit<Locality, 'peer'> {
+  return rest
+}
+
+/**
+ * The labels that say where a node or service is, for names in answers. `own` is the partition of the agent. They name the partition unless both are
+ * the default one, so that other agents resolve them, too.
+ */
+export function placeLabels({ datacenter, peer, partition }: Locality, own: string): string {
+  const named = partition ?? own
+  if (named === defaultPartition && own === defaultPartition) return peer === '' ? datacenter : `${peer}.peer`
+  return peer === '' ? `${named}.ap.${datacenter}.dc` : `${peer}.peer.${named}.ap`
 }
 
 /** 8 hex digits are an IPv4 address, 32 an IPv6 address. Labels to the right of `addr` are ignored. */

@@ -16,12 +16,12 @@ export function problemOfToken(resolver: Resolver, secretId: string): MeshError 
 }
 
 export class RefusedNames implements Names {
-  readonly #names: Pick<Names, 'query' | 'freshness'>
+  readonly #names: Pick<Names, 'query' | 'freshness' | 'of'>
   readonly #resolver: Resolver
   readonly #problem: MeshError
 
   /** `names` answers prepared queries. */
-  constructor(names: Pick<Names, 'query' | 'freshness'>, resolver: Resolver, problem: MeshError) {
+  constructor(names: Pick<Names, 'query' | 'freshness' | 'of'>, resolver: Resolver, problem: MeshError) {
     this.#names = names
     this.#resolver = resolver
     this.#problem = problem
@@ -51,6 +51,10 @@ export class RefusedNames implements Names {
 
   freshness(peer: string, service: string): Freshness {
     return this.#names.freshness(peer, service)
+  }
+
+  of(partition: string): Names {
+    return new RefusedNames(this.#names.of(partition), this.#resolver, this.#problem)
   }
 
   #refuse(): never {

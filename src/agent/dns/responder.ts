@@ -5,6 +5,7 @@
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { classIn, rcodes, rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
 import { writeRefusal, writeReply, type Reply } from '../../wire/dns/writer.ts'
@@ -32,6 +33,8 @@ export interface ResponderOptions {
   versions: Versions
   config: DnsSettings
   datacenter: string
+  /** That of the agent. Default: the default one. */
+  partition?: string
   recursors: Recursors
   logger: Logger
   clock?: Clock
@@ -42,7 +45,7 @@ export function createResponder(options: ResponderOptions): Responder {
   const { names, versions, config, datacenter, recursors, logger, clock = systemClock, random = Math.random } = options
   const { domain, altDomain, dnsConfig } = config
   const nowMs = () => clock.nowMs()
-  const lookup = new Lookup({ names, datacenter, random })
+  const lookup = new Lookup({ names, datacenter, partition: options.partition ?? defaultPartition, random })
   const zone = new Zone({ config: dnsConfig, zones: zonesOf(domain, altDomain), datacenter, lookup, nowMs })
   const createCache = () => new AnswerCache({ tables: versions, nowMs, random })
   return new Responder({ zone, config: dnsConfig, recursors, logger, createCache })

@@ -6,7 +6,8 @@ import { hash } from 'node:crypto'
 import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'
-import { readInstances, type CatalogNames } from './catalog-names.ts'
+import { readInstances } from './catalog-names.ts'
+import type { Names } from './names.ts'
 
 export interface WrittenAnswer {
   /** Digest of `text`: the same on each server. */
@@ -32,18 +33,18 @@ const maxLists = 4
 
 export class WatchedNames<Watcher> {
   readonly #tables: Tables
-  readonly #names: CatalogNames
+  readonly #names: Names
   readonly #onChange: (key: string, watchers: Iterable<Watcher>) => void
   readonly #watched = new Map<string, Watched<Watcher>>()
 
-  /** `names` shows everything. `onChange` is called when an answer is another one. */
-  constructor(options: { tables: Tables; names: CatalogNames; onChange: (key: string, watchers: Iterable<Watcher>) => void }) {
+  /** `names` shows all that any watcher may see. `onChange` is called when an answer is another one. */
+  constructor(options: { tables: Tables; names: Names; onChange: (key: string, watchers: Iterable<Watcher>) => void }) {
     this.#tables = options.tables
     this.#names = options.names
     this.#onChange = options.onChange
   }
 
-  /** The present answer without regard to permissions. The watcher is told about changes from now on. */
+  /** The present answer of `names`. The watcher is told about changes from now on. */
   watch(key: string, subject: NameSubject, watcher: Watcher): WrittenAnswer {
     const watched = this.#watched.get(key) ?? this.#add(key, subject)
     watched.watchers.add(watcher)
@@ -100,13 +101,14 @@ export function write(value: NameAnswer<NameKind>): WrittenAnswer {
 }
 
 /** Reads what a name stands for. */
-export function read(names: CatalogNames, { kind, peer, name }: NameSubject): { value: NameAnswer<NameKind>; topics: readonly string[] } {
+export function read(own: Names, { kind, peer, name, partition }: NameSubject): { value: NameAnswer<NameKind>; topics: readonly string[] } {
+  const names = partition === undefined ? own : own.of(partition)
   switch (kind) {
     case 'service':
     case 'connect':
     case 'ingress': {
       const { value, topics } = names.instances(kind, name, peer)
-      return { value: value.map(instanceOf), topics }
+      return { value: value.map(instanceOf), topics: topics ?? [] }
     }
     case 'virtual': {
       const { value, topics } = names.virtualAddress(name, peer)

@@ -5,6 +5,7 @@
 import { isIP } from 'node:net'
 import { parseDuration } from '../../lib/duration.ts'
 import { describeFreshness } from '../../mesh/freshness.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { DnsRecord, Edns, SoaRecord } from '../../wire/dns/records.ts'
 import { rcodes, rrTypes, type Rcode } from '../../wire/dns/records.ts'
 import type { InstanceKind, NamedInstance } from '../../wire/dns/remote-names.ts'
@@ -14,7 +15,7 @@ import { addressRecord, fqdn, hostOf, addressPoolOf, type AddressPool } from './
 import type { Lookup } from './lookup.ts'
 import { metaRecords } from './node-meta.ts'
 import { withAliases } from './trim.ts'
-import { isEmptyNonTerminal, matchZone, parseForm, type Form, type ZoneMatch, type Zones } from './question.ts'
+import { isEmptyNonTerminal, matchZone, parseForm, placeLabels, type Form, type ZoneMatch, type Zones } from './question.ts'
 
 export interface ZoneQuestion {
   labels: readonly string[]
@@ -113,7 +114,7 @@ export class Zone {
   }
 
   #answerForm(question: ZoneQuestion, match: ZoneMatch, following: FollowLimits): ZoneAnswer {
-    const form = parseForm(match, question.type)
+    const form = parseForm(match, question.type, this.#datacenter)
     switch (form.form) {
       case 'service':
       case 'connect':
@@ -167,6 +168,7 @@ export class Zone {
       match,
       datacenter: this.#datacenter,
       peer: form.form === 'service' ? form.peer : '',
+      partition: form.partition,
       ttl: this.#serviceTtl(form.service),
       ...following,
       out: empty(topics),
@@ -195,6 +197,7 @@ export class Zone {
       match,
       datacenter: found.datacenter,
       peer: found.peerName,
+      partition: form.partition,
       ttl: own === undefined ? this.#serviceTtl(found.service.toLowerCase()) : seconds(own),
       ...following,
       out: { ...empty(undefined), scoped: true },
@@ -212,8 +215,8 @@ export class Zone {
   }
 
   /** isthmus only: a TXT query for an imported service also returns the age of its data, as the first record. Never cached: its TTL is 0. */
-  #addFreshness(service: string, { question, peer, out }: ServiceContext): void {
-    const text = `isthmus-freshness=${describeFreshness(this.#lookup.freshness(peer, service))}`
+  #addFreshness(service: string, { question, peer, partition, out }: ServiceContext): void {
+    const text = `isthmus-freshness=${describeFreshness(this.#lookup.freshness(peer, service, partition))}`
     out.answer.unshift({ type: 'TXT', name: question.name, ttl: 0, text })
     out.topics = undefined
   }
@@ -272,15 +275,15 @@ export class Zone {
     return `${addressBytes(host).toString('hex')}.addr.${place}${match.domain}`
   }
 
-  #nodeName(node: string, { match, peer, datacenter }: ServiceContext): string {
-    return `${node}.node.${peer === '' ? datacenter : `${peer}.peer`}.${match.domain}`
+  #nodeName(node: string, context: ServiceContext): string {
+    return `${node}.node.${placeLabels(context, this.#lookup.partition)}.${context.match.domain}`
   }
 
   /** Resolves an instance address that is a name: at once inside our zones, through `chase` outside of them. */
   #follow(
     host: string,
     into: Chase['into'],
-    { question, depth, budget, ttl: maxTtl, out }: Omit<ServiceContext, 'match' | 'datacenter' | 'peer'>,
+    { question, depth, budget, ttl: maxTtl, out }: Omit<ServiceContext, 'match' | 'datacenter' | 'peer' | 'partition'>,
   ): void {
     // The reply now also depends on topics of that name, which are not tracked.
     out.topics = undefined
@@ -328,9 +331,10 @@ export class Zone {
   #nameServers(domain: string): { ns: DnsRecord[]; glue: DnsRecord[] } {
     const ns: DnsRecord[] = []
     const glue: DnsRecord[] = []
+    const place = placeLabels({ datacenter: this.#datacenter, peer: '', partition: defaultPartition }, this.#lookup.partition)
     for (const node of this.#lookup.servers()) {
       if (!/^[A-Za-z0-9-]{1,63}$/.test(node.node)) continue
-      const target = `${node.node}.node.${this.#datacenter}.${domain}`.toLowerCase()
+      const target = `${node.node}.node.${place}.${domain}`.toLowerCase()
       ns.push({ type: 'NS', name: domain, ttl: this.#nodeTtl, target })
       const address = addressRecord(target, node.address, this.#nodeTtl)
       if (address) glue.push(address)
@@ -374,6 +378,8 @@ interface ServiceContext extends FollowLimits {
   /** Datacenter of the instances; not used for a peer's. */
   datacenter: string
   peer: string
+  /** Undefined for that of the agent. */
+  partition: string | undefined
   ttl: number
   out: ZoneAnswer
 }

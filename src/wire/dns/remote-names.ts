@@ -20,20 +20,22 @@ export interface NameSubject {
   /** Empty for the local cluster. */
   peer: string
   name: string
+  /** Absent for that of the agent. */
+  partition?: string | undefined
 }
 
-/** `KIND/PEER/NAME`; the name may contain slashes. */
-export function nameKeyOf({ kind, peer, name }: NameSubject): string {
-  return `${kind}/${peer === '' ? '' : encodeURIComponent(peer)}/${name}`
+/** `[@PARTITION/]KIND/PEER/NAME`; the name may contain slashes. */
+export function nameKeyOf({ kind, peer, name }: Omit<NameSubject, 'partition'>, partition?: string): string {
+  return `${partition === undefined ? '' : `@${partition}/`}${kind}/${peer === '' ? '' : encodeURIComponent(peer)}/${name}`
 }
 
 /** Undefined if the text is not a key. */
 export function parseNameKey(key: string): NameSubject | undefined {
-  const [, kind, peer, name] = /^([a-z-]+)\/([^/]*)\/(.*)$/s.exec(key) ?? []
+  const [, partition, kind, peer, name] = /^(?:@([a-z0-9-]{1,63})\/)?([a-z-]+)\/([^/]*)\/(.*)$/s.exec(key) ?? []
   const known = nameKinds.find(each => each === kind)
   if (known === undefined) return undefined
   try {
-    return { kind: known, peer: decodeURIComponent(peer!), name: name! }
+    return { kind: known, peer: decodeURIComponent(peer!), name: name!, ...(partition !== undefined && { partition }) }
   } catch {
     return undefined // a malformed escape sequence
   }

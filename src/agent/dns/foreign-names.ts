@@ -1,0 +1,149 @@
+/**
+ * What names of other admin partitions stand for, to one token: what it may read there, and the services that are exported to the partition of the
+ * agent. A partition that does not exist answers like one in which the token may read nothing.
+ */
+import { LRUCache } from 'lru-cache'
+import { MeshError } from '../../lib/errors.ts'
+import { allowsImported } from '../../mesh/acl/authorizer.ts'
+import { unknownFreshness } from '../../mesh/freshness.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import type { InstanceKind, NamedInstance } from '../../wire/dns/remote-names.ts'
+import { unrestricted, type Resolver } from '../acl/resolver.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { foreignTopic, partitionsTopic } from '../catalog/topics.ts'
+import { namesFor, readInstances, usableOf, type CatalogNames, type DnsPartition } from './catalog-names.ts'
+import { DnsViewer } from './dns-viewer.ts'
+import { noNames, type Found, type Names } from './names.ts'
+import { WholeCatalog } from './whole-catalog.ts'
+
+/** With the tables and the resolver of the agent's partition. */
+export interface ForeignNamesOptions extends Pick<DnsPartition, 'tables' | 'resolver'> {
+  partitionOf?: ((name: string) => DnsPartition | undefined) | undefined
+  token: () => string
+  datacenter: string
+  onlyPassing: boolean
+  monotonicMs: () => number
+}
+
+/** A partition as the token may see it. */
+interface View {
+  partition: DnsPartition
+  viewer: DnsViewer
+  names: CatalogNames
+}
+
+const maxViews = 64
+const nothing: Found<never[]> = { value: [], topics: [] }
+
+export class ForeignNames {
+  readonly #options: ForeignNamesOptions
+  readonly #views = new LRUCache<string, View>({ max: maxViews })
+
+  constructor(options: ForeignNamesOptions) {
+    this.#options = options
+  }
+
+  /** For one question: a later one may find other permissions. The topics are those of the agent's partition. */
+  of(partition: string): Names {
+    const view = this.#viewOf(partition)
+    const there = view?.names ?? noNames
+    return {
+      // No virtual addresses: each partition gives out the same ones, so one of another partition would lead to the wrong service.
+      ...noNames,
+      instances: (kind, service, peer) => {
+        const imported = peer === '' && kind !== 'ingress' ? this.#imported(partition, kind, service) : nothing
+        // While ACLs only report, an export must not be noted as a denial.
+        const isAnswered = imported.value.length > 0 && view?.viewer.overlooks
+        const own = isAnswered ? nothing : there.instances(kind, service, peer)
+        const { value, topics } = this.#found(partition, view, own)
+        const best = imported.value.length > value.length ? imported.value : value
+        return { value: best, topics: topics && imported.topics && [...topics, ...imported.topics] }
+      },
+      node: (node, peer) => this.#found(partition, view, there.node(node, peer)),
+      query: nameOrId => {
+        const found = there.query(nameOrId)
+        return found && found.instances.length > 0 ? found : undefined
+      },
+      freshness: (peer, service) =>
+        there.instances('service', service, peer).value.length > 0 ? there.freshness(peer, service) : unknownFreshness,
+    }
+  }
+
+  /** The instances of a service if it is exported to the agent's partition, and the token may read imported services. */
+  #imported(partition: string, kind: InstanceKind, service: string): Found<NamedInstance[]> {
+    const { tables, resolver, token, onlyPassing } = this.#options
+    const foreign = tables.foreign(partition)
+    const exported = foreign.exports(service)
+    const resolved = resolver.mode === 'enforce' ? resolver.resolve(token()) : unrestricted
+    const topics = [...exported.topics, ...topicsOfToken(resolver, token())]
+    const mayRead =
+      !(resolved instanceof MeshError) && allowsImported(resolved.authorizer, 'service') && allowsImported(resolved.authorizer, 'node')
+    if (!exported.value || !mayRead) return { value: [], topics }
+    const found = foreign.read(there => readInstances(there, kind, service, ''))
+    return { value: usableOf(found.value, onlyPassing).map(withoutNode), topics: [...topics, ...found.topics] }
+  }
+
+  /** Adds what the answer depends on besides: whether the partition exists, and what the token may do there. */
+  #found<T>(partition: string, view: View | undefined, { value, topics }: Found<T>): Found<T> {
+    if (!topics) return { value, topics }
+    const ofToken = view ? topicsOfToken(view.partition.resolver, this.#options.token()) : []
+    const there = [...topics, ...ofToken].map(topic => foreignTopic(partition, topic))
+    return { value, topics: [...there, foreignTopic(defaultPartition, partitionsTopic)] }
+  }
+
+  #viewOf(name: string): View | undefined {
+    const { partitionOf, token, datacenter, onlyPassing, monotonicMs } = this.#options
+    const partition = partitionOf?.(name)
+    if (!partition) return void this.#views.delete(name)
+    const known = this.#views.get(name)
+    if (known?.partition.tables === partition.tables && known.viewer.isCurrent(token())) return known
+    const viewer = new DnsViewer(withoutDenials(partition.resolver), token())
+    // The token that is stored with a query lends its rights to its own partition only.
+    const query: DnsPartition['query'] = nameOrId =>
+      partition.query(nameOrId, secretId => nodes => viewer.filter('')(viewer.filter(secretId)(nodes)))
+    const { tables, freshness } = partition
+    const names = namesFor(viewer, { tables, freshness, query, whole: wholeOf(tables, monotonicMs), datacenter, onlyPassing })
+    const view = { partition, viewer, names }
+    this.#views.set(name, view)
+    return view
+  }
+}
+
+/** What the permissions of a token depend on. One that is unknown may be created, in this partition or in the default one. */
+export function topicsOfToken(resolver: Resolver, secretId: string): readonly string[] {
+  const resolved = resolver.resolve(secretId)
+  return resolved instanceof MeshError ? anyToken : resolved.topics
+}
+
+const anyToken = [...unrestricted.topics, 'acl-token', foreignTopic(defaultPartition, 'acl-token')]
+
+/** The report of a partition would show the tokens of others. In the mode `report` it has to: their lookups would fail once ACLs are enforced. */
+function withoutDenials(resolver: Resolver): Resolver {
+  return {
+    get mode() {
+      return resolver.mode
+    },
+    get deniesByDefault() {
+      return resolver.deniesByDefault
+    },
+    resolve: secretId => resolver.resolve(secretId),
+    noteDenied(asking, permissions, isDenied) {
+      if (!isDenied) resolver.noteDenied(asking, permissions, isDenied)
+    },
+  }
+}
+
+/** An export does not open the node, whose name would not resolve. With an address of its own, an instance gets an `addr` name in SRV records. */
+function withoutNode({ instance: { node, service }, ...rest }: NamedInstance): NamedInstance {
+  const { port, tags } = service
+  const address = service.address || node.address
+  return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags } } }
+}
+
+const wholeCatalogs = new WeakMap<Tables, WholeCatalog>()
+
+function wholeOf(tables: Tables, monotonicMs: () => number): WholeCatalog {
+  const whole = wholeCatalogs.get(tables) ?? new WholeCatalog(tables, monotonicMs)
+  wholeCatalogs.set(tables, whole)
+  return whole
+}

@@ -206,7 +206,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     defaultToken,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
-  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, defaultToken, clock }), each => each.close())
+  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }), each => each.close())
   const reads = closing.keep(
     new ReadCache({
       link: connection,
@@ -223,6 +223,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     new ProxySnapshots({
       link: connection,
       node: nodeName,
+      partition,
       kept,
       corrections: new OwnHost(tables, nodeName),
       localAgent,

@@ -8,6 +8,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { isGranted, refusalOf, type Permission } from '../../mesh/acl/permission.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { internalApi, proxyNode } from '../../wire/internal-api.ts'
 import { heldSnapshotHeader } from '../../wire/snapshot-digest.ts'
@@ -23,6 +24,8 @@ export interface ProxySnapshotsOptions {
   link: ServerLink
   /** The name of this host's node. */
   node: string
+  /** That of the node. Default: the default one. */
+  partition?: string
   kept: KeptSnapshots
   corrections: Corrections
   localAgent: Pick<LocalAgent, 'services' | 'runChecksNow'>
@@ -106,6 +109,9 @@ export class ProxySnapshots {
     const [path, query] = url.split('?') as [string, string | undefined]
     const parameters = new URLSearchParams(query)
     if (method !== 'GET' || !path.startsWith(prefix) || headers.authorization !== undefined || parameters.has('token')) return undefined
+    // The proxies of this host are in its partition. A server answers for others.
+    const named = parameters.get('partition') || headers['x-consul-partition']?.toString()
+    if (otherPartition(named, this.#options.partition ?? defaultPartition) !== undefined) return undefined
     try {
       const token = headers['x-consul-token'] ?? this.#options.defaultToken()
       const proxyId = decodeURIComponent(path.slice(prefix.length))

@@ -13,6 +13,7 @@ import {
 import type { Duplex } from 'node:stream'
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { proxyNode } from '../../wire/internal-api.ts'
 import { endAnswer } from '../../lib/whole-request.ts'
 import type { ServerLink } from './server-link.ts'
@@ -21,6 +22,8 @@ export interface RelayOptions {
   link: ServerLink
   /** The name of this host's node, whose proxies ask for their snapshots. */
   node: string
+  /** That of the node. Default: the default one. */
+  partition?: string
   /** Empty if the agent has none. */
   defaultToken: () => string
   /** Default: `maxUnderWay`. */
@@ -156,7 +159,10 @@ export class Relay {
 
   /** A request of this agent itself. The caller ends it. */
   request(path: string, headers: Record<string, string>): ClientRequest {
-    return sendRequest({ agent: this.#tunnels, path, headers: { host: 'localhost', ...headers } })
+    const { partition = defaultPartition } = this.#options
+    // Otherwise the token of a proxy would choose the partition.
+    const own = partition === defaultPartition ? undefined : { 'x-consul-partition': partition }
+    return sendRequest({ agent: this.#tunnels, path, headers: { host: 'localhost', ...own, ...headers } })
   }
 
   /** A server has proxies of many nodes. */

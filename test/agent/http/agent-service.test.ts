@@ -32,7 +32,7 @@ t.test('the agent form of a recorded sidecar is the recorded answer', async t =>
   const { ContentHash, Datacenter, ...wire } = file.response.json
   const decoded = decode(NodeService, wire)
   if (!decoded.ok) throw new Error(JSON.stringify(decoded.issues))
-  const encoded = encodeAgentServiceWithHash(decoded.value, String(Datacenter))
+  const encoded = encodeAgentServiceWithHash(decoded.value, { datacenter: String(Datacenter), partition: 'default' })
   t.strictSame(encoded, { wire: file.response.json, hash: ContentHash })
 })
 

@@ -4,6 +4,7 @@ import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import { CheckDefinition, type CheckStatus, HealthCheck } from '../../../mesh/check.ts'
+import { partitionMember } from './agent-service.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { empty, json, type Reply } from '../reply.ts'
@@ -22,7 +23,11 @@ function checks(call: Call): Reply {
     serviceName === '' ? call.caller.may('node', 'read', nodeName) : call.caller.may('service', 'read', serviceName),
   )
   const selected = applyFilter(call.query, HealthCheck, readable)
-  return json(Object.fromEntries(selected.map(check => [check.checkId, encode(HealthCheck, check)])))
+  return json(
+    Object.fromEntries(
+      selected.map(check => [check.checkId, { ...(encode(HealthCheck, check) as object), ...partitionMember(call.agent.config) }]),
+    ),
+  )
 }
 
 async function register(call: Call): Promise<Reply> {

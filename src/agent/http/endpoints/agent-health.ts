@@ -5,7 +5,7 @@ import { encode } from '../../../lib/shape.ts'
 import { aggregateStatus, HealthCheck } from '../../../mesh/check.ts'
 import type { NodeService } from '../../../mesh/service.ts'
 import { agentChecks } from './agent-checks.ts'
-import { encodeAgentService } from './agent-service.ts'
+import { encodeAgentService, partitionMember } from './agent-service.ts'
 import { bytes, json, type Reply } from '../reply.ts'
 import type { Call, Route } from '../route.ts'
 import { named, permission } from '../needs.ts'
@@ -25,14 +25,14 @@ function healthOf(call: Call, service: NodeService): ServiceHealth {
   const status = aggregateStatus(checks)
   const wire = {
     AggregatedStatus: status,
-    Service: encodeAgentService(service, call.agent.config.datacenter),
-    Checks: checks.map(encodeFully),
+    Service: encodeAgentService(service, call.agent.config),
+    Checks: checks.map(check => ({ ...encodeFully(check), ...partitionMember(call.agent.config) })),
   }
   return { status, wire }
 }
 
 /** A check as this endpoint returns it: without type, interval and timeout, but with all members of the definition. */
-function encodeFully(check: HealthCheck): unknown {
+function encodeFully(check: HealthCheck): object {
   const { Interval: _interval, Timeout: _timeout, ...wire } = encode(HealthCheck, check) as Record<string, unknown>
   const { CreateIndex, ModifyIndex, ...rest } = wire
   const definition = {

@@ -7,6 +7,7 @@ import { statfsSync } from 'node:fs'
 import { splitHostPort } from '../../../lib/address.ts'
 import { multiError, MeshError } from '../../../lib/errors.ts'
 import { isAtLeast, logLevel, logText, parseLogLine } from '../../../lib/log.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { badRequest } from '../errors.ts'
 import { httpLimits } from '../limits.ts'
 import { empty, json, noteHeader, type Reply } from '../reply.ts'
@@ -48,13 +49,13 @@ function join(call: Call): Reply {
 
 /** Removes a lost node with its services and checks. Does nothing for this agent's own node; refuses external nodes. */
 async function forceLeave(call: Call): Promise<Reply> {
-  const { nodeName, datacenter } = call.agent.config
+  const { nodeName, datacenter, partition } = call.agent.config
   if (call.rest === '') throw badRequest('Missing node name')
   const suffix = `.${datacenter}`
   const name = call.rest.endsWith(suffix) ? call.rest.slice(0, -suffix.length) : call.rest
-  // A former server may have had this name.
-  if ((await call.agent.roster.forceLeave(name, call.query.has('prune'))) || name === nodeName) return empty()
-  if (await call.agent.localAgent.removeNode(name)) return empty()
+  if (await call.agent.roster.forceLeave(name, call.query.has('prune'))) return empty()
+  // This server, or a former one. They are nodes of the default partition.
+  if (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name)))) return empty()
   const isExternal = call.agent.tables.node(name).value !== undefined
   const help = isExternal ? '; it is an external node: remove it with PUT /v1/catalog/deregister' : ''
   throw new MeshError('invalid', `agent: No node found with name '${call.rest}'${help}`)

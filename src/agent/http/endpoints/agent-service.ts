@@ -3,12 +3,21 @@
  * the structural hash that Consul uses; the tests have recorded values.
  */
 import { encode } from '../../../lib/shape.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { isTypical, NodeService } from '../../../mesh/service.ts'
+import type { AgentFacts } from '../parts.ts'
 
 type Json = Record<string, unknown>
 
+type Place = Pick<AgentFacts, 'datacenter' | 'partition'>
+
+/** The member by which answers of an agent name its partition; nothing for the default one. */
+export function partitionMember({ partition }: Pick<Place, 'partition'>): { Partition?: string } {
+  return partition === defaultPartition ? {} : { Partition: partition }
+}
+
 /** Without ContentHash, as in lists. */
-export function encodeAgentService(service: NodeService, datacenter: string): Json {
+export function encodeAgentService(service: NodeService, place: Place): Json {
   const wire = encode(NodeService, service) as Json
   const proxied = !isTypical(service.kind)
   const connect = wire['Connect'] as Json
@@ -27,16 +36,18 @@ export function encodeAgentService(service: NodeService, datacenter: string): Js
     ...(proxied ? { Proxy: agentProxy(wire['Proxy'] as Json) } : {}),
     ...(Object.keys(connect).length > 0 ? { Connect: connect } : {}),
     ...(service.peerName ? { PeerName: service.peerName } : {}),
-    Datacenter: datacenter,
+    ...partitionMember(place),
+    Datacenter: place.datacenter,
     ...(service.locality ? { Locality: { Region: '', Zone: '', ...(wire['Locality'] as Json) } } : {}),
   }
 }
 
 /** With ContentHash between its neighbours, as for a single service. */
-export function encodeAgentServiceWithHash(service: NodeService, datacenter: string): { wire: Json; hash: string } {
-  const { Proxy, Connect, PeerName, Datacenter, Locality, ...rest } = encodeAgentService(service, datacenter)
+export function encodeAgentServiceWithHash(service: NodeService, place: Place): { wire: Json; hash: string } {
+  const { Proxy, Connect, PeerName, Partition, Datacenter, Locality, ...rest } = encodeAgentService(service, place)
   const hash = contentHash({ ...rest, Proxy, Connect, PeerName })
-  return { wire: JSON.parse(JSON.stringify({ ...rest, ContentHash: hash, Proxy, Connect, PeerName, Datacenter, Locality })) as Json, hash }
+  const wire = { ...rest, ContentHash: hash, Proxy, Connect, PeerName, Partition, Datacenter, Locality }
+  return { wire: JSON.parse(JSON.stringify(wire)) as Json, hash }
 }
 
 /** Differs from the catalog's form: no unset mode, no Envoy extensions, and `ParsedFromCheck` on each exposed path. */

@@ -18,7 +18,7 @@ function services(call: Call): Reply {
   const { localAgent, config } = call.agent
   const readable = call.caller.only([...localAgent.services().values()], each => call.caller.may('service', 'read', each.service))
   const selected = applyFilter(call.query, NodeService, readable)
-  return json(Object.fromEntries(selected.map(service => [service.id, encodeAgentService(service, config.datacenter)])))
+  return json(Object.fromEntries(selected.map(service => [service.id, encodeAgentService(service, config)])))
 }
 
 /** With `?hash=`, waits until the ContentHash differs from it. */
@@ -29,7 +29,7 @@ async function service(call: Call): Promise<Reply> {
   const read = (): Reading<ReturnType<typeof encodeAgentServiceWithHash> | undefined> => {
     const found = localAgent.service(call.rest)
     if (found) call.caller.demand('service', 'read', found.service)
-    return { ...tables.nodeServices(config.nodeName), value: found && encodeAgentServiceWithHash(found, config.datacenter) }
+    return { ...tables.nodeServices(config.nodeName), value: found && encodeAgentServiceWithHash(found, config) }
   }
   const changed = (reading: ReturnType<typeof read>) => hash === '' || reading.value?.hash !== hash
   const reading = await blockUntil(call, read, changed, waitMs)

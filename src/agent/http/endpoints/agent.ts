@@ -1,6 +1,7 @@
 /** /v1/agent: information about this agent. Responses contain no secrets. */
 import { arch, cpus, platform } from 'node:os'
 import { badRequest } from '../errors.ts'
+import { partitionMember } from './agent-service.ts'
 import { clientMember, Member, members, ownMember } from './members.ts'
 import { metrics, metricsStream } from './metrics.ts'
 import { consulVersion } from '../parts.ts'
@@ -28,6 +29,7 @@ function self(call: Call): Reply {
       PrimaryDatacenter: config.datacenter,
       NodeName: config.nodeName,
       NodeID: config.nodeId,
+      ...partitionMember(config),
       Revision: '',
       Server: isServer,
       Version: consulVersion,

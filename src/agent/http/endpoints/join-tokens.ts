@@ -6,6 +6,7 @@ import { permission } from '../needs.ts'
 import { empty, json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
+import { partitionMember } from './agent-service.ts'
 
 const CreateRequest = z.object({
   ttlMs: duration('TTL').optional(),
@@ -18,11 +19,11 @@ async function create(call: Call): Promise<Reply> {
   const { nodes } = call.agent
   await nodes.open()
   const { text, token } = await nodes.joinTokens.create(request)
-  return json({ JoinToken: text, ...shown(token) })
+  return json({ JoinToken: text, ...shown(token, call) })
 }
 
 async function list(call: Call): Promise<Reply> {
-  return json((await call.agent.nodes.joinTokens.list()).map(shown))
+  return json((await call.agent.nodes.joinTokens.list()).map(token => shown(token, call)))
 }
 
 async function revoke(call: Call): Promise<Reply> {
@@ -30,9 +31,17 @@ async function revoke(call: Call): Promise<Reply> {
   return empty()
 }
 
-function shown({ id, node, uses, used, createdAt, expiresAt }: JoinToken): object {
+function shown({ id, node, uses, used, createdAt, expiresAt }: JoinToken, { agent }: Call): object {
   const date = (ms: number) => new Date(ms).toISOString()
-  return { ID: id, Node: node, Uses: uses, Used: used, CreateTime: date(createdAt), ExpirationTime: date(expiresAt) }
+  return {
+    ID: id,
+    Node: node,
+    Uses: uses,
+    Used: used,
+    CreateTime: date(createdAt),
+    ExpirationTime: date(expiresAt),
+    ...partitionMember(agent.config),
+  }
 }
 
 /** Otherwise one who has taken over a node could let more agents join, and keep them when that node is removed. */

@@ -2,9 +2,10 @@
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
-import { consulVersion } from '../parts.ts'
+import { consulVersion, type AgentFacts } from '../parts.ts'
 import { json, type Reply } from '../reply.ts'
 import type { Call } from '../route.ts'
 import { portOf, serverPort } from './status.ts'
@@ -89,17 +90,25 @@ function serverMember(
 }
 
 export function clientMember({ agent }: Call): Member {
-  const { nodeId: id, nodeName: name, advertiseAddr: address, datacenter } = agent.config
-  return joinedMember({ id, name, address, state: 'alive' }, datacenter)
+  const { nodeId: id, nodeName: name, advertiseAddr: address } = agent.config
+  return joinedMember({ id, name, address, state: 'alive' }, agent.config)
 }
 
 /** A node whose agent joined the cluster. It listens on no port for others. */
-function joinedMember({ id, name, address, state }: JoinedMember, datacenter: string): Member {
+function joinedMember({ id, name, address, state }: JoinedMember, { datacenter, partition }: AgentFacts): Member {
   return {
     name,
     addr: address,
     port: 0,
-    tags: { build: `${consulVersion}:`, dc: datacenter, id, role: 'node', segment: '', ...versions },
+    tags: {
+      ...(partition !== defaultPartition && { ap: partition }),
+      build: `${consulVersion}:`,
+      dc: datacenter,
+      id,
+      role: 'node',
+      segment: '',
+      ...versions,
+    },
     status: memberStatus[state],
     ...protocol,
   }
@@ -113,10 +122,11 @@ export function members(call: Call): Reply {
   const { roster, config } = call.agent
   const others = roster.list().filter(each => !wan || each.isServer)
   const all = [
-    { node: config.nodeName, member: ownMember(call, wan) },
+    // Servers are nodes of the default partition.
+    ...(config.partition === defaultPartition ? [{ node: config.nodeName, member: ownMember(call, wan) }] : []),
     ...others.map(each => ({
       node: each.name,
-      member: each.isServer ? otherServer(call, each, wan) : joinedMember(each, config.datacenter),
+      member: each.isServer ? otherServer(call, each, wan) : joinedMember(each, config),
     })),
   ]
   const visible = call.caller.only(all, ({ node }) => call.caller.may('node', 'read', node)).map(({ member }) => member)

@@ -1,6 +1,6 @@
 /**
  * Wires the control plane: creates each part once, in the order of their dependencies, and closes them in reverse order. No other file
- * of the agent creates parts.
+ * of the agent creates parts, but partition-parts.ts for the admin partitions beside the default one.
  */
 import { resolve as resolvePath } from 'node:path'
 import { hostPort } from '../lib/address.ts'
@@ -25,7 +25,7 @@ import { judgeConsulData } from './config/consul-data.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { watchConfigFiles } from './config/watch-files.ts'
-import { startDnsServer, type DnsServerOptions, type VisibleTo } from './dns/server.ts'
+import { startDnsServer, type DnsPartition, type DnsServerOptions, type VisibleTo } from './dns/server.ts'
 import { startGrpcServer, type GrpcServer } from './grpc/server.ts'
 import { clusterHealth } from './http/endpoints/autopilot.ts'
 import { Coordinates } from './http/endpoints/coordinate.ts'
@@ -57,6 +57,12 @@ import { meshMetrics } from './traffic/metrics.ts'
 import { leftNodes } from './traffic/left-sidecars.ts'
 import { Traffic } from './traffic/traffic.ts'
 import { WriteFailures } from './traffic/write-failures.ts'
+import { firstAclRecords } from './acl/partition-access.ts'
+import { partitionsFormat } from './catalog/open-store.ts'
+import { PartitionRecords } from './catalog/partition-records.ts'
+import { wirePartition } from './partition-parts.ts'
+import { Partitions } from './partitions.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 
 export interface AgentOptions {
   logger?: Logger
@@ -231,7 +237,7 @@ function warnOf(config: AgentConfig, logger: Logger): void {
 export interface WiredAgent {
   parts: ServerParts
   /** What DNS needs besides the catalog. */
-  names: Pick<DnsServerOptions, 'freshness' | 'query'>
+  names: Pick<DnsServerOptions, 'freshness' | 'query' | 'partitionOf'>
   store: Store
   peerings: Peerings
   peerPort: GrpcServer | undefined
@@ -263,7 +269,19 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const metrics = closing.keep(createRegistry('agent'), each => each.clear())
     const { promise: left, resolve: leave } = resolvable()
     const opened = await openData(config, { ...options, clock, onOutdated: leave }, closing)
-    const { aclRecords, members, upkeep, importing, localNode, elected, showOwn, formatChange, ...data } = opened
+    const {
+      aclRecords,
+      members,
+      upkeep,
+      importing,
+      localNode,
+      elected,
+      showOwn,
+      formatChange,
+      shared: sightings,
+      recordsOf,
+      ...data
+    } = opened
     const { store, tables, catalog, sessions, servers } = data
     const writes = new WriteFailures(clock)
     store.onWrite = storeMetrics(metrics, writes)
@@ -320,7 +338,11 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const files = new ConfiguredServices(localAgent)
     await files.apply(config)
     const peers = config.peering.enabled && config.connect.enabled
+    const olderServers = () => servers.list().value.flatMap(({ node: name, dataFormat }) => (dataFormat < partitionsFormat ? name : []))
+    const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), olderServers, clock })
+    const partitions = new Partitions({ records, tables, clock, logger })
     const duties = [
+      partitions,
       { start: () => importing.collectImported(), stop: () => {} },
       { start: () => sessions.start(), stop: () => sessions.close() },
       new StoreHealth({ members: () => servers.storeMembers(), clock, logger }),
@@ -331,6 +353,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const leading = closing.keep(new LeaderDuties({ upkeep: elected, duties, reached, clock, logger }), each => each.close())
     await leading.begin()
 
+    const isTemporary = dataPlace(config) === undefined
     const snapshots = new Snapshots({
       tables,
       ca,
@@ -338,7 +361,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       datacenter,
       defaultAction: () => acl.defaultIntention(),
       reportsDefaultCalls: () => acl.isReporting(),
-      isTemporary: dataPlace(config) === undefined,
+      isTemporary,
       clock,
       logger,
     })
@@ -365,6 +388,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
           } else {
             await sessions.start()
             if (peers) await peerings.restart()
+            await partitions.restart()
           }
           await nodes.openIfNeeded()
         }
@@ -395,6 +419,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       freshness: (peer: string, service: string) => peerings.freshness(peer, service),
       query: (nameOrId: string, visibleTo: VisibleTo) =>
         data.queries.answer(nameOrId, visibleTo(data.queries.resolve(nameOrId)?.token ?? '')),
+      partitionOf: (name: string): DnsPartition | undefined =>
+        name === defaultPartition ? { ...names, tables, resolver: acl.resolver } : partitions.wired(name)?.names,
     }
     const others = servers.isAlone
       ? undefined
@@ -419,7 +445,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       clock,
       logger,
     }
-    const { nodes, roster, serverNodes } = openNodeAccess(config, { ...access, traffic, autopilot: data.autopilot }, closing)
+    const { nodes, roster, serverNodes, ofPartition } = openNodeAccess(config, { ...access, traffic, autopilot: data.autopilot }, closing)
     await showOwn({ grpcTlsPort: grpcTlsPort ?? 0 })
     await serverNodes?.start()
     if (others) {
@@ -432,8 +458,23 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     }
     const mesh = { ca, peerings, snapshots, traffic }
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
-    const parts = { config: facts, nodes, roster, ...data, localAgent, ...memory, backup, ...mesh, ...serving, others, centralConfig }
-    meshMetrics(metrics, { tables, peerings, clock })
+    const parts = {
+      config: facts,
+      nodes,
+      roster,
+      ...data,
+      localAgent,
+      ...memory,
+      backup,
+      ...mesh,
+      ...serving,
+      others,
+      centralConfig,
+      partitions,
+    }
+    const cluster = { config, parts, store, upkeep, shared: sightings, recordsOf, ofPartition, writes, health, isTemporary, clock, logger }
+    closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
+    meshMetrics(metrics, { tables, peerings, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {

@@ -68,7 +68,14 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     (election = new ElectionTable(topics)),
     autopilotTable,
   ]
-  const tables = closing.keep(await Tables.open(store, ownTables), each => each.close())
+  const privateTables = new WeakMap<Tables, { records: AclTables; members: MemberTable }>()
+  const ofOthers = (topics: Topics, ofPartition: Tables) => {
+    const records = new AclTables(topics, { partition: ofPartition.partitionName, cluster: aclRecords })
+    const own = { records, members: new MemberTable(topics) }
+    privateTables.set(ofPartition, own)
+    return [...records.all(), own.members]
+  }
+  const tables = closing.keep(await Tables.open(store, ownTables, ofOthers), each => each.close())
   if (etcd) refuseOtherCluster(tables, serverTable, datacenter, etcd.prefix)
   const localNode = await openLocalNode(store, tables, config, !isAlone)
   if (isAlone) checkDatacenter(tables, members, { id: localNode.id, datacenter }, logger)
@@ -100,7 +107,6 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     ? undefined
     : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }), each => each.close())
   const upkeep = elected.store
-  const catalog = new Catalog({ store, tables, datacenter })
   return {
     store,
     tables,
@@ -118,11 +124,31 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
       await presence?.show()
     },
     importing: new Catalog({ store: upkeep, tables, datacenter }),
+    shared,
+    recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
+    ...openWriters(config, { store, upkeep, tables, shared, clock, logger }, closing),
+  }
+}
+
+export interface WriterOptions {
+  store: Store
+  upkeep: Store
+  tables: Tables
+  shared: ProxySightings | undefined
+  clock: Clock
+  logger: Logger
+}
+
+/** What writes to the store of one partition. */
+export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
+  const { store, upkeep, tables, shared, clock, logger } = options
+  const catalog = new Catalog({ store, tables, datacenter })
+  return {
     catalog,
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, shared, clock, logger }), each => each.close()),
     configEntries: new ConfigEntries({ store, tables, datacenter }),
     kv: new KvStore({ store, tables }),
-    sessions: closing.keep(new Sessions({ store, upkeep, tables, clock, logger, minTtlMs: config.sessionTtlMinMs }), each => each.close()),
+    sessions: closing.keep(new Sessions({ store, upkeep, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
     transactions: new Transactions({ store, tables, datacenter }),
     queries: new Queries({ store, tables, datacenter }),
   }

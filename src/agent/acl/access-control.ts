@@ -5,91 +5,47 @@
 import { randomUUID } from 'node:crypto'
 import { readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import type { Logger } from '../../lib/log.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { builtinPolicies, managementPolicyId } from '../../mesh/acl/builtin-policies.ts'
 import { isUuid } from '../../mesh/acl/names.ts'
 import { isGranted, type Permission } from '../../mesh/acl/permission.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
-import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import type { AclMode, AclSettings } from '../../mesh/acl/settings.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
-import type { Reading, Tables } from '../catalog/tables.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import type { Store } from '../store/store.ts'
-import { aclModeTopic, storedDigest, type AclTables } from './acl-tables.ts'
+import { aclModeTopic, storedDigest } from './acl-tables.ts'
 import type { AgentAccess } from './agent-access.ts'
 import { AgentTokenCheck } from './agent-token-check.ts'
 import { AgentTokens } from './agent-tokens.ts'
-import { Denials } from './denials.ts'
 import { contentHash, invalid } from './grants.ts'
-import { Logins } from './logins.ts'
-import { Policies } from './policies.ts'
-import { isExpired, TokenResolver } from './token-resolver.ts'
-import { Tokens } from './tokens.ts'
+import { PartitionAccess, type PartitionAccessOptions } from './partition-access.ts'
+import { isExpired } from './token-resolver.ts'
 
-export interface AccessControlOptions {
+export interface AccessControlOptions extends PartitionAccessOptions {
   store: SealedStore
-  /** Deletes expired tokens. */
-  upkeep?: Store
-  isLeading?: () => boolean
-  tables: Tables
-  /** Others write to the store, too. */
-  hasOtherServers?: boolean
-  records: AclTables
-  settings: AclSettings
-  /** `default_intention_policy`, where the configuration has it. */
-  defaultIntentionPolicy: DefaultPolicy | undefined
   /** `needsAcls` of the configuration. */
   openAddress: string | undefined
   /** `secure = true`: the agent enforces ACLs, and registers the services of its configuration with its own management token. */
   secure?: boolean
-  datacenter: string
-  node: string
   dataDir: string | undefined
-  clock: Clock
-  logger: Logger
 }
 
 const resetFile = 'acl-bootstrap-reset'
 const initialDescription = 'Initial Management Token'
 
-export class AccessControl implements AgentAccess {
+export class AccessControl extends PartitionAccess implements AgentAccess {
   readonly #options: AccessControlOptions
-  readonly settings: AclSettings
-  readonly resolver: TokenResolver
-  readonly tokens: Tokens
-  readonly policies: Policies
-  readonly logins: Logins
   readonly agentTokens: AgentTokens
-  readonly denials: Denials
   readonly #ownTokens: AgentTokenCheck
 
   constructor(options: AccessControlOptions) {
+    const agentTokens = new AgentTokens(options.settings, options.dataDir, options.store.seal)
+    super(options, agentTokens)
     this.#options = options
-    this.settings = options.settings
-    this.agentTokens = new AgentTokens(options.settings, options.dataDir, options.store.seal)
-    this.tokens = new Tokens(options)
-    this.policies = new Policies(options)
-    this.logins = new Logins({ ...options, tokens: this.tokens })
-    this.denials = new Denials({ ...options, mode: () => this.mode })
-    const { agentTokens, denials, settings } = this
-    const { hasOtherServers, tables } = options
-    const catchUp = hasOtherServers ? () => tables.catchUp() : undefined
-    this.resolver = new TokenResolver({ ...options, agentTokens, denials, catchUp, configuredDefault: settings.defaultPolicy })
+    this.agentTokens = agentTokens
     this.#ownTokens = new AgentTokenCheck({ ...options, agentTokens, resolver: this.resolver })
-  }
-
-  get mode(): AclMode {
-    return this.resolver.mode
-  }
-
-  /** A cluster without a management token is managed from its own machine. */
-  get isBootstrapped(): boolean {
-    return this.#options.records.bootstrapped() !== undefined
   }
 
   /** Some token may write tokens: without one, only the reset file leads back. */
@@ -99,30 +55,6 @@ export class AccessControl implements AgentAccess {
       !isExpired(token, clock.nowMs()) && this.resolver.authorizerOf(token.accessorId)?.allows('acl', 'write') === true
     const first = records.tokens.get(records.bootstrapped()?.accessorId ?? '').value
     return (first !== undefined && manages(first)) || records.tokens.find(manages) !== undefined
-  }
-
-  /** What clients are told: the policy that decides where no rule does. */
-  get defaultPolicy(): DefaultPolicy {
-    return this.mode === 'off' ? this.defaultIntentionPolicy : this.resolver.defaultPolicy
-  }
-
-  /** What no intention decides. */
-  get defaultIntentionPolicy(): DefaultPolicy {
-    return this.#options.defaultIntentionPolicy ?? (this.mode === 'enforce' ? this.resolver.defaultPolicy : 'allow')
-  }
-
-  /** For snapshots of proxies, which are made anew when the mode changes. */
-  defaultIntention(): Reading<DefaultPolicy> {
-    return this.#byMode(this.defaultIntentionPolicy)
-  }
-
-  /** Likewise. */
-  isReporting(): Reading<boolean> {
-    return this.#byMode(this.mode !== 'off')
-  }
-
-  #byMode<T>(value: T): Reading<T> {
-    return { value, index: this.#options.tables.indexOf([aclModeTopic]), topics: [aclModeTopic] }
   }
 
   #isOpen = false
@@ -337,7 +269,7 @@ export class AccessControl implements AgentAccess {
       }
     }
     if (secret !== '' && !isUuid(secret)) throw invalid('BootstrapSecret is not a UUID; leave it out to be given one')
-    if (secret !== '' && records.token(secret)) {
+    if (secret !== '' && records.holderOf(secret)) {
       throw invalid('Provided token cannot be used because a token with that secret already exists.')
     }
     const accessorId = randomUUID()

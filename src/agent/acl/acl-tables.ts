@@ -11,6 +11,7 @@ import { RecordTable } from '../catalog/record-table.ts'
 import type { Change } from '../catalog/records.ts'
 import type { PrivateTable } from '../catalog/tables.ts'
 import type { Topics } from '../catalog/topics.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 
 /** The digest in the key of a secret's record, which ensures that no two tokens have the same secret. */
 export function storedDigest(secretId: string): string {
@@ -30,7 +31,13 @@ export class AclTables {
   readonly authMethods: RecordTable<AuthMethod>
   readonly bindingRules: RecordTable<BindingRule>
   readonly #bootstrap: RecordTable<{ accessorId: string; modifyIndex: number }>
-  readonly #key = randomBytes(32).toString('hex')
+  readonly partition: string
+  /** The tables of the default partition. Only they have the mode and the bootstrap. */
+  readonly cluster: AclTables
+  readonly #key: string
+  /** Only in `cluster`: the tables of other partitions by the digests of their secrets, and a cache like `#found`. */
+  readonly #elsewhere = new Map<string, AclTables>()
+  readonly #foundElsewhere = new Map<string, AclTables>()
   readonly #bySecret = new Map<string, string>()
   /**
    * Cache of tokens by their secrets, cleared when a token changes: the digest costs more than the rest of a decision. Unknown secrets are not
@@ -46,7 +53,10 @@ export class AclTables {
   /** Increases with each change of policies, roles and the mode. Authorizers that were compiled before may be outdated. */
   rulesVersion = 0
 
-  constructor(topics: Topics) {
+  constructor(topics: Topics, other?: { partition: string; cluster: AclTables }) {
+    this.partition = other?.partition ?? defaultPartition
+    this.cluster = other?.cluster ?? this
+    this.#key = other ? other.cluster.#key : randomBytes(32).toString('hex')
     this.#topics = topics
     this.tokens = new RecordTable(topics, 'acl-token')
     this.policies = new RecordTable(topics, 'acl-policy')
@@ -105,6 +115,18 @@ export class AclTables {
     return token
   }
 
+  /** The tables of the partition that has a token with this secret. */
+  holderOf(secretId: string): AclTables | undefined {
+    const { cluster } = this
+    const known = cluster.#foundElsewhere.get(secretId)
+    if (known) return known
+    if (cluster.token(secretId)) return cluster
+    const holder = cluster.#elsewhere.size === 0 ? undefined : cluster.#elsewhere.get(this.#digest(secretId))
+    if (cluster.#foundElsewhere.size >= maxFound) cluster.#foundElsewhere.clear()
+    if (holder) cluster.#foundElsewhere.set(secretId, holder)
+    return holder
+  }
+
   policyNamed(name: string): AclPolicy | undefined {
     return named(this.policies, name)
   }
@@ -136,21 +158,31 @@ export class AclTables {
 
   #applyToken(change: Change): void {
     this.#found.clear()
+    this.cluster.#foundElsewhere.clear()
     const before = this.tokens.get(change.path[0]!).value
     // A restore may give the secret to another token before it deletes this one.
     const digest = before?.secretId && this.#digest(before.secretId)
-    if (digest && this.#bySecret.get(digest) === before.accessorId) this.#bySecret.delete(digest)
+    if (digest && this.#bySecret.get(digest) === before.accessorId) this.#forget(digest)
     this.tokens.apply(change)
     const after = this.tokens.get(change.path[0]!).value
     this.expiries.delete(change.path[0]!)
     if (after?.expirationTime) this.expiries.set(change.path[0]!, Date.parse(after.expirationTime))
-    if (after?.secretId) this.#bySecret.set(this.#digest(after.secretId), after.accessorId)
+    if (!after?.secretId) return
+    const next = this.#digest(after.secretId)
+    this.#bySecret.set(next, after.accessorId)
+    if (this !== this.cluster) this.cluster.#elsewhere.set(next, this)
+  }
+
+  #forget(digest: string): void {
+    this.#bySecret.delete(digest)
+    if (this.cluster.#elsewhere.get(digest) === this) this.cluster.#elsewhere.delete(digest)
   }
 
   #clearTokens(): void {
     this.tokens.clear()
     this.#found.clear()
-    this.#bySecret.clear()
+    this.cluster.#foundElsewhere.clear()
+    for (const digest of this.#bySecret.keys()) this.#forget(digest)
     this.expiries.clear()
     this.rulesVersion += 1
   }

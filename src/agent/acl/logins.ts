@@ -46,6 +46,11 @@ export interface LoginsOptions {
   logger: Logger
 }
 
+/** The same for a partition that does not exist, because anyone may try a login. */
+export function unknownLogin(): MeshError {
+  return new MeshError('permission-denied', 'ACL not found: auth method not found in this partition')
+}
+
 export class Logins {
   readonly #options: LoginsOptions
   readonly #authenticators = new WeakMap<AuthMethod, Authenticator>()
@@ -144,10 +149,11 @@ export class Logins {
 
   async login({ authMethod, bearerToken, meta }: LoginRequest): Promise<AclToken> {
     const method = this.method(authMethod).value
+    const { records, tokens, datacenter, logger } = this.#options
+    if (!method && records !== records.cluster) throw unknownLogin()
     if (!method) throw new MeshError('permission-denied', `ACL not found: auth method ${JSON.stringify(authMethod)} not found`)
     const authenticator = this.#authenticator(method)
     const identity = await authenticator.identify(bearerToken)
-    const { records, tokens, datacenter, logger } = this.#options
     const bound = bindingsOf(this.rules(method.name).value, authenticator, identity)
     // The response does not reveal the binding rules. The log names the reason for the operator.
     const refused = (why: string) => logger.warn({ authMethod: method.name, variables: identity.variables, why }, 'login refused')

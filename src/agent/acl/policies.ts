@@ -1,11 +1,11 @@
 /** Reads and writes policies and roles. Rules are parsed before they are stored. Names are unique among policies, and among roles. */
 import { randomUUID } from 'node:crypto'
 import type { MeshError } from '../../lib/errors.ts'
-import { builtinPolicies } from '../../mesh/acl/builtin-policies.ts'
+import { builtinPolicies, partitionManagement } from '../../mesh/acl/builtin-policies.ts'
 import { isRoleName, isUuid, policyNameProblem } from '../../mesh/acl/names.ts'
 import type { AclPolicy, AclRole } from '../../mesh/acl/records.ts'
 import type { Logger } from '../../lib/log.ts'
-import { parseRules } from '../../mesh/acl/rules.ts'
+import { parseRules, type PolicyRules } from '../../mesh/acl/rules.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
@@ -70,7 +70,7 @@ export class Policies {
 
   async writePolicy(request: AclPolicy, cas?: number): Promise<AclPolicy> {
     const { name, description, rules, datacenters = [] } = request
-    const builtin = builtinPolicies.find(each => each.id === request.id)
+    const builtin = this.#builtin(request.id)
     const problem = name === builtin?.name ? undefined : policyNameProblem(name)
     if (problem !== undefined) throw invalid(problem)
     if (builtin && datacenters.length > 0) throw invalid(`Changing the Datacenters of the ${builtin.name} policy is not permitted`)
@@ -80,6 +80,7 @@ export class Policies {
     const id = await this.#write('policy', request, () => {
       demandIndex('policy', this.#current('policy', request.id.toLowerCase()), cas)
       if (!parsed.ok) throw invalid(parsed.problem)
+      this.#checkPartitions(parsed.rules)
       return { ...content, hash: contentHash(content) }
     })
     if (parsed.ok && parsed.ignored.length > 0) {
@@ -105,7 +106,7 @@ export class Policies {
   /** Returns false if there is no such policy. */
   async deletePolicy(id: string): Promise<boolean> {
     if (id.length !== 36) throw badId('policy')
-    const builtin = builtinPolicies.find(each => each.id === id)
+    const builtin = this.#builtin(id)
     if (builtin) throw invalid(`Delete operation not permitted on the builtin ${builtin.name} policy`)
     return this.#delete('policy', id)
   }
@@ -113,6 +114,19 @@ export class Policies {
   async deleteRole(id: string): Promise<boolean> {
     if (id.length !== 36) throw badId('role')
     return this.#delete('role', id)
+  }
+
+  #builtin(id: string): { name: string; rules: string } | undefined {
+    const { records } = this.#options
+    return (records === records.cluster ? builtinPolicies : [partitionManagement]).find(each => each.id === id)
+  }
+
+  #checkPartitions({ partitions = [] }: PolicyRules): void {
+    const { records } = this.#options
+    const other = partitions.find(({ name, prefix }) => prefix || name !== records.partition)
+    if (records === records.cluster || !other) return
+    const block = `partition${other.prefix ? '_prefix' : ''} ${JSON.stringify(other.name)}`
+    throw invalid(`a policy of the partition ${records.partition} gives rights only there; remove the block ${block}`)
   }
 
   #current(kind: Kind, id: string): Named | undefined {

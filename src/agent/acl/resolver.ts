@@ -15,6 +15,10 @@ export interface Resolved {
    * they change. So they end when the token is revoked or expires.
    */
   topics: readonly string[]
+  /** The partition of the token; absent for the default one, and on other hosts. */
+  partition?: string
+  /** Whether it has rights in another partition than its own. Absent if it has none in any. */
+  reaches?: ((partition: string) => boolean) | undefined
 }
 
 export interface Resolver {

@@ -1,14 +1,14 @@
 /**
- * Finds the permissions of a token. They are compiled once for each distinct set of policies and cached by the token's record, which is replaced
+ * Finds the permissions that a token of any partition has in one partition. They are compiled once for each distinct set of policies and cached by the token's record, which is replaced
  * when the token changes. After a change of any policy or role, they are determined again.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.ts'
-import { nodeIdentityRules, serviceIdentityRules } from '../../mesh/acl/builtin-policies.ts'
+import { nodeIdentityRules, noRightsRules, reservedIds, serviceIdentityRules } from '../../mesh/acl/builtin-policies.ts'
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import type { AclPolicy, AclRole, AclToken, Grants } from '../../mesh/acl/records.ts'
-import { parseRules, type ParsedRules } from '../../mesh/acl/rules.ts'
+import { parseRules, type ParsedRules, type PartitionRules } from '../../mesh/acl/rules.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { AclMode } from '../../mesh/acl/settings.ts'
 import { aclModeTopic, type AclTables } from './acl-tables.ts'
@@ -16,10 +16,12 @@ import type { AgentTokens } from './agent-tokens.ts'
 import type { Asking, Denials } from './denials.ts'
 import type { Resolved, Resolver } from './resolver.ts'
 import { recoverySource, RuleCompiler, ruleSource, type RuleSource } from './rule-compiler.ts'
+import { isAbout, rulesIn, rulesText } from '../../mesh/acl/partition-rules.ts'
+import { foreignTopic } from '../catalog/topics.ts'
 
 export interface TokenResolverOptions {
   records: AclTables
-  agentTokens: AgentTokens
+  agentTokens: Pick<AgentTokens, 'isRecovery'>
   configuredDefault: DefaultPolicy | undefined
   datacenter: string
   node: string
@@ -39,7 +41,10 @@ export interface TokenRules {
   /** RFC 3339. */
   expirationTime: string | undefined
   topics: readonly string[]
+  reaches?: Resolved['reaches']
 }
+
+const noRights = ruleSource('no rights', noRightsRules)
 
 export class TokenResolver implements Resolver {
   readonly #options: TokenResolverOptions
@@ -55,18 +60,18 @@ export class TokenResolver implements Resolver {
     this.learn =
       catchUp &&
       (async secret => {
-        if (this.mode === 'off' || secret === '' || records.token(secret)) return
+        if (this.mode === 'off' || secret === '' || records.holderOf(secret)) return
         await catchUp()?.catch(() => {})
       })
   }
 
   get mode(): AclMode {
-    return this.#options.records.mode ?? 'off'
+    return this.#options.records.cluster.mode ?? 'off'
   }
 
   /** Applies where no rule matches. The configuration wins over the value in the cluster's store. */
   get defaultPolicy(): DefaultPolicy {
-    return this.#options.configuredDefault ?? this.#options.records.defaultPolicy ?? 'allow'
+    return this.#options.configuredDefault ?? this.#options.records.cluster.defaultPolicy ?? 'allow'
   }
 
   get deniesByDefault(): boolean {
@@ -80,16 +85,18 @@ export class TokenResolver implements Resolver {
   resolve(secret: string): Resolved | MeshError {
     const { records, agentTokens, clock } = this.#options
     if (secret === '' || secret === 'anonymous') return this.#anonymous()
-    const token = records.token(secret)
-    if (token === undefined) return agentTokens.isRecovery(secret) ? this.#recovery() : this.#unknown()
+    const home = records.holderOf(secret)
+    const token = home?.token(secret)
+    if (!home || !token) return agentTokens.isRecovery(secret) ? this.#recovery() : this.#unknown()
     if (isExpired(token, clock.nowMs())) return this.#unknown()
-    return this.#ofToken(token)
+    return this.#ofToken(token, home)
   }
 
   /** The permissions of a token by its accessor. Undefined if there is no such token, or if one of its policies cannot be parsed. */
   authorizerOf(accessorId: string): Authorizer | undefined {
-    const token = this.#options.records.tokens.get(accessorId).value
-    const resolved = token && this.#ofToken(token)
+    const { records } = this.#options
+    const home = [records, records.cluster].find(each => each.tokens.get(accessorId).value)
+    const resolved = home && this.#ofToken(home.tokens.get(accessorId).value!, home)
     return resolved instanceof MeshError ? undefined : resolved?.authorizer
   }
 
@@ -97,72 +104,93 @@ export class TokenResolver implements Resolver {
   rulesOf(secret: string): TokenRules | MeshError {
     const { records, clock } = this.#options
     const isAnonymous = secret === '' || secret === 'anonymous'
-    const anonymous = isAnonymous ? records.tokens.get(anonymousAccessorId) : undefined
-    const token = anonymous ? anonymous.value : records.token(secret)
-    if (token && !isExpired(token, clock.nowMs())) return this.#rulesOf(token)
+    const anonymous = isAnonymous ? records.cluster.tokens.get(anonymousAccessorId) : undefined
+    const home = anonymous ? records.cluster : records.holderOf(secret)
+    const token = anonymous ? anonymous.value : home?.token(secret)
+    if (home && token && !isExpired(token, clock.nowMs())) return this.#rulesOf(token, home)
     if (!anonymous) return this.#unknown()
-    return { accessorId: anonymousAccessorId, sources: [], expirationTime: undefined, topics: [aclModeTopic, ...anonymous.topics] }
+    return {
+      accessorId: anonymousAccessorId,
+      sources: [],
+      expirationTime: undefined,
+      topics: this.#topics(anonymous.topics, records.cluster),
+    }
   }
 
   #unknown(): MeshError {
-    const hint = this.#options.records.bootstrapped()
+    const hint = this.#options.records.cluster.bootstrapped()
       ? ''
       : 'ACL system must be bootstrapped before making any requests that require authorization: '
     return new MeshError('permission-denied', `${hint}ACL not found`)
   }
 
   #anonymous(): Resolved | MeshError {
-    const token = this.#options.records.tokens.get(anonymousAccessorId)
-    if (token.value) return this.#ofToken(token.value)
-    return { authorizer: this.#compile([]), accessorId: anonymousAccessorId, topics: [aclModeTopic, ...token.topics] }
+    const { cluster } = this.#options.records
+    const token = cluster.tokens.get(anonymousAccessorId)
+    if (token.value) return this.#ofToken(token.value, cluster)
+    return { authorizer: this.#compile([]), accessorId: anonymousAccessorId, topics: this.#topics(token.topics, cluster) }
   }
 
   /** For a cluster whose other tokens are lost. */
   #recovery(): Resolved {
-    const authorizer = this.#compile([recoverySource(this.#options.node)])
+    const { records, node } = this.#options
+    const authorizer = this.#compile([records === records.cluster ? recoverySource(node) : noRights])
     return { authorizer, accessorId: 'agent-recovery', topics: [aclModeTopic] }
   }
 
-  #ofToken(token: AclToken): Resolved | MeshError {
-    const { rulesVersion } = this.#options.records
+  #ofToken(token: AclToken, home: AclTables): Resolved | MeshError {
+    const version = home.rulesVersion + home.cluster.rulesVersion
     const known = this.#resolved.get(token)
-    if (known?.version === rulesVersion) return known.resolved
-    const resolved = this.#determine(token)
-    this.#resolved.set(token, { version: rulesVersion, resolved })
+    if (known?.version === version) return known.resolved
+    const resolved = this.#determine(token, home)
+    this.#resolved.set(token, { version, resolved })
     return resolved
   }
 
-  #determine(token: AclToken): Resolved | MeshError {
-    const rules = this.#rulesOf(token)
+  #determine(token: AclToken, home: AclTables): Resolved | MeshError {
+    const rules = this.#rulesOf(token, home)
     if (rules instanceof MeshError) return rules
-    const { sources, accessorId, topics } = rules
-    return { authorizer: this.#compile(sources), accessorId, topics }
+    const { sources, accessorId, topics, reaches } = rules
+    const resolved = { authorizer: this.#compile(sources), accessorId, topics }
+    return home === home.cluster ? { ...resolved, ...(reaches && { reaches }) } : { ...resolved, partition: home.partition }
   }
 
-  #rulesOf(token: AclToken): TokenRules | MeshError {
+  /** Only tokens of the default partition have rights outside of their own. */
+  #rulesOf(token: AclToken, home: AclTables): TokenRules | MeshError {
     const { records } = this.#options
-    const roles = (token.roles ?? []).map(({ id }) => records.roles.get(id))
+    const isHome = home === records
+    const roles = (token.roles ?? []).map(({ id }) => home.roles.get(id))
     const grants: Grants[] = [token, ...roles.flatMap(({ value }): AclRole[] => (value ? [value] : []))]
-    const policies = [...new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))].map(id => records.policies.get(id))
-    const sources = grants.flatMap(each => this.#identities(each))
+    const policies = [...new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))].map(id => home.policies.get(id))
+    const sources = isHome ? grants.flatMap(each => this.#identities(each)) : []
+    const blocks: PartitionRules[] = []
+    let reachesAll = this.defaultPolicy === 'allow'
     for (const { value: policy } of policies) {
       if (policy === undefined || !this.#counts(policy.datacenters)) continue
       const parsed = this.#parse(policy)
       // The policy may contain denials. Without them the token would have too many permissions.
       if (!parsed.ok) return new MeshError('permission-denied', `Permission denied: policy ${policy.id} cannot be read: ${parsed.problem}`)
-      sources.push({ key: `${policy.id}@${policy.modifyIndex}`, text: policy.rules, rules: () => parsed })
+      const key = `${policy.id}@${policy.modifyIndex}`
+      const isBuiltin = policy.id.startsWith(reservedIds)
+      reachesAll ||= isBuiltin
+      blocks.push(...(parsed.rules.partitions ?? []))
+      if (isBuiltin || (isHome && !parsed.rules.partitions)) sources.push({ key, text: policy.rules, rules: () => parsed })
+      else if (parsed.rules.partitions) sources.push(ruleSource(key, rulesText(rulesIn(parsed.rules, records.partition, isHome))))
     }
     const topics = [...roles, ...policies].flatMap(each => each.topics)
+    const own = [...home.tokens.get(token.accessorId).topics, ...(topics.length > maxTopics ? ['acl-role', 'acl-policy'] : topics)]
+    const reaches = (partition: string) => reachesAll || blocks.some(each => isAbout(each, partition))
     return {
       accessorId: token.accessorId,
-      sources,
+      sources: isHome || home === home.cluster ? sources : [noRights],
       expirationTime: token.expirationTime,
-      topics: [
-        aclModeTopic,
-        ...records.tokens.get(token.accessorId).topics,
-        ...(topics.length > maxTopics ? ['acl-role', 'acl-policy'] : topics),
-      ],
+      topics: this.#topics(own, home),
+      ...((reachesAll || blocks.length > 0) && { reaches }),
     }
+  }
+
+  #topics(own: readonly string[], home: AclTables): string[] {
+    return [aclModeTopic, ...(home === this.#options.records ? own : own.map(topic => foreignTopic(home.partition, topic)))]
   }
 
   #counts(datacenters: readonly string[] | undefined): boolean {

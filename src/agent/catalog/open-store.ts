@@ -4,6 +4,9 @@ import type { Migration } from '../store/migration.ts'
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor, catalogFloors } from './floors.ts'
 
+/** The first format of builds that know admin partitions. */
+export const partitionsFormat = 4
+
 /** A new format is a row here, and one in the table of formats in ARCHITECTURE.md. */
 export const migrations: readonly Migration[] = [
   {
@@ -13,6 +16,8 @@ export const migrations: readonly Migration[] = [
     // Until now, each topic had the revision of the last start or a newer one.
     adds: [{ key: `${floorPrefix}${baseFloor}`, value: floorValue }],
   },
+  // Earlier builds would take an intention for a service of another partition as one for their own.
+  { format: partitionsFormat, about: 'admin partitions', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

@@ -46,6 +46,10 @@ export class TableFeed<T> {
     return this.#default.tables
   }
 
+  get hasOthers(): boolean {
+    return this.#others.size > 0
+  }
+
   /** Undefined for the default partition, and for one without records. */
   other(partition: string): T | undefined {
     return this.#others.get(partition)?.tables

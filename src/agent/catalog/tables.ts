@@ -144,6 +144,11 @@ export class Tables {
     return found
   }
 
+  /** Whether the cluster has others than the default one. */
+  get hasPartitions(): boolean {
+    return this.#feed.hasOthers
+  }
+
   /** Without the default one. Empty in the tables of the others. */
   partitions(): Reading<Partition[]> {
     return this.#partitions.list()
@@ -398,7 +403,7 @@ export class Tables {
   }
 
   caRoots(): Reading<{ roots: CaRoot[] }> {
-    const { value, index, topics } = this.#caRoots.list()
+    const { value, index, topics } = this.#feed.ofDefault.#caRoots.list()
     return { value: { roots: value.sort((a, b) => a.createIndex - b.createIndex) }, index, topics }
   }
 

@@ -83,7 +83,7 @@ export function mayReadInstance(authorizer: Authorizer, { node, service }: Check
   return authorizer.allows('service', 'read', service.service) && authorizer.allows('node', 'read', node.node)
 }
 
-function mayReadImported(authorizer: Authorizer): boolean {
+export function mayReadImported(authorizer: Authorizer): boolean {
   return allowsImported(authorizer, 'service') && allowsImported(authorizer, 'node')
 }
 

@@ -8,6 +8,8 @@ import { Locality, Node } from '../../mesh/node.ts'
 import { CheckServiceNode, NodeService, PeerMeta, ProxyConfig, ServiceAddress, Weights } from '../../mesh/service.ts'
 import type { KvRecord } from '../catalog/tables.ts'
 import { uint64 } from './reply.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import { withPartition } from './partition-members.ts'
 
 /** The flat form of /v1/catalog/service and /v1/catalog/connect. Their filters select by its members. */
 export const ServiceNode = z.object({
@@ -91,11 +93,16 @@ export function encodeInstance(instance: CheckServiceNode): unknown {
 const instanceJson = new WeakMap<CheckServiceNode, string>()
 
 /** A list of instances as JSON; `more` has members to add to each. */
-export function encodeInstances(instances: readonly CheckServiceNode[], more?: Record<string, unknown>): string {
+export function encodeInstances(
+  instances: readonly CheckServiceNode[],
+  more?: Record<string, unknown>,
+  partition = defaultPartition,
+): string {
+  const shown = (wire: unknown) => (partition === defaultPartition ? wire : withPartition(wire, partition))
   const end = more && `,${JSON.stringify(more).slice(1)}`
   const parts = instances.map(instance => {
     let text = instanceJson.get(instance)
-    if (text === undefined) instanceJson.set(instance, (text = JSON.stringify(encodeInstance(instance))))
+    if (text === undefined) instanceJson.set(instance, (text = JSON.stringify(shown(encodeInstance(instance)))))
     return end === undefined ? text : text.slice(0, -1) + end
   })
   return `[${parts.join(',')}]`

@@ -50,6 +50,7 @@ function operation(route: Route, path: string): unknown {
   const takes: ParameterName[] = [
     ...(route.takes ?? []),
     'pretty',
+    ...(route.scope === undefined || route.scope === 'own' ? [] : (['partition'] as const)),
     ...(route.agentLocal ? [] : (['dc', 'stale', 'consistent', 'leader', 'max_stale'] as const)),
   ]
   const inQuery = takes.map(name => {

@@ -25,6 +25,8 @@ import type { Traffic } from '../traffic/traffic.ts'
 import type { OtherServers } from './other-servers.ts'
 import type { Coordinates } from './endpoints/coordinate.ts'
 import type { UserEvents } from './endpoints/event.ts'
+import type { PartitionAccess } from '../acl/partition-access.ts'
+import type { PartitionRecords } from '../catalog/partition-records.ts'
 
 /** Facts about this agent that the API returns. */
 export interface AgentFacts {
@@ -91,6 +93,8 @@ export interface AgentParts {
   nodes: NodeAccess
   roster: Roster
   servers: Servers
+  /** Only on servers. */
+  partitions?: PartitionList
   /** Set if there may be other servers. */
   others?: OtherServers
   /** The agent's default token, used for requests without one and for DNS; empty if it has none. */
@@ -102,6 +106,20 @@ export interface AgentParts {
 export interface ServerParts extends AgentParts {
   acl: AccessControl
 }
+
+export interface PartitionList {
+  readonly records: PartitionRecords
+  /** There is only the default one. */
+  readonly isEmpty: boolean
+  /** With all that it has, whoever asks. Undefined if it does not exist. */
+  get(name: string): AgentParts | undefined
+}
+
+/** The parts of another partition than the default one. Routes of the whole cluster never get them. */
+export type PartitionParts = Omit<
+  AgentParts,
+  'backup' | 'autopilot' | 'localAgent' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'acl'
+> & { acl: PartitionAccess }
 
 /** What the routes need that an agent without the cluster's data answers itself. */
 export type LocalParts = Pick<

@@ -36,6 +36,7 @@ interface Parts {
   agent: Call['agent']
   unfiltered: Tables
   caller: Caller
+  partition: string
   request: IncomingMessage
   method: Method
   path: string
@@ -54,6 +55,7 @@ export class RequestCall implements Call {
   readonly agent: Call['agent']
   readonly unfiltered: Tables
   readonly caller: Caller
+  readonly partition: string
   readonly method: Method
   readonly path: string
   readonly query: Query
@@ -69,6 +71,7 @@ export class RequestCall implements Call {
     this.agent = parts.agent
     this.unfiltered = parts.unfiltered
     this.caller = parts.caller
+    this.partition = parts.partition
     this.method = parts.method
     this.path = parts.path
     this.query = parts.query

@@ -12,6 +12,7 @@ import { badRequest } from './errors.ts'
 import { parseJson } from './json.ts'
 import { httpLimits } from './limits.ts'
 import type { Call } from './route.ts'
+import { removePartitions } from './partition-members.ts'
 
 /** The query string. Flags are set by their presence: the Go client sends `stale=` with an empty value. */
 export class Query {
@@ -83,15 +84,15 @@ export function tokenOf(query: Query, headers: IncomingMessage['headersDistinct'
   return ''
 }
 
-/** Refuses namespaces and partitions, including `default`, as Consul's community edition does. */
-export function refuseEnterprise(query: Query, headers: IncomingMessage['headers']): void {
-  for (const [param, header, what] of [
-    ['ns', 'X-Consul-Namespace', 'Namespaces are'],
-    ['partition', 'X-Consul-Partition', 'Partitions are'],
-  ] as const) {
-    if (query.get(param) !== '') throw badRequest(`Invalid query parameter: "${param}" - ${what} a Consul Enterprise feature`)
-    if (headers[header.toLowerCase()]) throw badRequest(`Invalid header: "${header}" - ${what} a Consul Enterprise feature`)
-  }
+/** Refuses namespaces, including `default`, as Consul's community edition does. */
+export function refuseNamespace(query: Query, headers: IncomingMessage['headers']): void {
+  if (query.get('ns') !== '') throw badRequest('Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature')
+  if (headers['x-consul-namespace']) throw badRequest('Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature')
+}
+
+/** The admin partition in the query, or else in the header, in lower case; empty for none. */
+export function askedPartition(query: Query, headers: IncomingMessage['headers']): string {
+  return (query.get('partition') || String(headers['x-consul-partition'] ?? '')).toLowerCase()
 }
 
 /** Refuses other datacenters with Consul's text. If it is a peer's, the message says how to read the services of that peer. */
@@ -207,7 +208,12 @@ export function decodeBody<S extends z.ZodType>(body: Buffer, schema: S, texts: 
   if (typeof parsed.value !== 'object' || parsed.value === null || Array.isArray(parsed.value) !== list) {
     throw badRequest(`${texts.prefix}: json: cannot unmarshal ${goType(parsed.value)} into ${list ? 'a list' : 'an object'}`)
   }
-  const decoded = decode(schema, parsed.value)
+  let decoded = decode(schema, parsed.value)
+  // The server has chosen the partition by them.
+  if (!decoded.ok && decoded.issues.some(({ unknownKey }) => unknownKey?.toLowerCase() === 'partition')) {
+    removePartitions(parsed.value)
+    decoded = decode(schema, parsed.value)
+  }
   if (decoded.ok) return decoded.value
   throw badRequest(`${texts.prefix}: ${decoded.issues.map(issue => issueText(issue, texts)).join('; ')}`)
 }

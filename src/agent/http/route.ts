@@ -18,6 +18,8 @@ export interface Call {
   /** All data, whatever the caller may read. Use it for decisions, never in a response. */
   readonly unfiltered: Tables
   readonly caller: Caller
+  /** The admin partition of the records that the request is about. */
+  readonly partition: string
   readonly method: Method
   /** Percent-decoded. */
   readonly path: string
@@ -48,6 +50,11 @@ export interface Route {
   path: string
   /** What the endpoint does, in one line, for the documentation. */
   what: string
+  /**
+   * Absent: the route is about the whole cluster. Otherwise an admin partition serves it (partition-choice.ts). `exports`: tokens of other partitions
+   * read what is exported to them. `token`: always that of the token. `login`: for callers without a token. `own`: the default partition, for any token.
+   */
+  scope?: 'partition' | 'exports' | 'token' | 'login' | 'own'
   /** The permissions that the token needs. */
   needs: Needs
   /** What works without a token, for users of an agent that cannot ask a server what theirs may do. */

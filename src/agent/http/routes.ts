@@ -32,6 +32,8 @@ import { trafficRoutes } from './endpoints/traffic.ts'
 import { txnRoutes } from './endpoints/txn.ts'
 import { uiRoutes } from './endpoints/ui.ts'
 import { whyRoutes } from './endpoints/why.ts'
+import { partitionRoutes } from './endpoints/partition.ts'
+import { withScope } from './route-scopes.ts'
 
 export const routes: readonly Route[] = [
   ...agentRoutes,
@@ -66,4 +68,5 @@ export const routes: readonly Route[] = [
   ...whyRoutes,
   ...trafficRoutes,
   ...tapRoutes,
-]
+  ...partitionRoutes,
+].map(withScope)

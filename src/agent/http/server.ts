@@ -35,7 +35,7 @@ import {
   type ReadDefaults,
   type ReadOptions,
   readOptions,
-  refuseEnterprise,
+  refuseNamespace,
   tokenOf,
 } from './request.ts'
 import { canonicalHeader, empty, failedMeta, json, type Reply, send, text } from './reply.ts'
@@ -47,6 +47,10 @@ import { guardedReply } from './while-allowed.ts'
 import { parseTarget, Router, type Target } from './router.ts'
 import { routes } from './routes.ts'
 import { UiFiles } from './ui/files.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import { ExportedTables } from '../catalog/exported-tables.ts'
+import { choosePartition, hasJsonBody, mayMove, namedInBody, namedInUrl, type Asking } from './partition-choice.ts'
+import { withPartition } from './partition-members.ts'
 
 export type HttpAddress = { host: string; port: number } | { socketPath: string }
 
@@ -138,6 +142,14 @@ interface Routed {
   path: string
   params: Record<string, string | undefined>
   origin: Origin
+}
+
+interface Received {
+  request: IncomingMessage
+  response: ServerResponse
+  query: Query
+  routed: Routed
+  read: () => ReadOptions
 }
 
 class ApiServer {
@@ -356,8 +368,8 @@ class ApiServer {
   }
 
   async #handle(route: Route, request: IncomingMessage, response: ServerResponse, query: Query, routed: Routed): Promise<Reply> {
-    refuseEnterprise(query, request.headers)
-    const { resolver, tables, servers, others } = this.#agent
+    refuseNamespace(query, request.headers)
+    const { resolver, tables, servers } = this.#agent
     // It is passed on only once.
     if (route.atLeader && routed.origin.kind === 'server' && !servers.isLeading) return notLeading()
     const refusal = resolver.deniesByDefault ? undefined : refusalOfOrigin(route, routed.origin, request.headers)
@@ -373,16 +385,31 @@ class ApiServer {
     if (this.#freshness) await this.#freshness.before(route, read())
     // The present default token: a request that waits is judged again when the permissions of the former one end.
     const token = () => tokenOf(query, request.headersDistinct) || (isRelayed(routed.origin) ? '' : this.#agent.defaultToken())
-    const asking = { from: routed.params['proxy'] ?? clientOf(request, routed.origin), request: `${route.method} ${route.path}` }
+    if (resolver.learn && (route.needs.kind !== 'nothing' || route.scope === 'token')) await new Caller(resolver, token, undefined).learn()
+    const asking = { route, rest: routed.params['*'] ?? '', named: namedInUrl(route, query, request.headers), token, origin: routed.origin }
+    // Another server may have just created it.
+    if (asking.named !== '' && this.#agent.partitions && !this.#agent.partitions.get(asking.named)) await tables.catchUp()?.catch(() => {})
+    const received = { request, response, query, routed, read }
+    const body = hasJsonBody(route) && mayMove(this.#agent, asking) ? await readBody(request, route, this.#limits) : undefined
+    const named = body && namedInBody(route, body, asking.named, this.#agent.config.partition)
+    return this.#answer(named ? { ...asking, named } : asking, received, body)
+  }
+
+  /** `body` is given if it was read already. */
+  async #answer(asking: Asking, received: Received, body: Buffer | undefined): Promise<Reply> {
+    const { route, token } = asking
+    const { request, response, query, routed, read } = received
+    const { agent, partition } = choosePartition(this.#agent, asking)
+    const from = routed.params['proxy'] ?? clientOf(request, routed.origin)
     // Another server has judged these, and recorded what was missing.
     const isRecorded = routed.origin.kind === 'server' && route.needs.kind === 'permissions'
-    const caller = new Caller(resolver, token, isRecorded ? undefined : asking)
-    if (resolver.learn && route.needs.kind !== 'nothing') await caller.learn()
+    const caller = new Caller(agent.resolver, token, isRecorded ? undefined : { from, request: `${route.method} ${route.path}` })
     const ending = new Ending()
     const call = new RequestCall({
-      agent: this.#agentFor(caller),
-      unfiltered: tables,
+      agent: agentFor(agent, partition, caller),
+      unfiltered: agent.tables,
       caller,
+      partition,
       request,
       method: route.method,
       path: routed.path,
@@ -395,7 +422,7 @@ class ApiServer {
       read,
     })
     demandNeeds(route, call, caller)
-    if (!route.agentLocal) checkDatacenter(askedDatacenter(query), this.#agent.config.datacenter, call.agent.tables)
+    if (!route.agentLocal) checkDatacenter(askedDatacenter(query), agent.config.datacenter, call.agent.tables)
     const stop = () => ending.abort()
     response.once('close', stop)
     this.#running.add(ending)
@@ -404,30 +431,34 @@ class ApiServer {
     try {
       // Not destroyed when the handler stops reading early: the error response still has to be sent on this connection.
       if (route.body === 'upload') call.upload = request.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>
-      else if (route.method !== 'GET') call.body = await readBody(request, route, this.#limits)
+      else if (route.method !== 'GET') call.body = body ?? (await readBody(request, route, this.#limits))
+      const named = body === undefined && hasJsonBody(route) ? namedInBody(route, call.body, asking.named, partition) : undefined
+      if (named !== undefined && named !== partition) return await this.#answer({ ...asking, named }, received, call.body)
       if (call.body.length > 0) demandNeeds(route, call, caller)
       // Wrong options are refused, whether the handler reads them or not.
       read()
-      if (route.atLeader && routed.origin.kind !== 'server') {
-        const from = asking.from
-        const answer = await others?.answerOfLeader({ request, body: call.body, askedNode: askedNode(call), from, signal: ending.signal })
+      if (route.atLeader && routed.origin.kind !== 'server' && agent.others) {
+        // The leader does not know which node has asked.
+        if (partition !== defaultPartition && !request.headers['x-consul-partition'])
+          request.rawHeaders.push('X-Consul-Partition', partition)
+        const answer = await agent.others.answerOfLeader({
+          request,
+          body: call.body,
+          askedNode: askedNode(call),
+          from,
+          signal: ending.signal,
+        })
         if (answer) return answer
       }
-      const found = guardedReply(await route.handler(call), call)
+      let found = guardedReply(await route.handler(call), call)
       if (ending.reason instanceof MeshError) throw ending.reason
+      if (partition !== defaultPartition && found.kind === 'json') found = { ...found, value: withPartition(found.value, partition) }
       return this.#freshness?.dated(found, read()) ?? found
     } finally {
       watching?.close()
       response.removeListener('close', stop)
       this.#running.delete(ending)
     }
-  }
-
-  /** The parts of the agent, with tables of what the caller may read. They are inherited, as copying all of them for each request would take longer. */
-  #agentFor(caller: Caller): Call['agent'] {
-    const agent = Object.create(this.#agent) as { tables: ReadTables }
-    agent.tables = new VisibleTables(this.#agent.tables, caller)
-    return agent as Call['agent']
   }
 
   /** Computed for each response, because the default policy changes with the ACL mode. */
@@ -467,6 +498,14 @@ class ApiServer {
     if (this.#managementTokenFile === undefined || !body.includes('anonymous token lacks permission')) return body
     return `${body} This agent keeps a management token in ${this.#managementTokenFile}.`
   }
+}
+
+/** The parts of a partition, with tables of what the caller may read. They are inherited, as copying all of them for each request would take longer. */
+function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
+  const agent = Object.create(parts) as { tables: ReadTables }
+  const { tables, config } = parts
+  agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
+  return agent as Call['agent']
 }
 
 function answerRefused(request: IncomingMessage, response: ServerResponse, { status, body }: { status: number; body: string }): void {

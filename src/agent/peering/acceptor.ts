@@ -45,6 +45,8 @@ export interface AcceptorOptions {
   ready: () => boolean
   /** True while a stream of this peering runs that a dialer with this term must not replace. */
   isBusy: (peeringId: string, term: number) => boolean
+  /** The acceptor of the other partition that has a peering with this id. */
+  elsewhere?: (peeringId: string) => Acceptor | undefined
   /** Takes over a stream whose Open was accepted. */
   begin: (peering: Peering, link: Link, opened: OpenedStream) => StreamHandler
 }
@@ -82,10 +84,12 @@ export class Acceptor implements PeerStreamHandlers {
     call: ServerUnaryCall<ExchangeSecretRequest, ExchangeSecretResponse>,
     answer: sendUnaryData<ExchangeSecretResponse>,
   ): void => {
-    this.#exchange(call.request).then(
-      result => ('StreamSecret' in result ? answer(null, result) : answer(result)),
-      (error: unknown) => answer({ code: status.INTERNAL, details: messageOf(error) }),
-    )
+    this.#of(call.request.PeerID)
+      .#exchange(call.request)
+      .then(
+        result => ('StreamSecret' in result ? answer(null, result) : answer(result)),
+        (error: unknown) => answer({ code: status.INTERNAL, details: messageOf(error) }),
+      )
   }
 
   readonly streamResources = (call: StreamCall): void => {
@@ -93,6 +97,11 @@ export class Acceptor implements PeerStreamHandlers {
     const stream = new AcceptedStream(call)
     if (leads()) this.#take(stream, false)
     else void leaderSettled().then(() => this.#take(stream, true))
+  }
+
+  #of(peeringId: string): Acceptor {
+    const { tables, elsewhere } = this.#options
+    return (isUuid(peeringId) && !tables.peeringById(peeringId) && elsewhere?.(peeringId)) || this
   }
 
   /** `hasWaited`: it came while this server did not lead. */
@@ -104,7 +113,8 @@ export class Acceptor implements PeerStreamHandlers {
     stream.first(message => {
       timer.cancel()
       if (!message) return
-      const opened = hasWaited && !this.#takesWaiting(message) ? this.#turnAway(message, stream) : this.#open(message, stream)
+      const own = message.Payload?.$case === 'open' ? this.#of(message.Payload.value.PeerID) : this
+      const opened = hasWaited && !this.#takesWaiting(message) ? own.#turnAway(message, stream) : own.#open(message, stream)
       opened.catch((error: unknown) => {
         logger.error({ error: messageOf(error) }, 'opening a peering stream failed')
         stream.close({ code: grpcCodes.internal, message: 'failed to open the peering stream' })

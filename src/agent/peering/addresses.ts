@@ -4,6 +4,7 @@ import type { Reading, Tables } from '../catalog/tables.ts'
 import { hostPort } from '../../lib/address.ts'
 import type { ServerRecord } from '../servers/server-table.ts'
 import type { Servers } from '../servers/servers.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 
 /** The most that isthmus accepts as a dialer. */
 const maxServers = 64
@@ -26,9 +27,16 @@ function throughGateways(tables: Tables): Reading<boolean> {
 
 /**
  * Addresses that peers dial: one for each server, or the WAN addresses of the mesh gateways. Empty when peering must pass the gateways and
- * none is registered.
+ * none is registered. Servers, the setting and these gateways are those of the default partition.
  */
 export function serverAddresses(options: PeeringServersOptions): Reading<string[]> & { throughGateways: boolean } {
+  const { tables } = options
+  if (tables.partitionName === defaultPartition) return addressesInDefault(options)
+  const found = addressesInDefault({ ...options, tables: tables.partition(defaultPartition)! })
+  return { ...found, ...tables.foreign(defaultPartition).read(() => found) }
+}
+
+function addressesInDefault(options: PeeringServersOptions): Reading<string[]> & { throughGateways: boolean } {
   const { tables, addresses, servers } = options
   const flag = throughGateways(tables)
   if (!flag.value) {
@@ -76,7 +84,8 @@ function grpcAddress({ node, service }: CheckServiceNode): string[] {
 }
 
 /** LAN addresses of the local mesh gateways, which a dialer tries first when peering passes them. */
-export function localGatewayAddresses(tables: Tables): string[] {
+export function localGatewayAddresses(own: Tables): string[] {
+  const tables = own.partition(defaultPartition)!
   return throughGateways(tables).value ? unique(tables.gateways().value.map(lanAddress)) : []
 }
 

@@ -21,6 +21,7 @@ import { noInstances, type ExportedResources, type ExportedResource } from './ou
 import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.ts'
 import { SharedNodeIds } from './shared-node-ids.ts'
 import { gatewayOffer } from './ways.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 
 export interface ExporterOptions {
   tables: Tables
@@ -186,7 +187,7 @@ export class Exporter {
       names,
       list: this.#make(made, 'list', [names.join('\n')], () => ExportedServiceList.encode({ Services: names }).finish()),
       services: this.#services,
-      bundle: this.#make(made, 'bundle', [rootReading.index], () => encodeBundle(ca.trustDomain, roots)),
+      bundle: this.#make(made, 'bundle', [rootReading.index], () => encodeBundle(ca.trustDomain, roots, tables.partitionName)),
     }
     const addresses = serverAddresses && note(serverAddresses())
     if (addresses && addresses.length > 0) {
@@ -293,6 +294,7 @@ export class Exporter {
   /** One virtual proxy instance for each local mesh gateway, in gateway order, with the gateway's address and health. */
   #synthetic({ name, protocol, others }: Row): WireInstance[] {
     const { ca, datacenter, peer } = this.#options
+    const partition = this.#options.tables.partitionName
     return this.#gateways.value.map((gateway, i) => {
       const id = `${name}${sidecarSuffix}-instance-${i}`
       const { node, service } = gateway
@@ -308,13 +310,13 @@ export class Exporter {
           Proxy: { DestinationServiceName: name, DestinationServiceID: `${name}-instance-${i}` },
           Connect: {
             PeerMeta: {
-              SNI: [externalSni(name, peer, ca.trustDomain)],
+              SNI: [externalSni(name, peer, ca.trustDomain, partition)],
               // List the gateway's identity for every protocol: where the gateway terminates TLS, the caller sees its certificate instead
               // of the service's.
               SpiffeID: [
-                serviceId(ca.trustDomain, datacenter, name),
-                meshGatewayId(ca.trustDomain, datacenter),
-                ...others.map(other => serviceId(ca.trustDomain, datacenter, other)),
+                serviceId(ca.trustDomain, datacenter, name, partition),
+                meshGatewayId(ca.trustDomain, datacenter, partition),
+                ...others.map(other => serviceId(ca.trustDomain, datacenter, other, partition)),
               ],
               Protocol: protocol,
             },
@@ -341,8 +343,9 @@ function encodeNodes(nodes: WireInstance[]): Uint8Array {
   return ExportedService.encode({ Nodes: nodes }).finish()
 }
 
-function encodeBundle(trustDomain: string, roots: { rootCert: string }[]): Uint8Array {
+function encodeBundle(trustDomain: string, roots: { rootCert: string }[], partition: string): Uint8Array {
+  const ExportedPartition = otherPartition(partition, defaultPartition)
   return PeeringTrustBundle.encode(
-    PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs: roots.map(root => root.rootCert) }),
+    PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs: roots.map(root => root.rootCert), ExportedPartition }),
   ).finish()
 }

@@ -1,6 +1,6 @@
 /**
  * Stores what a peer sends, under that peer only. A refusal is returned as text and sent back to the peer. Each peer has limits on what it
- * may store. Its trust domain is pinned by its first bundle, and can be neither this cluster's nor another peer's.
+ * may store. Its trust domain and partition are pinned by its first bundle, and can be neither this cluster's nor another peer's.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -12,6 +12,7 @@ import { foldId, keptBy } from './resource-digest.ts'
 import type { PeeringRecords } from './records.ts'
 import { maxNameLength } from './instance-codec.ts'
 import { readRootCertificate } from './root-certificates.ts'
+import { partitionNameProblem, partitionOf } from '../../mesh/partition-name.ts'
 
 /** The most that one peer may store here. */
 export interface ImportLimits {
@@ -142,12 +143,16 @@ export class Importer {
   async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<string | undefined> {
     const { tables, records, peer, ownTrustDomain } = this.#options
     const stored = tables.trustBundle(peer).value
+    const partition = partitionOf(exportedPartition)
     const problem = bundleProblem(trustDomain, rootPems, {
       own: ownTrustDomain,
       pinned: this.mayChangeTrustDomain ? undefined : stored?.trustDomain,
-      others: tables.trustBundles().value.filter(each => each.peer !== peer),
+      others: tables.trustBundles().value.filter(each => each.peer !== peer && partitionOf(each.exportedPartition) === partition),
     })
     if (problem !== undefined) return problem
+    if (exportedPartition !== '' && partitionNameProblem(exportedPartition)) return `"${clip(exportedPartition)}" is not a partition`
+    if (stored && !this.mayChangeTrustDomain && partitionOf(stored.exportedPartition) !== partition)
+      return `partition "${partition}" is not "${partitionOf(stored.exportedPartition)}", by which this peer is known; peer again to accept it`
     await records.putTrustBundle({ peer, trustDomain, rootPems, exportedPartition })
     this.mayChangeTrustDomain = false
     return undefined

@@ -10,6 +10,8 @@ import type { SessionStatus } from './session-state.ts'
 
 export interface PeeringCondition {
   name: string
+  /** Absent in the default partition. */
+  partition?: string
   state: PeeringState
   ways: Peering['ways']
   silentMs: number | undefined
@@ -25,13 +27,13 @@ export function peeringMetrics(registry: Registry, read: () => PeeringCondition[
     new Gauge({
       name,
       help,
-      labelNames: ['peer'] as const,
+      labelNames: ['peer', 'partition'] as const,
       registers: [registry],
       collect() {
         this.reset()
         for (const seen of read()) {
           const now = value(seen)
-          if (now !== undefined) this.set({ peer: seen.name }, now)
+          if (now !== undefined) this.set(labelsOf(seen), now)
         }
       },
     })
@@ -98,13 +100,13 @@ function freshnessMetrics(registry: Registry, read: () => PeeringCondition[], ga
   void new Gauge({
     name: 'isthmus_peering_imported_services_by_freshness',
     help: 'Imported services by the state of their freshness.',
-    labelNames: ['peer', 'state'] as const,
+    labelNames: ['peer', 'state', 'partition'] as const,
     registers: [registry],
     collect() {
       this.reset()
-      for (const { name, imported } of read()) {
-        const { count } = imported()
-        for (const state of freshnessStates) this.set({ peer: name, state }, count[state])
+      for (const seen of read()) {
+        const { count } = seen.imported()
+        for (const state of freshnessStates) this.set({ ...labelsOf(seen), state }, count[state])
       }
     },
   })
@@ -112,13 +114,17 @@ function freshnessMetrics(registry: Registry, read: () => PeeringCondition[], ga
     new Counter({
       name,
       help,
-      labelNames: ['peer'] as const,
+      labelNames: ['peer', 'partition'] as const,
       registers: [registry],
       collect() {
         this.reset()
-        for (const seen of read()) this.inc({ peer: seen.name }, seen.freshness ? value(seen.freshness) : 0)
+        for (const seen of read()) this.inc(labelsOf(seen), seen.freshness ? value(seen.freshness) : 0)
       },
     })
   counter('isthmus_peering_repairs_total', 'Imported resources that differed from the peer and were repaired.', seen => seen.repairs)
   counter('isthmus_peering_disagreements_total', 'Digests of the peer that did not match the imported data.', seen => seen.disagreements)
+}
+
+function labelsOf({ name: peer, partition }: PeeringCondition): { peer: string; partition?: string } {
+  return partition === undefined ? { peer } : { peer, partition }
 }

@@ -19,6 +19,7 @@ import { PeeringRecords } from './records.ts'
 import type { DialerSecrets } from './secrets.ts'
 import type { Identity } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {
   term: Term
@@ -176,6 +177,10 @@ export function isDialer(peering: Peering): boolean {
 }
 
 /** The location of a cluster, as sent to peers. */
-export function ownLocation({ datacenter, locality }: { datacenter: string; locality?: Locality | undefined }): Identity['remote'] {
-  return { partition: '', datacenter, ...(locality?.region && { locality }) }
+export function ownLocation({
+  tables,
+  datacenter,
+  locality,
+}: Pick<PeerStreamsOptions, 'tables' | 'datacenter' | 'locality'>): Identity['remote'] {
+  return { partition: otherPartition(tables.partitionName, defaultPartition) ?? '', datacenter, ...(locality?.region && { locality }) }
 }

@@ -27,7 +27,7 @@ import type { ImportLimits } from './importer.ts'
 import { LeaderWatch } from './leader-watch.ts'
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import { isDialer, ownLocation, PeerStreams } from './peer-streams.ts'
-import { peeringMetrics } from './metrics.ts'
+import { peeringMetrics, type PeeringCondition } from './metrics.ts'
 import { PeeringRecords, putSecrets } from './records.ts'
 import {
   checkEnabled,
@@ -45,6 +45,7 @@ import { PeeringStatus } from './peering-status.ts'
 import { SharedFreshness } from './shared-freshness.ts'
 import { tokenWarning } from './warnings.ts'
 import { noteWay, type WayReport } from './ways.ts'
+import { partitionOf } from '../../mesh/partition-name.ts'
 
 /** With `servers`, this one leads between `start` and `halt`. Without, it always does. */
 export interface PeeringsOptions extends PeeringServersOptions {
@@ -55,7 +56,8 @@ export interface PeeringsOptions extends PeeringServersOptions {
   locality?: Locality | undefined
   clock: Clock
   logger: Logger
-  metrics: Registry
+  /** Absent for other partitions than the default one, whose series that one reports. */
+  metrics?: Registry | undefined
   enabled: PeeringSwitches
   allowPlaintext: boolean
   importLimits?: ImportLimits
@@ -82,7 +84,10 @@ export class Peerings {
   #closed = false
   /** Peers were asked to reconnect. */
   #hasLeft = false
-  readonly handlers: PeerStreamHandlers
+  readonly #acceptor: Acceptor
+  /** Of the other partitions. Their peers dial the same port. */
+  readonly #others = new Set<Peerings>()
+  #onClose = () => {}
 
   constructor(options: PeeringsOptions) {
     const clock = sleepAware(options.clock)
@@ -92,7 +97,11 @@ export class Peerings {
     this.#present = this.#streamsWithoutTerm()
     const leads = () => this.#present !== undefined
     this.#leaderWatch = new LeaderWatch({ leads, servers: options.servers, transport: this.#transport, clock })
-    this.handlers = new Acceptor({
+    this.#acceptor = new Acceptor({
+      elsewhere: id => {
+        for (const other of this.#others) if (other.#options.tables.peeringById(id)) return other.#acceptor
+        return undefined
+      },
       tables: options.tables,
       records: new PeeringRecords(options.store, options.tables),
       clock,
@@ -112,8 +121,27 @@ export class Peerings {
       needsToken: id => this.#needToken.has(id),
     })
     // Of several servers, the one that leads has them.
-    peeringMetrics(options.metrics, () => (leads() ? this.#view.conditions() : []))
+    if (options.metrics) peeringMetrics(options.metrics, () => (leads() ? this.#conditions() : []))
     this.#told = options.servers && new SharedFreshness({ ...this.#options, known: () => this.#view.facts() })
+  }
+
+  get handlers(): PeerStreamHandlers {
+    return this.#acceptor
+  }
+
+  /** The peerings of another partition, with the same settings. */
+  ofPartition(own: Pick<PeeringsOptions, 'store' | 'tables' | 'logger'>): Peerings {
+    const other = new Peerings({ ...this.#options, ...own, metrics: undefined })
+    this.#others.add(other)
+    other.#onClose = () => this.#others.delete(other)
+    return other
+  }
+
+  #conditions(): PeeringCondition[] {
+    const ofOthers = [...this.#others].flatMap(other =>
+      other.#view.conditions().map(each => ({ ...each, partition: other.#options.tables.partitionName })),
+    )
+    return [...this.#view.conditions(), ...ofOthers]
   }
 
   /** The server of a store that no other one shares leads from the beginning, and in one term. */
@@ -172,6 +200,7 @@ export class Peerings {
     this.#closed = true
     this.#leaderWatch.close()
     this.#askToReturn()
+    for (const other of this.#others) if (other.release()) this.#hasLeft = true
     return this.#hasLeft
   }
 
@@ -207,6 +236,7 @@ export class Peerings {
 
   async close(): Promise<void> {
     this.#closed = true
+    this.#onClose()
     this.#told?.close()
     await this.halt()
     await Promise.all(this.#cleaning)
@@ -287,7 +317,8 @@ export class Peerings {
     await this.#streams.get(id)?.stop({ cancel: true })
     this.#streams.forget(id)
     // The token belongs to another cluster: delete everything imported from the previous one, including its trust domain.
-    const isSameCluster = existing?.peerServerName === token.serverName
+    const isSameCluster =
+      existing?.peerServerName === token.serverName && partitionOf(existing.remote.partition) === partitionOf(token.remote.partition)
     if (existing && !isSameCluster) await this.#forgetImports(name)
     const current = this.#options.tables.peering(name).value
     checkWritable(current)

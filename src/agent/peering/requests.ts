@@ -7,14 +7,12 @@ export interface GenerateTokenRequest {
   peerName: string
   meta?: Record<string, string>
   serverExternalAddresses?: string[]
-  partition?: string
 }
 
 export interface EstablishRequest {
   peerName: string
   peeringToken: string
   meta?: Record<string, string>
-  partition?: string
 }
 
 export interface PeeringSwitches {
@@ -27,10 +25,9 @@ export function checkEnabled({ peering }: PeeringSwitches): void {
   if (!peering) throw invalid('peering must be enabled to use this endpoint')
 }
 
-export function checkTokenRequest({ peerName, partition, meta }: GenerateTokenRequest, enabled: PeeringSwitches): void {
+export function checkTokenRequest({ peerName, meta }: GenerateTokenRequest, enabled: PeeringSwitches): void {
   checkEnabled(enabled)
   checkName(peerName, 'generating a new peering token')
-  if ((partition ?? '') !== '' && partition !== 'default') throw invalid('Partitions are a Consul Enterprise feature')
   checkTags(meta)
   if (!enabled.connect) throw invalid("connect.enabled must be set to true in the server's configuration when generating peering tokens")
   if (!enabled.grpcTls) throw invalid('TLS for gRPC must be enabled when generating peering tokens')

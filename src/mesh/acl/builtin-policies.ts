@@ -33,6 +33,17 @@ export const builtinPolicies = [
   },
 ] as const
 
+/** Each other partition has this one in their place, with the same id as `global-management`. */
+export const partitionManagement = {
+  id: managementPolicyId,
+  name: 'partition-management',
+  description: 'A built-in policy that grants read and write access to everything in this partition',
+  rules: everything('write'),
+} as const
+
+/** For a token outside of its partition, whatever the default policy is. */
+export const noRightsRules = everything('deny')
+
 /** What a service and its sidecar need: to register, and to find what they call. The name must have been checked. */
 export function serviceIdentityRules(service: string): string {
   return [

@@ -6,6 +6,7 @@ import { parseHcl } from '../../lib/hcl.ts'
 import { duplicateKeys } from '../../lib/json-keys.ts'
 import { isObject } from '../../lib/shape.ts'
 import type { AccessLevel, Resource } from './authorizer.ts'
+import { stricter } from './rule-index.ts'
 
 /** Resources without names. */
 export type PlainResource = 'acl' | 'keyring' | 'mesh' | 'operator' | 'peering'
@@ -25,6 +26,14 @@ export interface NamedRule {
 export interface PolicyRules {
   plain: Partial<Record<PlainResource, AccessLevel>>
   named: NamedRule[]
+  /** Absent without `partition` blocks. */
+  partitions?: PartitionRules[]
+}
+
+export interface PartitionRules {
+  name: string
+  prefix: boolean
+  rules: PolicyRules
 }
 
 export type ParsedRules =
@@ -50,23 +59,44 @@ class Refusal extends Error {}
 
 export function parseRules(text: string): ParsedRules {
   try {
-    const source = read(text)
-    const plain: PolicyRules['plain'] = {}
-    const named: NamedRule[] = []
     const ignored: string[] = []
-    for (const [key, value] of Object.entries(source)) {
-      const resource = key.toLowerCase()
-      if (isPlain(resource)) {
-        if (plain[resource] !== undefined) throw unreadable(`${resource} is given twice`)
-        const level = plainLevel(resource, value)
-        if (level !== undefined) plain[resource] = level
-      } else named.push(...namedRules(key, value, ignored))
-    }
-    return { ok: true, rules: { plain, named }, ignored }
+    return { ok: true, rules: rulesOf(read(text), 'policy', ignored), ignored }
   } catch (error) {
     if (error instanceof Refusal) return { ok: false, problem: error.message }
     throw error
   }
+}
+
+function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition' | 'namespace', ignored: string[]): PolicyRules {
+  const rules: PolicyRules = { plain: {}, named: [] }
+  const { plain, named } = rules
+  for (const [key, value] of Object.entries(source)) {
+    const resource = key.toLowerCase()
+    if (isPlain(resource)) {
+      if (within === 'policy' && plain[resource] !== undefined) throw unreadable(`${resource} is given twice`)
+      const level = plainLevel(resource, value)
+      if (level !== undefined) plain[resource] = stricter(plain[resource], level)
+    } else if (within === 'policy' && /^partition(?:_prefix)?$/.test(resource)) {
+      for (const { name, prefix, body } of namedBlocks(resource, value))
+        (rules.partitions ??= []).push({ name, prefix, rules: rulesOf(body, 'partition', ignored) })
+    } else if (within === 'partition' && /^namespace(?:_prefix)?$/.test(resource)) {
+      for (const { name, prefix, body } of namedBlocks(resource, value)) {
+        const inner = (prefix ? 'default'.startsWith(name) : name === 'default') ? rulesOf(body, 'namespace', ignored) : undefined
+        if (!inner) ignored.push(`${resource} ${JSON.stringify(name)} is about no namespace; the only one is default`)
+        for (const each of plainResources) if (inner?.plain[each]) plain[each] = stricter(plain[each], inner.plain[each])
+        named.push(...(inner?.named ?? []))
+      }
+    } else named.push(...namedRules(key, value, ignored))
+  }
+  return rules
+}
+
+function namedBlocks(form: string, value: unknown): { name: string; prefix: boolean; body: Record<string, unknown> }[] {
+  const example = `${form} "NAME" { service_prefix "" { policy = "read" } }`
+  const prefix = form.endsWith('_prefix')
+  return blocks(value, example).flatMap(block =>
+    Object.entries(block).flatMap(([name, bodies]) => blocks(bodies, example).map(body => ({ name: name.toLowerCase(), prefix, body }))),
+  )
 }
 
 function unreadable(why: string): Refusal {

@@ -48,7 +48,6 @@ void t.test('tokens that cannot be made', async t => {
     message: 'PeerName is required in the payload when generating a new peering token.',
   })
   t.same(await generate({ peerName: 'P1' }), { code: 'invalid', message: `P1 ${nameRule}` })
-  t.same(await generate({ partition: 'blue' }), { code: 'invalid', message: 'Partitions are a Consul Enterprise feature' })
   t.same(await generate({ meta: { 'consul-x': 'y' } }), {
     code: 'invalid',
     message:
@@ -60,7 +59,7 @@ void t.test('tokens that cannot be made', async t => {
     message: 'servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered',
   })
   await east.register('g', 'gw', 'mesh-gateway', 'passing', { kind: 'mesh-gateway', address: '10.0.0.9', port: 8443 })
-  t.same(read(await east.peerings.generateToken({ peerName: 'p', partition: 'default' })).serverAddresses, ['10.0.0.9:8443'])
+  t.same(read(await east.peerings.generateToken({ peerName: 'p' })).serverAddresses, ['10.0.0.9:8443'])
 })
 
 void t.test('what is switched off is said so', async t => {

@@ -8,7 +8,7 @@ import { policyFor } from '../../../mesh/acl/policy-text.ts'
 import { aclModes } from '../../../mesh/acl/settings.ts'
 import { isConnectionAllowed } from '../../../mesh/config/intention.ts'
 import { RecordedDenials, serverApi } from '../../../wire/server-link.ts'
-import type { AccessControl } from '../../acl/access-control.ts'
+import type { PartitionAccess } from '../../acl/partition-access.ts'
 import { type Denied, mergedDenials, recordedDenials } from '../../members/recorded-denials.ts'
 import { badRequest } from '../errors.ts'
 import { forwardingHeaders, isLocal } from '../guard.ts'
@@ -16,13 +16,13 @@ import { handlerDemands, needsNothing } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
-import { serverAcl } from './acl-access.ts'
+import { partitionAcl, serverAcl } from './acl-access.ts'
 
 const ModeRequest = z.object({ mode: z.string() })
 
 /** The rules count here in every mode. While there is no management token, this machine's callers manage the cluster. */
 function demandManager(call: Call, access: 'read' | 'write'): void {
-  const acl = serverAcl(call)
+  const acl = partitionAcl(call)
   if (!acl.isBootstrapped) {
     if (isFromHere(call)) return
     throw new MeshError(
@@ -68,7 +68,7 @@ async function writeMode(call: Call): Promise<Reply> {
  */
 async function report(call: Call): Promise<Reply> {
   demandManager(call, 'read')
-  const acl = serverAcl(call)
+  const acl = partitionAcl(call)
   const callers = new Map<string, Denied[]>()
   const others = await call.agent.others?.ask(serverApi.denials, RecordedDenials)
   const recorded = mergedDenials([recordedDenials(acl.denials), ...(others?.values() ?? [])])
@@ -102,7 +102,7 @@ async function report(call: Call): Promise<Reply> {
 }
 
 /** The token has the permission by now, or was deleted. */
-function isMended({ resolver, tokens }: AccessControl, { accessorId, permission }: Denied): boolean {
+function isMended({ resolver, tokens }: PartitionAccess, { accessorId, permission }: Denied): boolean {
   if (accessorId !== anonymousAccessorId && isUuid(accessorId) && tokens.read(accessorId).value === undefined) return true
   const present = resolver.authorizerOf(accessorId)
   return present !== undefined && permission !== undefined && isGranted(present, permission)

@@ -4,7 +4,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import { nodeIdentityRules, serviceIdentityRules } from '../../../mesh/acl/builtin-policies.ts'
 import { AclPolicy, AclRole, AclToken, type Grants } from '../../../mesh/acl/records.ts'
-import type { AccessControl } from '../../acl/access-control.ts'
+import type { PartitionAccess } from '../../acl/partition-access.ts'
 import { blockingRead } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
 import { json, metaHeaders, type Reply } from '../reply.ts'
@@ -65,7 +65,7 @@ function accessorOf(call: Call): string {
 }
 
 /** `?expanded`: the token's own policies, those of its roles, and those generated for its service and node identities. */
-function expansion(call: Call, { policies, resolver }: AccessControl, token: AclToken): object {
+function expansion(call: Call, { policies, resolver }: PartitionAccess, token: AclToken): object {
   const roles = (token.roles ?? []).flatMap(({ id }) => policies.role(id).value ?? [])
   const grants: Grants[] = [token, ...roles]
   const ids = new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))

@@ -23,7 +23,8 @@ const maxQuestions = 64
 /** Creates the first management token, for a client on this machine or one that brings the secret of the new token. */
 async function bootstrap(call: Call): Promise<Reply> {
   // Once there is a management token, the reset file allows another bootstrap in every mode, even while ACLs are off.
-  const acl = serverAcl(call).isBootstrapped ? serverAcl(call) : aclOf(call)
+  const acl = serverAcl(call)
+  if (!acl.isBootstrapped) enabledAcl(call)
   const { bootstrapSecret } =
     call.body.length === 0 ? { bootstrapSecret: '' } : decodeBody(call.body, BootstrapRequest, { prefix: 'Request decoding failed' })
   if (bootstrapSecret === '' && !isFromHere(call)) {

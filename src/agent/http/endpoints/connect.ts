@@ -55,8 +55,8 @@ async function leaf(call: Call): Promise<Reply> {
   const { index, waitMs } = waitParams(call)
   const issued =
     index > 0
-      ? await whileAllowed(call, signal => ca.waitForLeaf(call.rest, index, waitMs * (1 + Math.random() / 16), signal))
-      : await ca.issueLeaf(call.rest)
+      ? await whileAllowed(call, signal => ca.waitForLeaf(call.rest, index, waitMs * (1 + Math.random() / 16), signal, call.partition))
+      : await ca.issueLeaf(call.rest, call.partition)
   const wire = {
     SerialNumber: issued.serialNumber,
     CertPEM: issued.certPem,

@@ -58,10 +58,10 @@ function instanceList(
       cached: call.read.cached,
     })
     const found = nearFirst(call, applyFilter(call.query, CheckServiceNode, selected), ({ node }) => node.node)
-    if (peer === '') return encodedJson(encodeInstances(found), headers)
+    if (peer === '') return encodedJson(encodeInstances(found, undefined, call.partition), headers)
     // isthmus only: the age of the imported data. A blocking query does not wake when only the age changes.
     const freshness = encode(Freshness, call.agent.peerings.freshness(peer, setOf(call.rest)))
-    return encodedJson(encodeInstances(found, { Freshness: freshness }), headers)
+    return encodedJson(encodeInstances(found, { Freshness: freshness }, call.partition), headers)
   }
 }
 

@@ -34,7 +34,6 @@ async function token(call: Call): Promise<Reply> {
     peerName: request.peerName,
     meta: request.meta ?? undefined,
     serverExternalAddresses: request.serverExternalAddresses ?? undefined,
-    partition: request.partition,
   })
   const decoded = decodeToken(peeringToken)
   return json({ PeeringToken: peeringToken }, noteHeader(decoded.ok ? tokenNotes(dialledAddresses(decoded.token)) : []))
@@ -49,7 +48,6 @@ async function establish(call: Call): Promise<Reply> {
     peerName: request.peerName,
     peeringToken: request.peeringToken,
     meta: request.meta ?? undefined,
-    partition: request.partition,
   })
   return json({})
 }

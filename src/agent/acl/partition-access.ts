@@ -1,0 +1,104 @@
+/**
+ * Access control of one admin partition: its tokens, policies, roles and auth methods, and the judging of requests to it. The mode and the default
+ * policies are those of the cluster.
+ */
+import type { Clock } from '../../lib/clock.ts'
+import type { Logger } from '../../lib/log.ts'
+import { partitionManagement } from '../../mesh/acl/builtin-policies.ts'
+import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
+import type { AclMode, AclSettings } from '../../mesh/acl/settings.ts'
+import { putRecord } from '../catalog/commit.ts'
+import { keys } from '../catalog/keys.ts'
+import type { Reading, Tables } from '../catalog/tables.ts'
+import type { Op, Store } from '../store/store.ts'
+import { aclModeTopic, type AclTables } from './acl-tables.ts'
+import type { AgentTokens } from './agent-tokens.ts'
+import { Denials } from './denials.ts'
+import { contentHash } from './grants.ts'
+import { Logins } from './logins.ts'
+import { Policies } from './policies.ts'
+import { TokenResolver } from './token-resolver.ts'
+import { Tokens } from './tokens.ts'
+
+export interface PartitionAccessOptions {
+  store: Store
+  /** Deletes expired tokens. */
+  upkeep?: Store
+  isLeading?: () => boolean
+  tables: Tables
+  /** Others write to the store, too. */
+  hasOtherServers?: boolean
+  records: AclTables
+  settings: AclSettings
+  /** `default_intention_policy`, where the configuration has it. */
+  defaultIntentionPolicy: DefaultPolicy | undefined
+  datacenter: string
+  node: string
+  clock: Clock
+  logger: Logger
+}
+
+export class PartitionAccess {
+  readonly #options: PartitionAccessOptions
+  readonly settings: AclSettings
+  readonly resolver: TokenResolver
+  readonly tokens: Tokens
+  readonly policies: Policies
+  readonly logins: Logins
+  readonly denials: Denials
+
+  constructor(options: PartitionAccessOptions, agentTokens: Pick<AgentTokens, 'isRecovery'>) {
+    const { hasOtherServers, tables, settings } = options
+    this.#options = options
+    this.settings = settings
+    this.tokens = new Tokens(options)
+    this.policies = new Policies(options)
+    this.logins = new Logins({ ...options, tokens: this.tokens })
+    const denials = (this.denials = new Denials({ ...options, mode: () => this.mode }))
+    const catchUp = hasOtherServers ? () => tables.catchUp() : undefined
+    this.resolver = new TokenResolver({ ...options, agentTokens, denials, catchUp, configuredDefault: settings.defaultPolicy })
+  }
+
+  get mode(): AclMode {
+    return this.resolver.mode
+  }
+
+  /** A cluster without a management token is managed from its own machine. */
+  get isBootstrapped(): boolean {
+    return this.#options.records.cluster.bootstrapped() !== undefined
+  }
+
+  /** What clients are told: the policy that decides where no rule does. */
+  get defaultPolicy(): DefaultPolicy {
+    return this.mode === 'off' ? this.defaultIntentionPolicy : this.resolver.defaultPolicy
+  }
+
+  /** What no intention decides. */
+  get defaultIntentionPolicy(): DefaultPolicy {
+    return this.#options.defaultIntentionPolicy ?? (this.mode === 'enforce' ? this.resolver.defaultPolicy : 'allow')
+  }
+
+  /** For snapshots of proxies, which are made anew when the mode changes. */
+  defaultIntention(): Reading<DefaultPolicy> {
+    return this.#byMode(this.defaultIntentionPolicy)
+  }
+
+  /** Likewise. */
+  isReporting(): Reading<boolean> {
+    return this.#byMode(this.mode !== 'off')
+  }
+
+  #byMode<T>(value: T): Reading<T> {
+    return { value, index: this.#options.tables.indexOf([aclModeTopic]), topics: [aclModeTopic] }
+  }
+}
+
+/** What every new partition has: the policy for its operators. */
+export function firstAclRecords(): Op[] {
+  const { id, ...named } = partitionManagement
+  const content = { ...named, datacenters: [] }
+  return [
+    putRecord(keys.aclPolicy(id), { id, ...content, hash: contentHash(content) }),
+    putRecord(keys.aclName('policy', named.name), { id }),
+  ]
+}

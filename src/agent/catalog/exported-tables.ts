@@ -1,0 +1,61 @@
+/**
+ * The tables of a caller's own partition, in which instances are those that another partition exports to it. An instance is shown without what it tells
+ * of other services there: its upstreams, the settings of its proxy, and the requests of its checks.
+ */
+import { MeshError } from '../../lib/errors.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { ForeignTables } from './foreign-tables.ts'
+import type { Reading, Tables } from './tables.ts'
+import { mayReadImported, VisibleTables, type Viewer } from './visible-tables.ts'
+
+export class ExportedTables extends VisibleTables {
+  readonly #own: string
+  readonly #exporter: ForeignTables
+  readonly #viewer: Viewer
+
+  constructor(own: Tables, exporter: string, viewer: Viewer) {
+    super(own, viewer)
+    this.#own = own.partitionName
+    this.#exporter = own.foreign(exporter)
+    this.#viewer = viewer
+  }
+
+  override instances(service: string, peer = ''): Reading<CheckServiceNode[]> {
+    return this.#exported(service, peer, () => this.#exporter.instances(service))
+  }
+
+  override connectInstances(service: string, peer = ''): Reading<CheckServiceNode[]> {
+    return this.#exported(service, peer, () => this.#exporter.connectInstances(service))
+  }
+
+  /** The index is that of the instances alone, so that other exports do not show in it. */
+  #exported(service: string, peer: string, read: () => Reading<CheckServiceNode[]>): Reading<CheckServiceNode[]> {
+    const exported = this.#exporter.exports(service)
+    const refused = (why: string) => new MeshError('permission-denied', `Permission denied: ${why}`)
+    if (!mayReadImported(this.#viewer.authorizer))
+      throw refused(
+        `to read what other partitions export, a token needs service:write for a service of ${this.#own}, or to read all its services and nodes`,
+      )
+    if (!exported.value || peer !== '')
+      throw refused(
+        `no partition ${this.#exporter.partition} exports ${JSON.stringify(service)} to ${this.#own}; ask its operator for that`,
+      )
+    const { value, index, topics } = read()
+    return { value: value.map(asExported), index, topics: [...topics, ...exported.topics] }
+  }
+}
+
+const shown = new WeakMap<CheckServiceNode, CheckServiceNode>()
+
+function asExported(instance: CheckServiceNode): CheckServiceNode {
+  let found = shown.get(instance)
+  if (found) return found
+  const { destinationServiceName, destinationServiceId } = instance.service.proxy
+  found = {
+    node: instance.node,
+    service: { ...instance.service, proxy: { destinationServiceName, destinationServiceId, mode: '', meshGateway: {}, expose: {} } },
+    checks: instance.checks.map(check => ({ ...check, notes: '', output: '', definition: {} })),
+  }
+  shown.set(instance, found)
+  return found
+}

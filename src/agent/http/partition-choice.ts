@@ -1,0 +1,150 @@
+/**
+ * Chooses the admin partition that serves a request: the one that it names, else that of its token, else that of the agent that relayed it. While ACLs
+ * are enforced, a token without rights in a partition is refused before anything is read of it, so that it cannot tell whether the partition exists.
+ */
+import type { IncomingHttpHeaders } from 'node:http'
+import { MeshError } from '../../lib/errors.ts'
+import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
+import { defaultPartition, partitionNameProblem } from '../../mesh/partition-name.ts'
+import { unknownLogin } from '../acl/logins.ts'
+import type { Resolved } from '../acl/resolver.ts'
+import { beingDeleted, missingPartition } from '../catalog/partition-records.ts'
+import { badRequest } from './errors.ts'
+import type { Origin } from '../../lib/origin.ts'
+import type { AgentParts } from './parts.ts'
+import type { Call, Route } from './route.ts'
+import { destinationPartitionOf } from './endpoints/intention-request.ts'
+import { parseJson } from './json.ts'
+import { partitionIn, twoPartitions } from './partition-members.ts'
+import { askedPartition, Query } from './request.ts'
+
+export interface Asking {
+  route: Route
+  /** What `*` in the path matched. */
+  rest: string
+  /** Empty if the request names none. */
+  named: string
+  token: () => string
+  origin: Origin
+}
+
+export interface Choice {
+  /** The parts that serve the request and judge its token. */
+  agent: AgentParts
+  /** The partition whose records are in the answer. It differs from that of `agent` if they are read as its exports. */
+  partition: string
+}
+
+/** Empty if the query and the headers name none. An intention is in the partition of its destination. */
+export function namedInUrl(route: Route, query: Query, headers: IncomingHttpHeaders): string {
+  return (isOfIntentions(route) && destinationPartitionOf(query, undefined)) || askedPartition(query, headers)
+}
+
+export function hasJsonBody({ body }: Route): boolean {
+  return typeof body === 'object'
+}
+
+/** Undefined if it names none. A body that cannot be parsed is left to the handler. `chosen` is the partition without it. */
+export function namedInBody(route: Route, body: Buffer, inUrl: string, chosen: string): string | undefined {
+  // A name may be written with escapes.
+  const parsed = /partition|\\u00[4-7]/i.test(body.toString('latin1')) ? parseJson(body) : undefined
+  if (!parsed?.ok) return undefined
+  const named = isOfIntentions(route) ? destinationPartitionOf(new Query(), parsed.value) : partitionIn(parsed.value, inUrl || chosen)
+  if (named !== undefined && inUrl !== '' && named !== inUrl) throw twoPartitions(inUrl, named)
+  return named
+}
+
+function isOfIntentions({ path }: Route): boolean {
+  return path.startsWith('/v1/connect/intentions')
+}
+
+/** `cluster` are the parts of the agent itself. */
+export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
+  const { route, named, origin, rest } = asking
+  const own = { agent: cluster, partition: cluster.config.partition }
+  const problem = named === '' ? undefined : partitionNameProblem(named)
+  if (problem !== undefined) throw badRequest(problem)
+  const { partitions } = cluster
+  if (named !== '' && named !== own.partition && isOfOwnNode(route)) throw notHere(named, cluster)
+  if (!partitions || (named === '' && partitions.isEmpty)) return own
+  const token = resolvedToken(cluster, asking.token)
+  const home = token?.partition ?? defaultPartition
+  const isEnforced = cluster.resolver.mode === 'enforce'
+  if (route.scope === undefined) {
+    if (isEnforced && home !== defaultPartition && route.needs.kind !== 'nothing')
+      throw isOfOwnNode(route) ? notHere(home, cluster) : ofCluster(token!)
+    return own
+  }
+  if (route.scope === 'own') return own
+  const ofNode = origin.kind === 'node' ? origin.partition : defaultPartition
+  const partition = route.scope === 'token' ? home : named || (home === defaultPartition ? ofNode : home)
+  const agent = partitions.get(partition)
+  if (isEnforced && route.scope !== 'login') {
+    // The default partition refuses it with the usual text.
+    if (!token) return own
+    const mayEnter = partition === home || token.reaches?.(partition) === true || (partition === ofNode && home === defaultPartition)
+    const readsExports = route.scope === 'exports' && partition !== home && !(mayEnter && (!agent || mayRead(agent, asking.token(), rest)))
+    const atHome = partitions.get(home)
+    if (readsExports && atHome && !(mayEnter && !atHome.tables.foreign(partition).exports(rest).value)) return { agent: atHome, partition }
+    if (!mayEnter) throw noRights(token, partition)
+  }
+  if (!agent) {
+    if (route.scope !== 'login' || !isEnforced) throw badRequest(missingPartition(partition))
+    throw unknownLogin()
+  }
+  if (route.method !== 'GET' && partitions.records.read(partition).value?.deletedAt) throw beingDeleted(partition)
+  return { agent, partition }
+}
+
+/** Whether the token of a request has any rights in a partition. True for all while ACLs are not enforced. */
+export function mayEnter({ agent: { resolver }, token }: Pick<Call, 'agent' | 'token'>, partition: string): boolean {
+  if (resolver.mode !== 'enforce') return true
+  const resolved = resolver.resolve(token)
+  if (resolved instanceof MeshError) return false
+  return (resolved.partition ?? defaultPartition) === partition || resolved.reaches?.(partition) === true
+}
+
+/** Only a token of the default partition can have rights in the partition that a body names and none in its own. */
+export function mayMove(cluster: AgentParts, { named, token }: Asking): boolean {
+  return named === '' && cluster.partitions?.isEmpty === false && resolvedToken(cluster, token)?.reaches !== undefined
+}
+
+/** Undefined while ACLs are off, and for a token that is refused. */
+function resolvedToken({ resolver }: AgentParts, token: () => string): Resolved | undefined {
+  if (resolver.mode === 'off') return undefined
+  try {
+    const resolved = resolver.resolve(token())
+    return resolved instanceof MeshError ? undefined : resolved
+  } catch {
+    // A request with two different tokens is refused when it is judged.
+    return undefined
+  }
+}
+
+function mayRead({ resolver }: AgentParts, token: string, service: string): boolean {
+  const resolved = resolver.resolve(token)
+  return !(resolved instanceof MeshError) && resolved.authorizer.allows('service', 'read', service)
+}
+
+/** The route is about the services and checks that this agent runs. */
+function isOfOwnNode({ path }: Route): boolean {
+  return /^\/v1\/agent\/(?:service|check|health|maintenance)/.test(path)
+}
+
+function notHere(partition: string, { config }: AgentParts): MeshError {
+  return badRequest(
+    `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or with a sidecar that has no agent (--node)`,
+  )
+}
+
+function noRights({ accessorId }: Resolved, partition: string): MeshError {
+  const who = accessorId === anonymousAccessorId ? 'anonymous token' : `token with AccessorID '${accessorId}'`
+  return new MeshError('permission-denied', `Permission denied: ${who} lacks permission in partition ${JSON.stringify(partition)}`)
+}
+
+function ofCluster({ accessorId, partition }: Resolved): MeshError {
+  return new MeshError(
+    'permission-denied',
+    `Permission denied: token with AccessorID '${accessorId}' belongs to the partition ${partition}, and this request is about the whole cluster; ask its operator`,
+  )
+}

@@ -1,0 +1,113 @@
+/** Wires one admin partition beside the default one: the same parts as the agent has, over the partition's own tables and its view of the store. */
+import type { Clock } from '../lib/clock.ts'
+import type { Closing } from '../lib/closing.ts'
+import type { Logger } from '../lib/log.ts'
+import type { AclTables } from './acl/acl-tables.ts'
+import { PartitionAccess } from './acl/partition-access.ts'
+import { Catalog } from './catalog/catalog.ts'
+import type { Tables } from './catalog/tables.ts'
+import type { AgentConfig } from './config/load.ts'
+import type { DnsPartition, VisibleTo } from './dns/server.ts'
+import { Coordinates } from './http/endpoints/coordinate.ts'
+import { UserEvents } from './http/endpoints/event.ts'
+import type { OtherServers } from './http/other-servers.ts'
+import type { PartitionParts, ServerParts } from './http/parts.ts'
+import type { MemberTable } from './members/members.ts'
+import { openWriters, type WriterOptions } from './open-data.ts'
+import type { Peerings } from './peering/peerings.ts'
+import type { NodeService } from './serve-nodes.ts'
+import type { Duty } from './servers/duties.ts'
+import { Snapshots } from './snapshots/snapshots.ts'
+import { PartitionStore } from './store/partition-store.ts'
+import type { Store } from './store/store.ts'
+import type { Term } from './store/upkeep.ts'
+import { leftNodes } from './traffic/left-sidecars.ts'
+import { Traffic, type TrafficOptions } from './traffic/traffic.ts'
+
+export interface WiredPartition {
+  parts: PartitionParts
+  names: DnsPartition
+  /** They get the terms that `termOf` makes. */
+  duties: readonly Duty[]
+  termOf(term: Term): Term
+  logger: Logger
+}
+
+/** What all partitions share. */
+export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<TrafficOptions, 'writes' | 'health'> {
+  config: AgentConfig
+  parts: ServerParts
+  store: Store
+  upkeep: Store
+  recordsOf: (tables: Tables) => { records: AclTables; members: MemberTable }
+  ofPartition: NodeService['ofPartition']
+  isTemporary: boolean
+  clock: Clock
+  logger: Logger
+}
+
+export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Closing): WiredPartition {
+  const { config, shared, writes, health, isTemporary, clock } = cluster
+  const { ca, servers, partitions, defaultToken, acl: ofCluster } = cluster.parts
+  const { datacenter, defaultIntentionPolicy } = config
+  const partition = tables.partitionName
+  const logger = cluster.logger.child({ partition })
+  const within = (engine: Store) => new PartitionStore(engine, partition, () => tables.existsSince)
+  const [store, upkeep] = [within(cluster.store), within(cluster.upkeep)]
+  const { records, members } = cluster.recordsOf(tables)
+  const writers = openWriters(config, { store, upkeep, tables, shared, clock, logger }, closing)
+  const { catalog, sessions, queries } = writers
+
+  const forAcl = { store, upkeep, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
+  const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
+  const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
+  closing.keep(acl.tokens, each => each.close()).start()
+  const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? upkeep : store, tables, logger })
+  closing.keep(peerings, each => each.close())
+  // No node of the partition is this agent's own.
+  const facts = { ...cluster.parts.config, partition, nodeName: '' }
+  const defaults = { defaultAction: () => acl.defaultIntention(), reportsDefaultCalls: () => acl.isReporting() }
+  const snapshots = new Snapshots({ tables, ca, node: '', datacenter, ...defaults, isTemporary, clock, logger })
+  const others = cluster.parts.others && askingFor(partition, cluster.parts.others)
+  const left = () => leftNodes(roster.list(), ca.leafTtlMs, clock.nowMs())
+  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, datacenter, clock })
+  closing.keep(traffic, each => each.reports.close())
+  const names = {
+    tables,
+    resolver: acl.resolver,
+    freshness: (peer: string, service: string) => peerings.freshness(peer, service),
+    query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
+  }
+  const { nodes, roster } = cluster.ofPartition({ ...names, store, members, catalog, acl, traffic, logger }, closing)
+
+  const memory = { events: new UserEvents(), coordinates: new Coordinates() }
+  const mesh = { ca, peerings, snapshots, traffic }
+  const access = { acl, resolver: acl.resolver, defaultToken }
+  const peers = config.peering.enabled && config.connect.enabled
+  return {
+    parts: { config: facts, tables, ...writers, ...memory, ...mesh, ...access, nodes, roster, servers, others, partitions },
+    names,
+    duties: [
+      ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
+      { start: () => new Catalog({ store: upkeep, tables, datacenter }).collectImported(), stop: () => {} },
+      { start: () => sessions.start(), stop: () => sessions.close() },
+    ],
+    termOf: term => ({
+      get holds() {
+        return term.holds
+      },
+      number: term.number,
+      store: within(term.store),
+    }),
+    logger,
+  }
+}
+
+/** The other servers answer for the same partition. */
+function askingFor(partition: string, others: OtherServers): OtherServers {
+  return {
+    answerOfLeader: passed => others.answerOfLeader(passed),
+    leaderProblem: () => others.leaderProblem(),
+    ask: (path, answer, body) => others.ask(path, answer, { ...body, partition }),
+  }
+}

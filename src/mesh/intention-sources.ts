@@ -4,7 +4,7 @@
  */
 import type { ServiceIntentions } from './config/intention-entry.ts'
 import { precedenceOf } from './config/intention.ts'
-import type { Intentions } from './snapshot.ts'
+import { names, type Intentions } from './snapshot.ts'
 
 type Source = Intentions['sources'][number]
 
@@ -24,9 +24,10 @@ export function compileSources(entryOf: (name: string) => ServiceIntentions | un
   return { sources: sources.sort((a, b) => b.precedence - a.precedence) }
 }
 
-function sourceOf(source: ServiceIntentions['sources'][number], entry: ServiceIntentions): Source {
+function sourceOf({ partition, ...source }: ServiceIntentions['sources'][number], entry: ServiceIntentions): Source {
   return {
     ...source,
+    ...(partition && { peer: names.partitionSource(partition) }),
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),

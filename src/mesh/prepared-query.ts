@@ -4,7 +4,7 @@ import * as z from 'zod'
 const stringMap = z.record(z.string(), z.string()).nullable().default(null)
 
 export const QueryTarget = z.object({
-  /** Accepted only to refuse it by name. */
+  /** Another admin partition, which has to export the service. */
   partition: z.string().optional(),
   peer: z.string().default(''),
   datacenter: z.string().default(''),

@@ -6,6 +6,7 @@ import { multiError } from '../lib/errors.ts'
 import type { CheckDefinition } from './check.ts'
 import type { ExposePath } from './proxy-settings.ts'
 import type { NodeService, ServiceDefinition, Upstream } from './service.ts'
+import { partitionProblem } from './config/entry-partition.ts'
 
 const gatewayKinds = new Set(['mesh-gateway', 'terminating-gateway', 'ingress-gateway', 'api-gateway'])
 
@@ -71,19 +72,20 @@ function* checkUpstreams(upstreams: readonly Upstream[]): Iterable<string> {
   }
 }
 
-function upstreamKey({ destinationType, destinationName, destinationPeer, datacenter }: Upstream): string {
+function upstreamKey({ destinationType, destinationName, destinationPeer, destinationPartition, datacenter }: Upstream): string {
   const text = (value: string | undefined) => JSON.stringify(value ?? '')
   const [type, name, peer] = [text(destinationType || 'service'), text(destinationName), text(destinationPeer)]
-  return `[type=${type}, name=${name}, partition="", namespace="", peer=${peer}, datacenter=${text(datacenter)}]`
+  return `[type=${type}, name=${name}, partition=${text(destinationPartition?.toLowerCase())}, namespace="", peer=${peer}, datacenter=${text(datacenter)}]`
 }
 
 function checkUpstream(upstream: Upstream): string | undefined {
   const { destinationType, destinationName, localBindPort, localBindSocketPath } = upstream
   if (!['', 'service', 'prepared_query'].includes(destinationType))
     return `unknown upstream destination type: ${JSON.stringify(destinationType)}`
-  for (const name of [upstream.destinationNamespace, upstream.destinationPartition]) {
-    if (name && name !== 'default') return `upstream ${destinationName}: ${name}: there is one namespace and one partition, default`
-  }
+  const { destinationNamespace: namespace, destinationPartition: partition } = upstream
+  if (namespace && namespace !== 'default') return `upstream ${destinationName}: ${namespace}: there is one namespace, default`
+  const problem = partitionProblem(partition)
+  if (problem !== undefined) return `upstream ${destinationName}: ${problem}`
   if (destinationName === '') return 'upstream destination name cannot be empty'
   if (destinationName === '*') return 'upstream destination name cannot be a wildcard'
   if (upstream.destinationPeer && upstream.datacenter) return 'upstream cannot specify both destination peer and datacenter'

@@ -17,7 +17,7 @@ const opaque = z.record(z.string(), z.unknown())
 
 export const Upstream = z.object({
   destinationType: z.string().default('service'),
-  /** "default", the only partition. */
+  /** Absent for the partition of the proxy. */
   destinationPartition: z.string().optional(),
   destinationNamespace: z.string().optional(),
   destinationPeer: z.string().optional(),

@@ -4,6 +4,8 @@ import type { Logger } from '../../lib/log.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
 import { parseConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { ConfigEntries } from './config-entries.ts'
+import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 
 export async function bootstrapEntries(
   inputs: readonly Record<string, unknown>[],
@@ -12,6 +14,13 @@ export async function bootstrapEntries(
 ): Promise<void> {
   const kept: string[] = []
   for (const [i, input] of inputs.entries()) {
+    const partition = otherPartition(partitionOfEntry(input), defaultPartition)
+    if (partition !== undefined) {
+      throw new MeshError(
+        'invalid',
+        `config_entries.bootstrap[${i}]: only entries of the default partition are written at the start; write this one with: isthmus config write --partition ${partition} FILE`,
+      )
+    }
     const parsed = parseConfigEntry(input)
     if (!parsed.ok) {
       const problems = parsed.issues.map(issue => (issue.path === '' ? issue.message : `${issue.path}: ${issue.message}`))

@@ -10,8 +10,9 @@ import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { readTogether } from './read-set.ts'
 import type { Tables } from './tables.ts'
 import type { Reading } from './topics.ts'
+import { isOwnTarget } from '../../mesh/routing/exported.ts'
 
-export type ChainTables = Pick<Tables, 'configEntry' | 'indexOf'>
+export type ChainTables = Pick<Tables, 'configEntry' | 'indexOf' | 'partitionName'>
 type ListTables = Pick<Tables, 'configEntries'>
 
 /** An entry as it would be after the write; `entry` is undefined for a deletion. */
@@ -25,12 +26,14 @@ interface Change {
 class TableEntries implements ChainEntries {
   readonly topics = new Set<string>()
   index = 1
+  readonly partition: string
   readonly #tables: ChainTables
   readonly #change: Change | undefined
 
   constructor(tables: ChainTables, change?: Change) {
     this.#tables = tables
     this.#change = change
+    this.partition = tables.partitionName
   }
 
   router = (service: string) => this.#get('service-router', service)
@@ -82,11 +85,11 @@ export function chainNames(tables: ListTables): Reading<string[]> {
 
 /**
  * The target to which a mesh gateway passes connections of a peer's callers without reading their requests: that of a chain consisting of a
- * resolver. Its failover is ignored, and connections are never passed on to another peer or datacenter.
+ * resolver. Its failover is ignored, and connections are never passed on to another peer, partition or datacenter.
  */
-export function passedThrough({ nodes, targets, startNode, datacenter }: DiscoveryChain): ChainTarget | undefined {
-  const target = targets[nodes[startNode]?.resolver?.target ?? '']
-  return target?.datacenter === datacenter ? target : undefined
+export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
+  const target = chain.targets[chain.nodes[chain.startNode]?.resolver?.target ?? '']
+  return target && isOwnTarget(target, chain) ? target : undefined
 }
 
 /** Kinds of entries that chains are compiled from. */
@@ -110,14 +113,14 @@ export function chainProblem(tables: Tables, datacenter: string, change: Change)
     const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
     if (!compiled.ok) return compiled.problem
     const crossing = exported.has(nameKey(service)) ? crossingOf(compiled.chain) : undefined
-    if (crossing !== undefined) return `peer exported service ${JSON.stringify(service)} contains cross-datacenter ${crossing}`
+    if (crossing !== undefined) return `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`
   }
   return undefined
 }
 
 /** Names that are exported to a peer, in lower case. */
 function exportedNames(tables: Tables, change: Change): Set<string> {
-  const entry = change.kind === 'exported-services' ? change.entry : tables.configEntry('exported-services', 'default').value
+  const entry = change.kind === 'exported-services' ? change.entry : tables.configEntry('exported-services', tables.partitionName).value
   if (entry?.kind !== 'exported-services') return new Set()
   const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer }) => peer))
   return new Set(toPeers.map(({ name }) => nameKey(name)))
@@ -159,12 +162,13 @@ function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
   }
 }
 
-/** The part of a chain that leads to another datacenter, where callers of a peer cannot follow. */
-function crossingOf({ nodes, targets, datacenter }: DiscoveryChain): string | undefined {
+/** The part of a chain that leads to another datacenter or partition, where callers of a peer cannot follow. */
+function crossingOf({ nodes, targets, datacenter, partition }: DiscoveryChain): string | undefined {
   const elsewhere = (id: string) => targets[id]?.datacenter !== undefined && targets[id].datacenter !== datacenter
   for (const { resolver } of Object.values(nodes)) {
-    if (resolver && elsewhere(resolver.target)) return 'resolver redirect'
-    if (resolver?.failover?.targets.some(elsewhere)) return 'failover'
+    if (resolver && elsewhere(resolver.target)) return 'datacenter resolver redirect'
+    if (resolver && targets[resolver.target]!.partition !== partition) return 'partition resolver redirect, route or split'
+    if (resolver?.failover?.targets.some(elsewhere)) return 'datacenter failover'
   }
   return undefined
 }

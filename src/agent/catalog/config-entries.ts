@@ -36,8 +36,8 @@ export class ConfigEntries {
 
   /** Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. */
   async write(entry: ConfigEntry, cas?: number): Promise<boolean> {
-    const normal = normaliseConfigEntry(entry)
-    const problem = checkConfigEntry(normal)
+    const normal = normaliseConfigEntry(entry, this.#tables.partitionName)
+    const problem = checkConfigEntry(normal, this.#tables.partitionName)
     if (problem !== undefined) throw new MeshError('invalid', problem)
     const next = storedForm(normal)
     const name = configEntryName(next)
@@ -57,7 +57,7 @@ export class ConfigEntries {
 
   /** How the stored entry of this kind and name compares with what `write` would store. */
   compare(entry: ConfigEntry): 'missing' | 'same' | 'different' {
-    const next = storedForm(normaliseConfigEntry(entry))
+    const next = storedForm(normaliseConfigEntry(entry, this.#tables.partitionName))
     const current = this.#tables.configEntry(next.kind, configEntryName(next)).value
     if (current === undefined) return 'missing'
     return isSameRecord(current, next) ? 'same' : 'different'

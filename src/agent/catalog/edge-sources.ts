@@ -108,7 +108,9 @@ function ingressNotes(entry: IngressGateway, tables: EntryTables): string[] {
   const reads = new ReadSet()
   const sources = edgeSources(tables, reads)
   const listeners = entry.listeners ?? []
-  const protocols = listeners.flatMap(listener => listener.services.flatMap(({ name }) => protocolProblem(name, listener, sources) ?? []))
+  const protocols = listeners.flatMap(listener =>
+    listener.services.flatMap(({ name, partition }) => (partition ? [] : (protocolProblem(name, listener, sources) ?? []))),
+  )
   const named = [entry, ...listeners, ...listeners.flatMap(({ services }) => services)].flatMap(({ tls }) => tls?.sds?.certResource || [])
   const missing = named.filter(name => sources.certificate('', name) === undefined)
   return [

@@ -25,7 +25,9 @@ export function isInWildcard(tables: IngressTables, service: string, protocol: s
 export function ingressGateways(tables: IngressTables, service: string, reads: ReadSet): string[] {
   const exposes = ({ listeners }: IngressGateway) =>
     listeners?.some(({ protocol, services }) =>
-      services.some(({ name }) => (name === '*' ? isInWildcard(tables, service, protocol, reads) : isSameName(name, service))),
+      services.some(({ name, partition }) =>
+        name === '*' ? isInWildcard(tables, service, protocol, reads) : !partition && isSameName(name, service),
+      ),
     )
   return reads
     .read(tables.configEntries('ingress-gateway'))

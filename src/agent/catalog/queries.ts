@@ -1,6 +1,6 @@
 /**
  * Prepared queries: stored, found by id, name or template, and executed on the tables. A query without local results tries its failover
- * targets in order. Of a peer, only services exported to this cluster are visible.
+ * targets in order. Of a peer or another partition, only services exported to this one are visible.
  */
 import { randomInt, randomUUID } from 'node:crypto'
 import { parseDuration } from '../../lib/duration.ts'
@@ -14,6 +14,10 @@ import type { Compare, Op, Store } from '../store/store.ts'
 import { commit, putRecord, unchanged, type Proposal } from './commit.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
+import { partitionProblem } from '../../mesh/config/entry-partition.ts'
+import { otherPartition } from '../../mesh/partition-name.ts'
+import { names } from '../../mesh/snapshot.ts'
+import { asExported } from './partition-exports.ts'
 
 export interface Execution {
   query: PreparedQuery
@@ -21,6 +25,8 @@ export interface Execution {
   /** Where the nodes are: the local datacenter, or a peer. */
   datacenter: string
   peerName: string
+  /** Set if they are in another partition. */
+  partition?: string
   /** Number of targets that were tried. */
   failovers: number
 }
@@ -102,11 +108,29 @@ export class Queries {
   answer(
     idOrName: string,
     visible?: ExecutionOptions['visible'],
-  ): { service: string; nodes: CheckServiceNode[]; datacenter: string; peerName: string; ttl: string; isShuffled: boolean } | undefined {
+  ):
+    | {
+        service: string
+        nodes: CheckServiceNode[]
+        datacenter: string
+        peerName: string
+        partition?: string | undefined
+        ttl: string
+        isShuffled: boolean
+      }
+    | undefined {
     const query = this.resolve(idOrName)
     if (!query) return undefined
-    const { nodes, datacenter, peerName } = this.execute(query, { visible })
-    return { service: query.service.service, nodes, datacenter, peerName, ttl: query.dns.ttl, isShuffled: query.service.near === '' }
+    const { nodes, datacenter, peerName, partition } = this.execute(query, { visible })
+    return {
+      service: query.service.service,
+      nodes,
+      datacenter,
+      peerName,
+      ...(partition && { partition }),
+      ttl: query.dns.ttl,
+      isShuffled: query.service.near === '',
+    }
   }
 
   execute(query: PreparedQuery, options: ExecutionOptions = {}): Execution {
@@ -128,8 +152,9 @@ export class Queries {
     let failovers = 0
     for (const target of failoverTargets(query, this.#datacenter)) {
       failovers += 1
-      const found = visible(this.#find(query, target.peer, connect))
-      if (found.length > 0) return placed(found, target.peer, failovers)
+      const partition = otherPartition(target.partition, this.#tables.partitionName)
+      const found = partition ? this.#findExported(query, partition, connect, visible) : visible(this.#find(query, target.peer, connect))
+      if (found.length > 0) return { ...placed(found, target.peer, failovers), ...(partition && { partition }) }
     }
     return placed([], service.peer, failovers)
   }
@@ -139,6 +164,22 @@ export class Queries {
     const all = connect ? this.#tables.connectInstances(service.service, peer) : this.#tables.instances(service.service, peer)
     const nodes = chosenBy(query, all.value)
     return service.near === '' ? shuffled(nodes) : nodes
+  }
+
+  #findExported(
+    query: PreparedQuery,
+    partition: string,
+    connect: boolean,
+    visible: NonNullable<ExecutionOptions['visible']>,
+  ): CheckServiceNode[] {
+    const { service, near } = query.service
+    const foreign = this.#tables.foreign(partition)
+    if (!foreign.exports(service).value) return []
+    const nodes = chosenBy(query, (connect ? foreign.connectInstances(service) : foreign.instances(service)).value).map(asExported)
+    // Rules of this partition do not name them: they are judged like the instances of a peer, all or none.
+    const imported = nodes.map(each => ({ ...each, service: { ...each.service, peerName: names.partitionSource(partition) } }))
+    if (visible(imported).length === 0) return []
+    return near === '' ? shuffled(nodes) : nodes
   }
 
   #known(id: string): PreparedQuery {
@@ -230,7 +271,7 @@ export function chosenBy({ service }: PreparedQuery, instances: readonly CheckSe
 export function failoverTargets({ service }: PreparedQuery, own: string): QueryTarget[] {
   const { targets, datacenters } = service.failover
   const all = targets ?? (datacenters ?? []).map((datacenter): QueryTarget => ({ peer: '', datacenter }))
-  return all.filter(target => target.peer !== '' || target.datacenter.toLowerCase() === own)
+  return all.filter(target => target.peer !== '' || (target.datacenter.toLowerCase() || (target.partition && own)) === own)
 }
 
 export function badId(): MeshError {
@@ -252,7 +293,10 @@ function checkQuery(query: PreparedQuery): void {
   if ((targets ?? []).length > 0 && (nearestN !== 0 || (datacenters ?? []).length > 0)) {
     throw refuse('Targets cannot be populated with NearestN or Datacenters')
   }
-  if ((targets ?? []).some(target => target.partition)) throw refuse('Partitions are a Consul Enterprise feature')
+  for (const [i, { peer, partition }] of (targets ?? []).entries()) {
+    const problem = peer && partition ? 'Peer cannot be set with Partition' : partitionProblem(partition)
+    if (problem !== undefined) throw refuse(`Targets[${i}]: ${problem}`)
+  }
   if (dns.ttl === '') return
   const ttl = parseDuration(dns.ttl)
   if (ttl === undefined) throw refuse(`Bad DNS TTL '${dns.ttl}': time: invalid duration ${JSON.stringify(dns.ttl)}`)

@@ -1,22 +1,29 @@
 /**
  * Upstreams in the local cluster. If the discovery chain leads to a single target without looking at requests, a plain upstream is sent,
- * which is cheapest for the proxy; otherwise the chain and its targets.
+ * which is cheapest for the proxy; otherwise the chain and its targets. A service in another partition has the chain of that partition.
  */
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { readChain } from '../catalog/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
-import { subsetEndpoints } from './endpoints.ts'
+import { subsetEndpoints, targetEndpoints } from './endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 import { listenOf, peerTarget, type Dialled } from './upstreams.ts'
+import { redirectToPartition } from '../../mesh/routing/exported.ts'
+import { exportedChain } from '../catalog/partition-exports.ts'
+import { closedTarget, exportedTarget, resolvedTarget } from './partition-targets.ts'
+import { clusterOf } from './place.ts'
 
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream } = dialled
   const service = upstream.destinationName
-  const chain = chainOf(dialled, builder, context)
   const listen = listenOf(upstream)
+  const partition = upstream.destinationPartition
+  if (partition)
+    return addInPartition({ name: names.inPartition(service, partition), service, partition }, listen, dialled, builder, context)
+  const chain = chainOf(dialled, builder, context)
   if (chain !== undefined) addChain(chain, listen, dialled, builder, context)
   else {
     // If the entries make no valid chain, the upstream has no targets: the app gets an error instead of another service.
@@ -33,6 +40,23 @@ export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, con
   }
 }
 
+/** Adds a service of another partition as the resource `name`. While it is not exported, it has a listener, `protocol`, and no endpoints. */
+export function addInPartition(
+  { name, service, partition, protocol }: { name: string; service: string; partition: string; protocol?: string },
+  listen: ChainResource['listen'],
+  dialled: Dialled,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
+  const foreign = context.tables.foreign(partition)
+  const asked = protocolAsked(dialled)
+  const isExported = builder.read(foreign.exports(service))
+  const chain = isExported ? builder.read(foreign.read(tables => exportedChain(tables, service, clusterOf(context), asked))) : undefined
+  if (chain !== undefined && Object.keys(chain.targets).length > 0) return addTargets(name, chain, listen, dialled, builder, context)
+  const closed = closedTarget(service, partition, context)
+  builder.add('upstream', name, { ...closed, protocol: asked || protocol || 'tcp', ...(listen && { listen }), connectTimeoutMs: 5000 })
+}
+
 /** Adds what a proxy needs to route requests by a chain. Chains without a listener serve requests of peers at a gateway. */
 export function addChain(
   chain: DiscoveryChain,
@@ -41,36 +65,54 @@ export function addChain(
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
-  const { serviceName: service, protocol } = chain
+  const { serviceName: name, protocol } = chain
+  const to = redirectToPartition(chain)
+  if (to === undefined) addTargets(name, chain, listen, dialled, builder, context)
+  else addInPartition({ name, service: to.service, partition: to.partition, protocol }, listen, dialled, builder, context)
+}
+
+function addTargets(
+  dialledName: string,
+  chain: DiscoveryChain,
+  listen: ChainResource['listen'],
+  dialled: Dialled,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
+  const { protocol } = chain
   const at = listen === undefined ? {} : { listen }
   const only = onlyResolver(chain)
   if (only !== undefined) {
     const target = chain.targets[only.resolver!.target]
-    const resource = target && targetOf(target, only, dialled, builder, context)
+    const resource = target && targetOf(target, chain, only, dialled, builder, context)
     if (resource !== undefined) {
       const requestTimeoutMs = only.resolver!.requestTimeoutMs
-      builder.add('upstream', service, { ...resource, protocol, ...at, ...(requestTimeoutMs ? { requestTimeoutMs } : {}) })
+      builder.add('upstream', dialledName, { ...resource, protocol, ...at, ...(requestTimeoutMs ? { requestTimeoutMs } : {}) })
     }
     // A name that leads to a peer has no listener until it is imported, like an upstream of that peer.
     return
   }
   const targets: Record<string, string> = {}
   for (const [node, target] of targetsOf(chain)) {
-    const resource = targetOf(target, node, dialled, builder, context)
+    const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource === undefined) continue
-    const name = names.target(service, target.id)
+    const name = names.target(dialledName, target.id)
     targets[target.id] = name
     builder.add('upstream', name, { ...resource, protocol })
   }
-  builder.add('chain', service, resourceOf(chain, { protocol, ...at, chain, targets }))
+  builder.add('chain', dialledName, resourceOf(chain, { protocol, ...at, chain, targets }))
 }
 
-function chainOf({ upstream }: Dialled, builder: SnapshotBuilder, context: SnapshotContext): DiscoveryChain | undefined {
+/** Empty if the upstream sets none. */
+function protocolAsked({ upstream }: Dialled): string {
   const protocol = upstream.config?.['protocol']
-  const overrideProtocol = typeof protocol === 'string' ? protocol.toLowerCase() : ''
+  return typeof protocol === 'string' ? protocol.toLowerCase() : ''
+}
+
+function chainOf(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): DiscoveryChain | undefined {
   const { datacenter, tables } = context
-  const overrides = { overrideMeshGateway: {}, overrideProtocol }
-  const request = { service: upstream.destinationName, datacenter, trustDomain: context.ca.trustDomain, overrides }
+  const overrides = { overrideMeshGateway: {}, overrideProtocol: protocolAsked(dialled) }
+  const request = { service: dialled.upstream.destinationName, datacenter, trustDomain: context.ca.trustDomain, overrides }
   const compiled = builder.read(readChain(tables, request))
   return compiled.ok ? compiled.chain : undefined
 }
@@ -98,6 +140,7 @@ function targetsOf({ nodes, targets }: DiscoveryChain): [ChainNode, ChainTarget]
 /** What a proxy needs to dial a target; undefined if it cannot be reached from here. */
 function targetOf(
   target: ChainTarget,
+  chain: DiscoveryChain,
   node: ChainNode,
   dialled: Dialled,
   builder: SnapshotBuilder,
@@ -112,13 +155,20 @@ function targetOf(
     const found = peerTarget(target.service, target.peer, dialled, builder, context)
     return found && { ...found, ...traffic }
   }
-  const { service, datacenter, subset, sni = '' } = target
+  const { service, datacenter, partition, subset, sni = '' } = target
   if (datacenter !== context.datacenter) return undefined
+  if (partition !== context.tables.partitionName) {
+    const found =
+      partition === chain.partition
+        ? exportedTarget(target, dialled, builder, context)
+        : resolvedTarget(service, partition, dialled, builder, context)
+    return { ...found, protocol: '', ...trafficOf({ upstream, client, resolver, peered: found.throughGateways === true, locality }) }
+  }
   const endpoints = targetEndpoints(target)
   const { spelling = service, instances } = nameOwner(builder.read(context.tables.connectInstances(service)))
   builder.add('endpoints', endpoints, subsetEndpoints(instances, subset))
   // Certificates use the spelling that the service was registered with.
-  const spiffeIds = [serviceId(context.ca.trustDomain, datacenter, spelling)]
+  const spiffeIds = [serviceId(context.ca.trustDomain, datacenter, spelling, partition)]
   return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...traffic }
 }
 
@@ -133,9 +183,4 @@ function resourceOf(chain: DiscoveryChain, resource: ChainResource): ChainResour
   if (before !== undefined) return before
   known.set(key, resource)
   return resource
-}
-
-/** The name of the endpoints resource of a local target. */
-export function targetEndpoints({ service, serviceSubset = '' }: ChainTarget): string {
-  return serviceSubset === '' ? names.upstream(service, '') : `${service}#${serviceSubset}`
 }

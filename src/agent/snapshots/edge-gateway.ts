@@ -13,7 +13,7 @@ import type { Self } from '../../mesh/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { readChain } from '../catalog/chains.ts'
 import { allRoutes, edgeSources } from '../catalog/edge-sources.ts'
-import { addChain } from './chains.ts'
+import { addChain, addInPartition } from './chains.ts'
 import { localityOf } from './endpoints.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
@@ -21,6 +21,8 @@ import { recordingOf } from './recording.ts'
 import { localRoots } from './roots.ts'
 import { addProviders } from './sidecar.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+import { backendNamed, dialledName } from '../../mesh/edge/sources.ts'
+import { placeOf } from './place.ts'
 
 export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables, datacenter, ca } = context
@@ -33,16 +35,20 @@ export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuil
   addProviders(providersOfListeners(listeners), builder, context)
   const client = builder.read(tables.configEntry('service-defaults', proxy.service))
   const targets = listeners.flatMap(({ hosts }) => hosts.flatMap(({ rules }) => rules.flatMap(rule => rule.targets)))
-  for (const service of [...new Set(targets.map(each => each.service))].slice(0, snapshotLimits.maxUpstreams)) {
+  for (const name of [...new Set(targets.map(each => each.service))].slice(0, snapshotLimits.maxUpstreams)) {
+    const { name: service, partition } = backendNamed(name)
     const upstream = {
       destinationType: 'service',
       destinationName: service,
+      destinationPartition: partition,
       meshGateway: {},
-      config: ingress && limitsOf(service, ingress),
+      config: ingress && limitsOf(name, ingress),
     }
+    const dialled = { upstream, proxy, client, locality: localityOf(instance) }
     builder.part(part => {
+      if (partition !== undefined) return addInPartition({ name, service, partition }, undefined, dialled, part, context)
       const compiled = part.read(readChain(tables, { service, datacenter, trustDomain: ca.trustDomain }))
-      if (compiled.ok) addChain(compiled.chain, undefined, { upstream, proxy, client, locality: localityOf(instance) }, part, context)
+      if (compiled.ok) addChain(compiled.chain, undefined, dialled, part, context)
     })
   }
 }
@@ -62,7 +68,7 @@ function listenersOfApi({ service }: CheckServiceNode, builder: SnapshotBuilder,
 /** As the Config of an upstream. A service on several listeners has one pool, with the limits of the first. */
 function limitsOf(service: string, { listeners, defaults }: IngressGateway): Record<string, unknown> {
   const all = (listeners ?? []).flatMap(({ services }) => services)
-  const own = all.find(({ name }) => isSameName(name, service)) ?? all.find(({ name }) => name === '*')
+  const own = all.find(each => isSameName(dialledName(each), service)) ?? all.find(({ name }) => name === '*')
   const names = ['maxConnections', 'maxPendingRequests', 'maxConcurrentRequests'] as const
   const limits = names.map(name => [name, own?.[name] || defaults?.[name]] as const).filter(([, value]) => value)
   const check = own?.passiveHealthCheck ?? defaults?.passiveHealthCheck
@@ -81,10 +87,8 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
     kind: service.kind as Self['kind'],
     service: service.service,
     serviceId: '',
-    datacenter,
-    trustDomain: ca.trustDomain,
-    ...(context.isTemporary && { isTemporary: true }),
-    spiffeId: serviceId(ca.trustDomain, datacenter, service.service),
+    ...placeOf(context),
+    spiffeId: serviceId(ca.trustDomain, datacenter, service.service, tables.partitionName),
     ...(dnsNames.length > 0 && { dnsNames }),
     protocol: 'tcp',
     listen: listenAddress(instance),

@@ -7,7 +7,8 @@ import { compileFilter } from '../../mesh/filter/filter.ts'
 import type { Locality } from '../../mesh/node.ts'
 import type { ResolverSubset } from '../../mesh/config/routing-entry.ts'
 import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/service.ts'
-import type { Endpoint, Endpoints } from '../../mesh/snapshot.ts'
+import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
+import { names, type Endpoint, type Endpoints } from '../../mesh/snapshot.ts'
 import { isTerminating } from '../catalog/linked-services.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import { snapshotLimits } from './snapshot-builder.ts'
@@ -105,4 +106,9 @@ function endpointsAt(instances: readonly CheckServiceNode[], addressOf: AddressO
   }
   if (endpoints.length <= snapshotLimits.maxEndpoints) return endpoints
   return endpoints.sort((a, b) => Number(b.healthy) - Number(a.healthy)).slice(0, snapshotLimits.maxEndpoints)
+}
+
+/** The name of the endpoints resource of a local target. */
+export function targetEndpoints({ service, serviceSubset = '' }: ChainTarget): string {
+  return serviceSubset === '' ? names.upstream(service, '') : `${service}#${serviceSubset}`
 }

@@ -7,7 +7,7 @@ import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapsho
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
-  const entry = builder.read(context.tables.configEntry('exported-services', 'default'))
+  const entry = builder.read(context.tables.configEntry('exported-services', context.tables.partitionName))
   return consumersIn(entry, service)
     .filter(peer => isLive(builder.read(context.tables.peering(peer))))
     .sort()
@@ -16,7 +16,7 @@ export function consumersOf(service: string, builder: SnapshotBuilder, context: 
 /** Names that may be exported: those listed by name, and with `*` every service and every name with a chain. */
 export function exportableNames(builder: SnapshotBuilder, context: SnapshotContext): string[] {
   const { tables } = context
-  const entry = builder.read(tables.configEntry('exported-services', 'default'))
+  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
   const names = new Set(entry?.services.map(({ name }) => name).filter(name => name !== '*'))
   if (entry?.services.some(({ name }) => name === '*')) {
     for (const name of builder.read(tables.services()).keys()) names.add(name)
@@ -31,7 +31,7 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
   const peers = new Set(consumersOf(service, builder, context))
   const { tables, datacenter } = context
   // Without exports, read no chains, so that changes of chains do not wake this proxy.
-  if (!builder.read(tables.configEntry('exported-services', 'default'))) return []
+  if (!builder.read(tables.configEntry('exported-services', tables.partitionName))) return []
   for (const name of builder.read(namesLeadingTo(tables, service))) {
     const consumers = isSameName(name, service) ? [] : consumersOf(name, builder, context)
     if (consumers.every(peer => peers.has(peer))) continue

@@ -1,25 +1,25 @@
 /**
  * What a mesh gateway serves: an explicit resource for every server name. Exported services under their external names, for each peer; the
  * peering servers, if the mesh entry routes peering through gateways; and for callers inside the cluster, local services under internal
- * names, imported ones in the trust domain of their peer, and the peering servers that this cluster dials.
+ * names, imported ones in the trust domain of their peer, and the peering servers that this cluster dials. For other partitions see
+ * partition-routes.ts.
  */
-import { hostPort, splitHostPort } from '../../lib/address.ts'
 import { aggregateStatus } from '../../mesh/check.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
-import { dialledServers, type StoredPeering } from '../../mesh/peering.ts'
+import { exportsToPartitions, neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
+import type { StoredPeering } from '../../mesh/peering.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/service.ts'
-import { externalSni, internalSni, peeringServerName } from '../../mesh/sni.ts'
+import { externalSni, internalSni } from '../../mesh/sni.ts'
 import { names, type Self } from '../../mesh/snapshot.ts'
 import { meshGatewayId } from '../../mesh/spiffe.ts'
 import { passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
-import { addChain, targetEndpoints } from './chains.ts'
-import { allDown, lanEndpoints, subsetEndpoints, wanEndpoints } from './endpoints.ts'
+import { addChain } from './chains.ts'
+import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
 import { consumersOf, exportableNames } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
@@ -28,6 +28,9 @@ import { hasNoInstance, peerMetaOf } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
+import { addExportedToPartitions, addImportedFrom, exportersTo } from './partition-routes.ts'
+import { placeOf } from './place.ts'
+import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
 const lanNamesOnWan = 'isthmus_lan_names_on_wan'
@@ -39,13 +42,17 @@ const terminateHttp = 'isthmus_terminate_http'
 
 export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   localRoots(builder, context)
-  builder.add('self', instance.service.id, gatewaySelf(instance, builder, context))
+  const exporters = builder.part(part => exportersTo(part, context))
+  const dialsOthers = exporters.length > 0 || builder.part(part => carriesStreamsOfOthers(part, context))
+  builder.add('self', instance.service.id, gatewaySelf(instance, dialsOthers, builder, context))
   addOwnServices(instance, builder, context)
   addServers(builder, context)
+  for (const partition of exporters) addImportedFrom(partition, builder, context)
   for (const peering of builder.read(context.tables.peerings())) addImported(peering, builder, context)
 }
 
-function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): Self {
+/** `dialsOthers`: it has routes to other partitions, or to their peers. */
+function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
   const unreachable = unreachableServices(builder, context)
@@ -54,10 +61,8 @@ function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, conte
     kind: 'mesh-gateway',
     service: service.service,
     serviceId: '',
-    datacenter: context.datacenter,
-    trustDomain: context.ca.trustDomain,
-    ...(context.isTemporary && { isTemporary: true }),
-    spiffeId: meshGatewayId(context.ca.trustDomain, context.datacenter),
+    ...placeOf(context),
+    spiffeId: meshGatewayId(context.ca.trustDomain, context.datacenter, context.tables.partitionName),
     protocol: 'tcp',
     listen: listenAddress(instance),
     wan: wanAddress(instance),
@@ -75,13 +80,12 @@ function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, conte
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
-    ...(passesToPeers(builder, context) && { passesToPeers: true }),
+    ...((builder.read(context.tables.peerings()).length > 0 || dialsOthers) && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
 }
 
-/** True if a proxy of this cluster may dial a service of a peer through the gateways here: the mode `local` is set somewhere. */
-function passesToPeers(builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
-  if (builder.read(tables.peerings()).length === 0) return false
+/** True if a proxy of this partition may dial a service of a peer or another partition through the gateways here: the mode `local` is set somewhere. */
+function hasLocalMode(builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
   const isLocal = (each: { meshGateway: { mode?: string } } | undefined) => each?.meshGateway.mode === 'local'
   if (isLocal(builder.read(tables.configEntry('proxy-defaults', 'global')))) return true
   const dials = ({ meshGateway, upstreamConfig }: ServiceDefaults) =>
@@ -105,21 +109,26 @@ function unreachableServices(builder: SnapshotBuilder, { tables }: SnapshotConte
 
 function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables } = context
-  for (const service of distinctNames(serviceNames(builder, tables), each => builder.read(tables.connectInstances(each)))) {
-    if (!isSameName(service, neverExported)) builder.part(part => addInternal(service, part, context))
-  }
   const exportable = builder.part(part => exportableNames(part, context))
+  const hasPartitions = builder.part(part => exportsToPartitions(part.read(tables.configEntry('exported-services', tables.partitionName))))
+  const shared = new Set(
+    hasPartitions ? exportable.flatMap(each => builder.part(part => addExportedToPartitions(each, part, context))) : [],
+  )
+  for (const service of distinctNames(serviceNames(builder, tables), each => builder.read(tables.connectInstances(each)))) {
+    const sni = internalSni(service, context.datacenter, context.ca.trustDomain, tables.partitionName)
+    if (!isSameName(service, neverExported) && !shared.has(sni.toLowerCase()))
+      builder.part(part => addInternal(service, sni, part, context))
+  }
   for (const service of exportable) builder.part(part => addExported(service, instance, part, context))
 }
 
-function addInternal(service: string, builder: SnapshotBuilder, { tables, datacenter, ca }: SnapshotContext): void {
+function addInternal(service: string, sni: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
   const { instances } = nameOwner(builder.read(tables.connectInstances(service)))
   // Serve a name only while it has mesh instances.
   if (instances.length === 0) return
   const endpoints = names.upstream(service, '')
   builder.add('endpoints', endpoints, lanEndpoints(instances))
-  const internal = internalSni(service, datacenter, ca.trustDomain)
-  builder.add('internal', internal, { sni: internal, service, peer: '', endpoints })
+  builder.add('internal', sni, { sni, service, peer: '', endpoints })
 }
 
 /**
@@ -145,7 +154,7 @@ function addExported(service: string, instance: CheckServiceNode, builder: Snaps
     addChain(withinCluster(chain), undefined, dialled, builder, context)
   }
   for (const peer of peers) {
-    const sni = externalSni(service, peer, trustDomain)
+    const sni = externalSni(service, peer, trustDomain, tables.partitionName)
     builder.add('exported', sni, { sni, service, peer, endpoints, ...(ends ? { upstream: service } : requestsOf(chain)) })
   }
 }
@@ -163,44 +172,6 @@ function passedEndpoints(chain: DiscoveryChain, builder: SnapshotBuilder, contex
   const endpoints = targetEndpoints(target)
   builder.add('endpoints', endpoints, subsetEndpoints(instances, target.subset))
   return endpoints
-}
-
-function addServers(builder: SnapshotBuilder, context: SnapshotContext): void {
-  const mesh = builder.read(context.tables.configEntry('mesh', 'mesh'))
-  if (!mesh?.peering?.peerThroughMeshGateways) return
-  const sni = peeringServerName(context.datacenter, context.ca.trustDomain)
-  const servers = builder.read(context.tables.instances('consul')).map(atGrpcTls)
-  builder.add('endpoints', sni, lanEndpoints(servers))
-  builder.add('server', sni, { sni, service: 'consul', peer: '', endpoints: sni })
-  addPeerServers(builder, context)
-}
-
-/**
- * If two peerings have the same server name, the one written last determines the address. A peering whose token is being redeemed takes
- * precedence.
- */
-function addPeerServers(builder: SnapshotBuilder, { tables }: SnapshotContext): void {
-  const latest = builder.read(tables.peerings()).toSorted((a, b) => b.modifyIndex - a.modifyIndex)
-  const rows = [
-    ...latest.flatMap(({ name, exchanging }) => (exchanging ? [{ name, servers: exchanging }] : [])),
-    ...latest.filter(each => each.state !== 'TERMINATED').map(each => ({ name: each.name, servers: dialledServers(each) })),
-  ]
-  for (const { name, servers } of rows) {
-    const sni = servers.serverName.toLowerCase()
-    const places = servers.addresses.flatMap(text => splitHostPort(text) ?? []).slice(0, snapshotLimits.maxEndpoints)
-    const endpoints = places.map(({ host, port }) => {
-      const address = host || 'localhost'
-      return { id: hostPort(address, port), address, port, weight: 1, healthy: true }
-    })
-    if (sni === '' || endpoints.length === 0) continue
-    builder.add('endpoints', sni, { endpoints })
-    builder.add('peer-server', sni, { sni, service: 'consul', peer: name, endpoints: sni })
-  }
-}
-
-/** A server's `consul` instance has its RPC port; the gRPC TLS port is in the meta. */
-function atGrpcTls(server: CheckServiceNode): CheckServiceNode {
-  return { ...server, service: { ...server.service, port: Number(server.service.meta?.['grpc_tls_port']) || 0 } }
 }
 
 function addImported(peering: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): void {

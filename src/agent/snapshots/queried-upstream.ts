@@ -1,5 +1,5 @@
 /**
- * An upstream that leads to a prepared query: to the first place where the query finds something, in this cluster or in a peer. It is looked at again with
+ * An upstream that leads to a prepared query: to the first place where the query finds something, in this partition, in another or in a peer. It is looked at again with
  * each change of the catalog, so that it follows failures at once.
  */
 import { chosenBy, failoverTargets, findQuery } from '../catalog/queries.ts'
@@ -7,14 +7,14 @@ import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { PreparedQuery } from '../../mesh/prepared-query.ts'
 import { internalSni } from '../../mesh/sni.ts'
-import { names, type UpstreamResource } from '../../mesh/snapshot.ts'
+import { names } from '../../mesh/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { lanEndpoints } from './endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 import { listenOf, peerTarget, type Dialled } from './upstreams.ts'
-
-type Target = Pick<UpstreamResource, 'service' | 'peer' | 'sni' | 'spiffeIds' | 'endpoints'>
+import { otherPartition } from '../../mesh/partition-name.ts'
+import { resolvedTarget, type PartitionTarget as Target } from './partition-targets.ts'
 
 export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
@@ -28,15 +28,23 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
     // No discovery chain applies, and so no protocol of the service, as in Consul.
     protocol: typeof protocol === 'string' ? protocol.toLowerCase() : 'tcp',
     listen: listenOf(upstream),
-    ...trafficOf({ upstream, client, resolver: undefined, peered: target.peer !== '', locality }),
+    ...trafficOf({ upstream, client, resolver: undefined, peered: target.peer !== '' || target.throughGateways === true, locality }),
   })
 }
 
 function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
-  const peers = [query.service.peer, ...failoverTargets(query, datacenter).map(({ peer }) => peer)]
-  for (const peer of peers) {
+  const places = [{ peer: query.service.peer, partition: undefined }, ...failoverTargets(query, datacenter)]
+  for (const { peer, partition: given } of places) {
+    const partition = otherPartition(given, tables.partitionName)
+    if (partition !== undefined) {
+      // As for a peer, the query decides whether the service is called there, and the exporter at which instances.
+      const foreign = tables.foreign(partition)
+      const isFound = builder.read(foreign.exports(service)) && chosenBy(query, builder.read(foreign.connectInstances(service))).length > 0
+      if (isFound) return resolvedTarget(service, partition, dialled, builder, context)
+      continue
+    }
     if (peer !== '') {
       // The proxies that a peer sends stand for its gateways: they have neither the tags nor the health of the instances.
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
@@ -68,7 +76,7 @@ function lastResort(query: PreparedQuery, { upstream }: Dialled, builder: Snapsh
   return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
 }
 
-function localTarget(service: string, endpoints: string, { datacenter, ca: { trustDomain } }: SnapshotContext): Target {
-  const spiffeIds = [serviceId(trustDomain, datacenter, service)]
-  return { service, peer: '', sni: internalSni(service, datacenter, trustDomain), spiffeIds, endpoints }
+function localTarget(service: string, endpoints: string, { datacenter, ca: { trustDomain }, tables }: SnapshotContext): Target {
+  const spiffeIds = [serviceId(trustDomain, datacenter, service, tables.partitionName)]
+  return { service, peer: '', sni: internalSni(service, datacenter, trustDomain, tables.partitionName), spiffeIds, endpoints }
 }

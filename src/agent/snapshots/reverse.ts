@@ -30,7 +30,7 @@ export function addReverse(
 
 /** Only a cluster that exports something to the peer. */
 function dialling({ name, offer }: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): Reverse | undefined {
-  const exported = builder.read(context.tables.configEntry('exported-services', 'default'))
+  const exported = builder.read(context.tables.configEntry('exported-services', context.tables.partitionName))
   if (offer === undefined || !exported?.services.some(({ consumers }) => consumers.some(({ peer }) => peer === name))) return undefined
   if (!isAllowed(builder, context)) return { role: 'answer', gateways: [], way: 'direct' }
   const gateways = offer.gateways.flatMap(text => splitHostPort(text) ?? [])

@@ -19,6 +19,8 @@ import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
+import { callingPartitions } from '../catalog/partition-exports.ts'
+import { clusterOf, placeOf } from './place.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
@@ -52,16 +54,15 @@ function sidecarSelf(
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
   const metrics = metricsSettings(proxy.config, global?.config)
   const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
+  const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   return {
     proxyId: instance.service.id,
     kind: 'sidecar',
     service,
     serviceId: proxy.destinationServiceId ?? '',
-    datacenter,
-    trustDomain: context.ca.trustDomain,
-    ...(context.isTemporary && { isTemporary: true }),
-    spiffeId: serviceId(context.ca.trustDomain, datacenter, service),
+    ...placeOf(context),
+    spiffeId: serviceId(context.ca.trustDomain, datacenter, service, tables.partitionName),
     protocol: builder.read(tables.protocol(service)),
     listen: listenAddress(instance),
     lanNamesOnWan: false,
@@ -70,6 +71,7 @@ function sidecarSelf(
     defaultAction: typeof defaultAction === 'function' ? builder.read(defaultAction()) : defaultAction,
     ...(context.reportsDefaultCalls && builder.read(context.reportsDefaultCalls()) && { reportsDefaultCalls: true }),
     inboundPeers,
+    ...(inboundPartitions.length > 0 && { inboundPartitions }),
     ...(peerRoutes !== undefined && { peerRoutes }),
     draining: isDraining(instance, service, builder, tables),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,

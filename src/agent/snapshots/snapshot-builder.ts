@@ -13,6 +13,8 @@ import type { Reading } from '../catalog/topics.ts'
 /** The tables that a snapshot is built from. */
 export type SnapshotTables = Pick<
   Tables,
+  | 'partitionName'
+  | 'foreign'
   | 'nodeServices'
   | 'services'
   | 'instances'

@@ -92,7 +92,7 @@ function addSubsets(
   const traffic = trafficOf({ upstream, client, resolver, peered: false, locality: undefined })
   const instances = plainInstances(builder.read(tables.instances(service)))
   const upstreamOf = (subset: string) => (subset === '' ? service : names.target(service, subset))
-  const own = internalSni(service, datacenter, trustDomain)
+  const own = internalSni(service, datacenter, trustDomain, tables.partitionName)
   const serverNames = new Map<string, string>()
   for (const subset of ['', ...Object.keys(resolver?.subsets ?? {})]) {
     const [name, sni] = [upstreamOf(subset), subset === '' ? own : `${subset}.${own}`]
@@ -111,13 +111,13 @@ function addSubsets(
 function exportedNames(service: string, builder: SnapshotBuilder, context: SnapshotContext): [string, string][] {
   const { tables, datacenter } = context
   const { trustDomain } = context.ca
-  if (!builder.read(tables.configEntry('exported-services', 'default'))) return []
+  if (!builder.read(tables.configEntry('exported-services', tables.partitionName))) return []
   return [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].flatMap(name => {
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain }))
     const target = compiled.ok ? passedThrough(compiled.chain) : undefined
     if (target === undefined || !isSameName(target.service, service)) return []
     return consumersOf(name, builder, context).map((peer): [string, string] => [
-      externalSni(name, peer, trustDomain),
+      externalSni(name, peer, trustDomain, tables.partitionName),
       target.serviceSubset ?? '',
     ])
   })

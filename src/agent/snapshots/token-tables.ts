@@ -30,6 +30,9 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     return { value, index: Math.max(reading.index, tables.indexOf(topics)), topics: [...reading.topics, ...topics] }
   }
   return {
+    partitionName: tables.partitionName,
+    // The token of a proxy may write a service, and so may read what is imported (`allowsImported`).
+    foreign: name => tables.foreign(name),
     nodeServices: node => tables.nodeServices(node),
     services: () => tables.services(),
     instances: (service, peer) => visible(tables.instances(service, peer)),

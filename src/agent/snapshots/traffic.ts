@@ -20,7 +20,7 @@ export interface TrafficSources {
   client: ServiceDefaults | undefined
   /** Settings of the resolver; local upstreams only. */
   resolver: Pick<ServiceResolver, 'loadBalancer' | 'connectTimeoutMs' | 'requestTimeoutMs'> | undefined
-  /** The upstream is in a peer. */
+  /** The endpoints are gateways, as for an upstream in a peer. */
   peered: boolean
   /** Locality of the caller, if known. */
   locality: Locality | undefined
@@ -48,10 +48,13 @@ export function trafficOf({ upstream, client, resolver, peered, locality }: Traf
   return traffic
 }
 
-/** The caller's service-defaults for this upstream by name. */
+/** The caller's service-defaults for this upstream by name. Both name a partition only if it is another one. */
 export function overrideFor(upstream: Upstream, client: ServiceDefaults | undefined) {
   return client?.upstreamConfig?.overrides?.find(
-    each => isSameName(each.name ?? '', upstream.destinationName) && (each.peer ?? '') === (upstream.destinationPeer ?? ''),
+    each =>
+      isSameName(each.name ?? '', upstream.destinationName) &&
+      (each.peer ?? '') === (upstream.destinationPeer ?? '') &&
+      each.partition === upstream.destinationPartition,
   )
 }
 

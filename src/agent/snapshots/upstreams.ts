@@ -1,5 +1,5 @@
 /**
- * The upstreams of a sidecar, in the local cluster and in peers. For a service of a peer, SNI and identities are taken from the peer's
+ * The upstreams of a sidecar, in its partition, in others and in peers. For a service of a peer, SNI and identities are taken from the peer's
  * data, never computed, and there is no listener until it is imported.
  */
 import { aggregateStatus } from '../../mesh/check.ts'
@@ -14,12 +14,16 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './sn
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { overrideFor, trafficOf } from './traffic.ts'
+import { otherPartition } from '../../mesh/partition-name.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
   const locality = localityOf(instance)
   const client = builder.read(context.tables.configEntry('service-defaults', proxy.proxy.destinationServiceName ?? ''))
-  for (const upstream of (proxy.proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams)) {
+  for (const given of (proxy.proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams)) {
+    const upstream = { ...given, destinationPartition: otherPartition(given.destinationPartition, context.tables.partitionName) }
+    // The peerings and the prepared queries of another partition cannot be used.
+    if (upstream.destinationPartition && (upstream.destinationPeer || !leadsToService(upstream))) continue
     if (upstream.datacenter && upstream.datacenter !== context.datacenter) continue
     const dialled = { upstream, proxy, client, locality }
     const add = !leadsToService(upstream) ? addQueried : upstream.destinationPeer ? addPeered : addLocalUpstream
@@ -29,6 +33,7 @@ export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilde
 
 /** Where an upstream leads, and whose settings apply. */
 export interface Dialled {
+  /** Its `destinationPartition` is set only for another partition. */
   upstream: Upstream
   proxy: NodeService
   /** The caller's own service-defaults. */
@@ -53,7 +58,7 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
 export function peerTarget(
   service: string,
   peer: string,
-  { upstream, proxy, client }: Dialled,
+  dialled: Dialled,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints'> | undefined {
@@ -62,9 +67,8 @@ export function peerTarget(
   // The roots stay while the peer sends no gateway, so that the proxy lets calls end that are under way.
   if (!rootsOfPeer(peer, builder, context) || meta === undefined) return undefined
   const name = names.upstream(service, peer)
-  const global = builder.read(context.tables.configEntry('proxy-defaults', 'global'))
   // Otherwise the peer's gateways, from the virtual proxies that it sent: their WAN addresses and health.
-  const local = gatewayMode(upstream, proxy, client, global?.meshGateway.mode) === 'local' || needsOwnGateway(peer, builder, context)
+  const local = gatewayMode(dialled, builder, context) === 'local' || needsOwnGateway(peer, builder, context)
   const theirs = wanEndpoints(instances)
   const endpoints = local
     ? { ...lanEndpoints(builder.read(context.tables.gateways())), behind: theirs.endpoints.filter(each => each.healthy).map(addressOf) }
@@ -109,14 +113,15 @@ export function listenOf(upstream: Upstream): { address: string; port: number; s
 }
 
 /** The mesh gateway mode; the first one set counts. The exporter's modes do not matter. */
-function gatewayMode(upstream: Upstream, proxy: NodeService, client: ServiceDefaults | undefined, globalMode: string | undefined): string {
+export function gatewayMode({ upstream, proxy, client }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext): string {
+  const global = builder.read(tables.configEntry('proxy-defaults', 'global'))
   return (
     upstream.meshGateway.mode ||
     overrideFor(upstream, client)?.meshGateway.mode ||
     proxy.proxy.meshGateway.mode ||
     client?.upstreamConfig?.defaults?.meshGateway.mode ||
     client?.meshGateway.mode ||
-    globalMode ||
+    global?.meshGateway.mode ||
     ''
   )
 }

@@ -53,7 +53,7 @@ export function whyScene({ source, destination, origin }: Question, context: Sna
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
     unknownConsumers: service =>
-      consumersIn(tables.configEntry('exported-services', 'default').value, service).filter(
+      consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).filter(
         peer => tables.peering(peer).value === undefined,
       ),
     calledSidecar: service => judgeOf(service, context),

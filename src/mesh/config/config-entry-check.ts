@@ -11,26 +11,28 @@ import { precedenceOf } from './intention.ts'
 import { checkJwtProvider, defaultClockSkewSeconds } from './jwt-provider.ts'
 import type { Route } from './routing-entry.ts'
 import { checkResolver, checkRouter, checkSplitter } from './routing-entry-check.ts'
+import { partitionProblem, withoutOwnPartition } from './entry-partition.ts'
+import { defaultPartition } from '../partition-name.ts'
 
-/** The problem of an entry that was normalized by `normaliseConfigEntry`; undefined if it is valid. */
-export function checkConfigEntry(entry: ConfigEntry): string | undefined {
+/** The problem of an entry that was normalized by `normaliseConfigEntry`; undefined if it is valid in this partition. */
+export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartition): string | undefined {
   switch (entry.kind) {
     case 'service-defaults':
       return checkServiceDefaults(entry)
     case 'proxy-defaults':
       return checkProxyDefaults(entry)
     case 'mesh':
-      return checkMesh(entry)
+      return checkMesh(entry, partition)
     case 'exported-services':
-      return checkExportedServices(entry)
+      return checkExportedServices(entry, partition)
     case 'service-intentions':
       return checkIntentions(entry)
     case 'service-resolver':
-      return checkResolver(entry)
+      return checkResolver(entry, partition)
     case 'service-router':
-      return checkRouter(entry)
+      return checkRouter(entry, partition)
     case 'service-splitter':
-      return checkSplitter(entry)
+      return checkSplitter(entry, partition)
     case 'jwt-provider':
       return several(metaProblems(entry.meta)) ?? checkJwtProvider(entry)
     default:
@@ -39,8 +41,9 @@ export function checkConfigEntry(entry: ConfigEntry): string | undefined {
 }
 
 /** The stored form: protocols in lower case, methods in upper case, sources sorted by precedence. */
-export function normaliseConfigEntry<E extends ConfigEntry>(entry: E): E
-export function normaliseConfigEntry(entry: ConfigEntry): ConfigEntry {
+export function normaliseConfigEntry<E extends ConfigEntry>(entry: E, partition?: string): E
+export function normaliseConfigEntry(given: ConfigEntry, partition = defaultPartition): ConfigEntry {
+  const entry = withoutOwnPartition(given, partition)
   if (entry.kind === 'proxy-defaults') return { ...entry, name: entry.name || 'global' }
   if (entry.kind === 'service-defaults') return entry.protocol ? { ...entry, protocol: entry.protocol.toLowerCase() } : entry
   if (entry.kind === 'service-router') return { ...entry, routes: entry.routes?.map(upperCasedRoute) }
@@ -101,12 +104,13 @@ function* serviceDefaultsProblems(entry: ServiceDefaults): Iterable<string> {
   const balance = entry.balanceInboundConnections ?? ''
   if (balance !== '' && balance !== 'exact_balance') yield `invalid value for balance_inbound_connections: ${balance}`
   for (const override of entry.upstreamConfig?.overrides ?? []) {
-    const problem = upstreamNameProblem(override.name ?? '') ?? several(upstreamProblems(override))
+    const problem = upstreamNameProblem(override.name ?? '') ?? originProblem(override) ?? several(upstreamProblems(override))
     if (problem !== undefined) yield `error in upstream override for ${override.name ?? ''}:${override.peer ?? ''}: ${problem}`
   }
   const defaults = entry.upstreamConfig?.defaults
   if (defaults) {
-    const problem = defaults.name ? 'Name must be empty' : defaults.peer ? 'Peer must be empty' : several(upstreamProblems(defaults))
+    const named = Object.entries({ Name: defaults.name, Peer: defaults.peer, Partition: defaults.partition }).find(([, value]) => value)
+    const problem = named ? `${named[0]} must be empty` : several(upstreamProblems(defaults))
     if (problem !== undefined) yield `error in upstream defaults: ${problem}`
   }
   if (entry.destination) yield* destinationProblems(entry.destination)
@@ -116,6 +120,10 @@ function* serviceDefaultsProblems(entry: ServiceDefaults): Iterable<string> {
 function upstreamNameProblem(name: string): string | undefined {
   if (name === '') return 'Name is required'
   return name === '*' ? 'Wildcard name is not supported' : undefined
+}
+
+function originProblem({ peer, partition }: { peer?: string | undefined; partition?: string | undefined }): string | undefined {
+  return peer && partition ? 'cannot set Peer and Partition at the same time' : partitionProblem(partition)
 }
 
 type UpstreamSettings = NonNullable<NonNullable<ServiceDefaults['upstreamConfig']>['defaults']>
@@ -172,7 +180,10 @@ function checkAccessLogs({ type = '', path = '', jsonFormat = '', textFormat = '
 
 const tlsVersions = ['TLS_AUTO', 'TLSv1_0', 'TLSv1_1', 'TLSv1_2', 'TLSv1_3']
 
-function checkMesh(entry: Mesh): string | undefined {
+function checkMesh(entry: Mesh, partition: string): string | undefined {
+  if (partition !== defaultPartition && entry.peering?.peerThroughMeshGateways) {
+    return 'Peering.PeerThroughMeshGateways is a setting of the servers, for all partitions: set it in the mesh entry of the default partition'
+  }
   const meta = several(metaProblems(entry.meta))
   if (meta !== undefined) return meta
   for (const [name, direction] of Object.entries({ incoming: entry.tls?.incoming, outgoing: entry.tls?.outgoing })) {
@@ -200,8 +211,10 @@ function checkTls({
   return undefined
 }
 
-function checkExportedServices(entry: ExportedServices): string | undefined {
-  if (entry.name !== 'default') return 'exported-services Name must be "default"'
+function checkExportedServices(entry: ExportedServices, own: string): string | undefined {
+  if (entry.name !== own) {
+    return `exported-services Name must be ${JSON.stringify(own)}${own === defaultPartition ? '' : ', the name of its partition'}`
+  }
   const meta = several(metaProblems(entry.meta))
   if (meta !== undefined) return meta
   for (const [i, { name, namespace, consumers }] of entry.services.entries()) {
@@ -215,6 +228,9 @@ function checkExportedServices(entry: ExportedServices): string | undefined {
       }
       if (peer === '*') return `${at}: exporting to all peers (wildcard) is not supported`
       if (partition === '*') return `${at}: exporting to all partitions (wildcard) is not supported`
+      if (partition?.toLowerCase() === own) return `${at}: ${own} is the partition of this entry, and needs no export; remove the consumer`
+      const problem = partitionProblem(partition)
+      if (problem !== undefined) return `${at}: ${problem}`
       if (samenessGroup) return `${at}: sameness-groups are an enterprise-only feature`
     }
   }
@@ -240,8 +256,9 @@ function checkIntentions(entry: ServiceIntentions): string | undefined {
   for (const [i, source] of entry.sources.entries()) {
     const problem = checkSource(source, entry.name === '*')
     if (problem !== undefined) return `Sources[${i}]${problem}`
-    const { name, peer } = source
-    const key = peer ? `peer(${JSON.stringify(peer)}) ${JSON.stringify(name)}` : JSON.stringify(name)
+    const { name, peer, partition } = source
+    const origin = peer ? `peer(${JSON.stringify(peer)}) ` : partition ? `partition(${JSON.stringify(partition)}) ` : ''
+    const key = `${origin}${JSON.stringify(name)}`
     if (seen.has(key)) return `Sources[${i}] defines ${key} more than once`
     seen.add(key)
   }
@@ -255,6 +272,9 @@ function checkSource(source: ServiceIntentions['sources'][number], toAll: boolea
   if (isPartialWildcard(name)) return `.Name: ${partialWildcard}`
   if (source.samenessGroup) return '.SamenessGroup: Sameness groups are a Consul Enterprise feature.'
   if (peer?.includes('*')) return ".Peer: cannot use wildcard '*' in peer"
+  if (peer?.startsWith('partition:')) return '.Peer: this is no name of a peer; name a partition in Partition'
+  const origin = source.partition?.includes('*') ? "cannot use wildcard '*' in partition" : originProblem(source)
+  if (origin !== undefined) return `.Partition: ${origin}`
   if (new TextEncoder().encode(source.description ?? '').length > metaLimits.valueLength)
     return `.Description exceeds maximum length ${metaLimits.valueLength}`
   if (source.type !== 'consul') return ".Type must be set to 'consul'"

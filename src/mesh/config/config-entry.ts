@@ -1,5 +1,5 @@
 /**
- * Config entries: settings for the whole cluster. This file has the schema of each kind and parses entries; rules between fields are in
+ * Config entries: settings for a whole admin partition. This file has the schema of each kind and parses entries; rules between fields are in
  * config-entry-check.ts.
  */
 import * as z from 'zod'
@@ -12,6 +12,7 @@ import { JwtProvider } from './jwt-provider.ts'
 import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry.ts'
 import { TerminatingGateway } from './terminating-entry.ts'
 import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
+import { isPartitionKey } from './entry-partition.ts'
 
 export const UpstreamLimits = z.object({
   maxConnections: z.number().int().optional(),
@@ -29,6 +30,7 @@ export type PassiveHealthCheck = z.infer<typeof PassiveHealthCheck>
 const upstreamConfig = z.object({
   name: z.string().optional(),
   peer: z.string().default(''),
+  partition: z.string().optional(),
   protocol: z.string().optional(),
   connectTimeoutMs: z.number().int().optional(),
   envoyListenerJson: z.string().optional(),
@@ -164,7 +166,7 @@ export type ParsedConfigEntry =
   | { ok: true; value: ConfigEntry }
   | { ok: false; code: Extract<ErrorCode, 'bad-request' | 'invalid' | 'permission-denied'>; text: string; issues: DecodeIssue[] }
 
-/** Parses an entry like Consul: CamelCase or snake_case keys, weakly typed, and reporting every unknown key. */
+/** Parses an entry like Consul: CamelCase or snake_case keys, weakly typed, and reporting every unknown key. Its `Partition` is dropped. */
 export function parseConfigEntry(input: unknown): ParsedConfigEntry {
   if (typeof input !== 'object' || input === null || Array.isArray(input)) {
     const got = Array.isArray(input) ? 'slice' : input === null ? 'nil' : typeof input
@@ -177,7 +179,8 @@ export function parseConfigEntry(input: unknown): ParsedConfigEntry {
   if (named === 'sameness-group') return refuse('invalid', 'sameness-groups are an enterprise-only feature')
   if (named === 'bound-api-gateway') return refuse('permission-denied', 'Permission denied: only writeable by controller')
   if (!isConfigEntryKind(named)) return refuse('bad-request', `invalid config entry kind: ${named}`)
-  const decoded = decode(configEntryKinds[named], { ...rest, kind: named }, { weak: true })
+  const members = Object.fromEntries(Object.entries(rest).filter(([key, value]) => !isPartitionKey(key, value)))
+  const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true })
   const issues = [...(decoded.ok ? [] : decoded.issues), ...(named === 'exported-services' ? peerNameKeys(rest) : [])]
   if (decoded.ok && issues.length === 0) return { ok: true, value: decoded.value }
   return { ok: false, code: 'bad-request', text: decodeText(issues), issues }

@@ -1,6 +1,6 @@
 /** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
 import { auditMeta, auditNote } from '../intention-sources.ts'
-import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
+import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import type { HttpRoute } from './gateway-entry.ts'
 import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from './envoy-keys.ts'
 import { providerNotes } from './jwt-provider.ts'
@@ -19,7 +19,6 @@ const maxKeyNotes = 20
 export function entryNotes(entry: ConfigEntry): string[] {
   if (entry.kind === 'terminating-gateway') return terminatingNotes(entry)
   if (entry.kind === 'mesh') return [...meshTlsNotes(entry), ...notesOfRows(meshNotes(entry))]
-  if (entry.kind === 'exported-services') return notesOfRows(exportNotes(entry))
   if (entry.kind === 'service-intentions')
     return [...(entry.meta?.[auditMeta] === 'true' ? [auditNote(entry.name)] : []), ...intentionNameNotes(entry)]
   const notes =
@@ -88,11 +87,6 @@ export function sharedRows(
     ['Expose.Paths.Protocol', expose?.paths?.some(({ protocol }) => protocol === 'http2'), 'exposed paths speak HTTP/1.1 to both sides'],
     ['Expose.Checks', expose?.checks, 'checks call the app itself; put a path that others call into Expose.Paths'],
   ]
-}
-
-function exportNotes({ services }: ExportedServices): Row[] {
-  const partitions = services.flatMap(({ consumers }) => consumers.map(({ partition }) => partition))
-  return [['Consumers.Partition', partitions, 'there are no partitions; name another cluster in Peer']]
 }
 
 function meshNotes({ transparentProxy }: Mesh): Row[] {

@@ -14,6 +14,9 @@ import {
 } from './gateway-entry.ts'
 import { retryProblem } from './routing-entry-check.ts'
 import { terminatingProblems, type TerminatingGateway } from './terminating-entry.ts'
+import { backendsOf } from '../edge/binding.ts'
+import { dialledName } from '../edge/sources.ts'
+import { partitionProblem } from './entry-partition.ts'
 
 type Checked = IngressGateway | TerminatingGateway | ApiGateway | HttpRoute | TcpRoute | InlineCertificate | FileSystemCertificate
 
@@ -61,13 +64,18 @@ function* ingressProblems({ listeners, tls }: IngressGateway): Iterable<string> 
     }
     const names = new Set<string>()
     const declared = new Set<string>()
-    for (const { name, hosts } of services) {
+    for (const { name, hosts, partition } of services) {
+      const problem = partitionProblem(partition)
+      if (problem !== undefined) yield `${problem} ${at}`
+      if (name === '*' && partition) yield `A wildcard stands for the services of this partition; name each service of ${partition} ${at}`
       if (protocol === 'tcp' && name === '*') yield `Wildcard service name is only valid for protocol = 'http' ${at}`
       if (protocol === 'tcp' && hosts?.length) yield `Associating hosts to a service is not supported for the tcp protocol ${at}`
       if (name === '') yield `Service name cannot be blank ${at}`
       if (name === '*' && hosts?.length) yield `Associating hosts to a wildcard service is not supported ${at}`
-      if (names.has(name)) yield `Service ${name} cannot be added multiple times ${at}`
-      names.add(name)
+      // Without Hosts, namesakes in two partitions would have the same host.
+      const key = hosts?.length ? dialledName({ name, partition }) : name
+      if (names.has(key)) yield `Service ${name} cannot be added multiple times ${at}`
+      names.add(key)
       for (const host of hosts ?? []) {
         if (declared.has(host)) yield `Hosts must be unique within a specific listener ${at}`
         declared.add(host)
@@ -108,6 +116,7 @@ function* tlsProblems(min = '', max = '', ciphers: readonly string[] | null = nu
 function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
   for (const { kind } of route.parents ?? [])
     if (kind !== '' && kind !== 'api-gateway') yield `unsupported parent kind: ${JSON.stringify(kind)}, must be 'api-gateway'`
+  for (const { partition } of backendsOf(route)) yield* [partitionProblem(partition) ?? []].flat()
   if (route.kind === 'tcp-route') {
     if ((route.services?.length ?? 0) > 1) yield 'tcp-route currently only supports one service'
     return

@@ -19,6 +19,9 @@ const connectionLimits = {
   passiveHealthCheck: opaqueWithDurations.optional(),
 }
 
+/** Of a service in another admin partition, which has to export it. */
+const partition = z.string().optional()
+
 export const IngressGateway = z.object({
   kind: z.literal('ingress-gateway'),
   name: z.string().default(''),
@@ -36,6 +39,7 @@ export const IngressGateway = z.object({
           .array(
             z.object({
               name: z.string().default(''),
+              partition,
               hosts: z.array(z.string()).nullable().default(null),
               tls: z.object({ sds: gatewayTls.shape.sds }).optional(),
               requestHeaders: HeaderModifiers.optional(),
@@ -135,7 +139,7 @@ export const HttpRoute = z.object({
           )
           .default([]),
         services: z
-          .array(z.object({ name: z.string().default(''), weight: z.number().int().default(1), filters, responseFilters }))
+          .array(z.object({ name: z.string().default(''), partition, weight: z.number().int().default(1), filters, responseFilters }))
           .default([]),
       }),
     )
@@ -152,7 +156,7 @@ export const TcpRoute = z.object({
   name: z.string().default(''),
   parents: z.array(parent).nullable().default(null),
   services: z
-    .array(z.object({ name: z.string().default('') }))
+    .array(z.object({ name: z.string().default(''), partition }))
     .nullable()
     .default(null),
   status: status.default({ conditions: null }),

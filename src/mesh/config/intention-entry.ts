@@ -33,6 +33,8 @@ export const IntentionSource = z.object({
   name: z.string().default(''),
   /** Local name of the peer that the source belongs to; absent for the local cluster. */
   peer: z.string().optional(),
+  /** Another admin partition of the local cluster; absent for that of the entry. */
+  partition: z.string().optional(),
   action: z.string().optional(),
   permissions: z.array(Permission).optional(),
   precedence: z.number().int().default(0),

@@ -3,9 +3,10 @@
  * in mesh/authorize.ts.
  */
 import * as z from 'zod'
-import { JwtRequirement, Permission, type ServiceIntentions } from './intention-entry.ts'
+import { JwtRequirement, Permission, type IntentionSource, type ServiceIntentions } from './intention-entry.ts'
 import { compareText } from '../../lib/order.ts'
 import { decidingSource, isSameName } from '../service-name.ts'
+import { defaultPartition } from '../partition-name.ts'
 
 export const Intention = z.object({
   /** Only intentions created with an id have dates. */
@@ -17,6 +18,9 @@ export const Intention = z.object({
   sourceName: z.string().default(''),
   destinationNs: z.string().default('default').meta({ wire: 'DestinationNS' }),
   destinationName: z.string().default(''),
+  /** Set for a source in another partition. Answers may have both: see `withPartitions`. */
+  sourcePartition: z.string().optional(),
+  destinationPartition: z.string().optional(),
   sourcePeer: z.string().optional(),
   sourceType: z.string().default('consul'),
   action: z.string().optional(),
@@ -35,11 +39,12 @@ export function precedenceOf(source: string, destination: string): number {
   return (destination === '*' ? 6 : 9) - (source === '*' ? 1 : 0)
 }
 
-/** Highest precedence first; ties by peer, source and destination. */
+/** Highest precedence first; ties by peer, partition, source and destination. */
 export function compareIntentions(a: Intention, b: Intention): number {
   return (
     b.precedence - a.precedence ||
     compareText(a.sourcePeer ?? '', b.sourcePeer ?? '') ||
+    compareText(a.sourcePartition ?? '', b.sourcePartition ?? '') ||
     compareText(a.sourceName, b.sourceName) ||
     compareText(a.destinationName, b.destinationName)
   )
@@ -56,6 +61,7 @@ export function intentionsOf(entry: ServiceIntentions): Intention[] {
     sourceName: source.name,
     destinationNs: 'default',
     destinationName: entry.name,
+    ...(source.partition && { sourcePartition: source.partition }),
     sourcePeer: source.peer,
     sourceType: source.type,
     action: source.action,
@@ -68,27 +74,44 @@ export function intentionsOf(entry: ServiceIntentions): Intention[] {
   }))
 }
 
+/** For answers: names both partitions, unless the intention concerns only `default`. A source in a peer has none. */
+export function withPartitions(intention: Intention, own: string): Intention {
+  const { sourcePartition = own, sourcePeer } = intention
+  if (own === defaultPartition && sourcePartition === own) return intention
+  return { ...intention, ...(!sourcePeer && { sourcePartition }), destinationPartition: own }
+}
+
 /** The intentions of all entries, by precedence. */
 export function listIntentions(entries: readonly ServiceIntentions[]): Intention[] {
   return entries.flatMap(intentionsOf).sort(compareIntentions)
 }
 
-/** All intentions that apply to a service as destination or as source, by precedence. Sources of peers do not match. */
-export function matchIntentions(entries: readonly ServiceIntentions[], by: 'source' | 'destination', name: string): Intention[] {
+/**
+ * All intentions that apply to a service as destination or as source, by precedence. Sources of peers do not match.
+ * `partition`: that of a source in another one.
+ */
+export function matchIntentions(
+  entries: readonly ServiceIntentions[],
+  by: 'source' | 'destination',
+  name: string,
+  partition?: string,
+): Intention[] {
   const isMatch = (value: string) => value === '*' || isSameName(value, name)
   if (by === 'destination') return listIntentions(entries.filter(entry => isMatch(entry.name)))
-  return listIntentions(entries.map(entry => ({ ...entry, sources: entry.sources.filter(each => !each.peer && isMatch(each.name)) })))
+  const isSource = (each: IntentionSource) => !each.peer && each.partition === partition && isMatch(each.name)
+  return listIntentions(entries.map(entry => ({ ...entry, sources: entry.sources.filter(isSource) })))
 }
 
-/** The intention that decides between two local services; undefined if the default applies. */
+/** The intention that decides between two services of this cluster; undefined if the default applies. `partition`: that of a source in another one. */
 export function decidingIntention(
   entries: readonly ServiceIntentions[],
   source: string,
   destination: string,
   defaultAction: 'allow' | 'deny',
+  partition?: string,
 ): Intention | undefined {
   const concerned = entries.filter(({ name }) => name === '*' || isSameName(name, destination))
-  const local = matchIntentions(concerned, 'source', source)
+  const local = matchIntentions(concerned, 'source', source, partition)
   return decidingFor(source, local, defaultAction)
 }
 
@@ -115,7 +138,8 @@ export function isConnectionAllowed(
   source: string,
   destination: string,
   defaultAction: 'allow' | 'deny',
+  partition?: string,
 ): boolean {
-  const intention = decidingIntention(entries, source, destination, defaultAction)
+  const intention = decidingIntention(entries, source, destination, defaultAction, partition)
   return intention ? isPlainAllow(intention) : defaultAction === 'allow'
 }

@@ -19,13 +19,15 @@ import {
   type ServiceRouter,
   type ServiceSplitter,
 } from './routing-entry.ts'
+import { partitionProblem } from './entry-partition.ts'
+import { otherPartition, partitionOf } from '../partition-name.ts'
 
-export function checkResolver(entry: ServiceResolver): string | undefined {
+export function checkResolver(entry: ServiceResolver, own: string): string | undefined {
   if (entry.name === '') return 'Name is required'
   const meta = several(metaProblems(entry.meta))
   if (meta !== undefined) return meta
   if (entry.prioritizeByLocality !== undefined) return 'Prioritize-by-locality requires Consul Enterprise'
-  const problem = subsetsProblem(entry) ?? redirectProblem(entry) ?? failoverProblem(entry)
+  const problem = subsetsProblem(entry) ?? redirectProblem(entry, own) ?? failoverProblem(entry, own)
   if (problem !== undefined) return problem
   for (const [name, ms = 0] of Object.entries({ ConnectTimeout: entry.connectTimeoutMs, RequestTimeout: entry.requestTimeoutMs })) {
     if (ms < 0) return `Bad ${name} '${formatDuration(ms)}', must be >= 0`
@@ -58,10 +60,14 @@ function foreignSubset(entry: ServiceResolver, { service = '', serviceSubset = '
   return `ServiceSubset ${JSON.stringify(serviceSubset)} is not a valid subset of ${JSON.stringify(entry.name)}`
 }
 
-/** Namespaces and partitions exist in the enterprise edition only. */
-function enterpriseProblem({ namespace = '', partition = '' }: { namespace?: string | undefined; partition?: string | undefined }) {
+/** A service of another partition is dialled as exported: that partition chooses the subset. */
+function tenancyProblem({ namespace = '', partition, peer, serviceSubset }: FailoverTarget, own: string): string | undefined {
   if (namespace !== '' && namespace !== 'default') return 'Setting Namespace requires Consul Enterprise'
-  return partition !== '' && partition !== 'default' ? 'Setting Partition requires Consul Enterprise' : undefined
+  if (otherPartition(partition, own) === undefined) return undefined
+  if (peer) return 'Peer cannot be set with Partition'
+  if (serviceSubset)
+    return 'ServiceSubset cannot be set with another Partition; that partition can export a name that redirects to the subset'
+  return partitionProblem(partition)
 }
 
 /** A service of a peer is dialled as exported, without subset, partition or datacenter. */
@@ -71,14 +77,14 @@ function peerProblem({ peer = '', serviceSubset = '', partition = '', datacenter
   return partition === '' ? (datacenter === '' ? undefined : 'Datacenter') : 'Partition'
 }
 
-function redirectProblem(entry: ServiceResolver): string | undefined {
+function redirectProblem(entry: ServiceResolver, own: string): string | undefined {
   const { redirect } = entry
   if (redirect === undefined) return undefined
   if (Object.keys(entry.failover ?? {}).length > 0) return 'Redirect and Failover cannot both be set'
   if (!Object.values(redirect).some(Boolean)) return 'Redirect is empty'
   if (redirect.samenessGroup) return 'Redirect: Setting SamenessGroup requires Consul Enterprise'
-  const enterprise = enterpriseProblem(redirect)
-  if (enterprise !== undefined) return `Redirect: ${enterprise}`
+  const tenancy = tenancyProblem(redirect, own)
+  if (tenancy !== undefined) return `Redirect: ${tenancy}`
   const clash = peerProblem(redirect)
   if (clash !== undefined) return `Redirect.Peer cannot be set with Redirect.${clash}`
   if (!redirect.service && redirect.serviceSubset) return 'Redirect.ServiceSubset defined without Redirect.Service'
@@ -87,35 +93,37 @@ function redirectProblem(entry: ServiceResolver): string | undefined {
   return foreign && `Redirect.${foreign}`
 }
 
-function failoverProblem(entry: ServiceResolver): string | undefined {
+function failoverProblem(entry: ServiceResolver, own: string): string | undefined {
   for (const [subset, failover] of Object.entries(entry.failover ?? {})) {
     const at = `Bad Failover[${JSON.stringify(subset)}]`
     if (subset !== '*' && !isSubset(entry, subset)) return `${at}: not a valid subset subset`
-    const problem = oneFailoverProblem(entry, failover)
+    const problem = oneFailoverProblem(entry, failover, own)
     if (problem !== undefined) return `${at}${problem}`
   }
   return undefined
 }
 
 /** The problem as text after `Bad Failover["..."]`. */
-function oneFailoverProblem(entry: ServiceResolver, failover: ResolverFailover): string | undefined {
+function oneFailoverProblem(entry: ServiceResolver, failover: ResolverFailover, own: string): string | undefined {
   const { service, serviceSubset, datacenters = [], targets = [], policy, samenessGroup } = failover
   if (policy?.mode || policy?.regions?.length) return ': Setting failover policies requires Consul Enterprise'
   if (samenessGroup) return ': Setting SamenessGroup requires Consul Enterprise'
-  const enterprise = enterpriseProblem(failover)
-  if (enterprise !== undefined) return `: ${enterprise}`
-  if (!service && !serviceSubset && datacenters.length === 0 && targets.length === 0) {
+  const tenancy = tenancyProblem(failover, own)
+  if (tenancy !== undefined) return `: ${tenancy}`
+  const partition = otherPartition(failover.partition, own)
+  if (!service && !serviceSubset && !partition && datacenters.length === 0 && targets.length === 0) {
     return ': one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required'
   }
   const foreign = foreignSubset(entry, failover)
   if (foreign !== undefined) return `.${foreign}`
   if (targets.length > 0) {
-    for (const [name, given] of Object.entries({ Datacenters: datacenters.length > 0, ServiceSubset: serviceSubset, Service: service })) {
+    const others = { Datacenters: datacenters.length > 0, ServiceSubset: serviceSubset, Service: service, Partition: partition }
+    for (const [name, given] of Object.entries(others)) {
       if (given) return `: Targets cannot be set with ${name}`
     }
   }
   for (const [i, target] of targets.entries()) {
-    const wrong = enterpriseProblem(target)
+    const wrong = tenancyProblem(target, own)
     if (wrong !== undefined) return `.Targets[${i}]: ${wrong}`
     const clash = peerProblem(target)
     if (clash !== undefined) return `.Targets[${i}]: Peer cannot be set with ${clash}`
@@ -154,7 +162,7 @@ function checkHashPolicy({ field = '', fieldValue = '', cookieConfig, sourceIp }
   return undefined
 }
 
-export function checkSplitter(entry: ServiceSplitter): string | undefined {
+export function checkSplitter(entry: ServiceSplitter, own: string): string | undefined {
   if (entry.name === '') return 'Name is required'
   const { splits = [] } = entry
   if (splits.length === 0) return 'no splits configured'
@@ -164,13 +172,13 @@ export function checkSplitter(entry: ServiceSplitter): string | undefined {
   let sum = 0
   for (const [i, split] of splits.entries()) {
     const { weight, service, serviceSubset = '', namespace = '', partition = '', peer = '' } = split
-    const enterprise = enterpriseProblem(split)
-    if (enterprise !== undefined) return `Splits[${i}]: ${enterprise}`
+    const tenancy = tenancyProblem(split, own)
+    if (tenancy !== undefined) return `Splits[${i}]: ${tenancy}`
     if (peer !== '' && serviceSubset !== '') return `Splits[${i}]: Peer cannot be set with ServiceSubset`
     if (weight < 0) return `Splits[${i}]: Weight ${weight} must be >= 0`
     sum += scaledWeight(weight)
     const name = service || entry.name
-    const destination = JSON.stringify([name, serviceSubset, peer])
+    const destination = JSON.stringify([name, serviceSubset, peer, partitionOf(partition, own)])
     if (seen.has(destination)) {
       const quoted = Object.entries({ service: name, subset: serviceSubset, namespace, partition })
       return `split destination occurs more than once: ${quoted.map(([key, value]) => `${key}=${JSON.stringify(value)}`).join(', ')}`
@@ -180,21 +188,21 @@ export function checkSplitter(entry: ServiceSplitter): string | undefined {
   return sum === 10_000 ? undefined : `the sum of all split weights must be 100, not ${(sum / 100).toFixed(6)}`
 }
 
-export function checkRouter(entry: ServiceRouter): string | undefined {
+export function checkRouter(entry: ServiceRouter, own: string): string | undefined {
   if (entry.name === '') return 'Name is required'
   const meta = several(metaProblems(entry.meta))
   if (meta !== undefined) return meta
   for (const [i, route] of (entry.routes ?? []).entries()) {
-    const problem = routeProblem(route)
+    const problem = routeProblem(route, own)
     if (problem !== undefined) return `Route[${i}] ${problem}`
   }
   return undefined
 }
 
-function routeProblem({ match, destination }: Route): string | undefined {
+function routeProblem({ match, destination }: Route, own: string): string | undefined {
   const problem = match?.http && matchProblem(match.http)
   if (problem !== undefined) return problem
-  return destination && destinationProblem(destination, Boolean(match?.http?.pathExact || match?.http?.pathPrefix))
+  return destination && destinationProblem(destination, Boolean(match?.http?.pathExact || match?.http?.pathPrefix), own)
 }
 
 function matchProblem(http: RouteMatch): string | undefined {
@@ -234,10 +242,10 @@ export const retryConditions: ReadonlySet<string> = new Set([
   'unavailable',
 ])
 
-function destinationProblem(destination: RouteDestination, rewritable: boolean): string | undefined {
+function destinationProblem(destination: RouteDestination, rewritable: boolean, own: string): string | undefined {
   const { prefixRewrite = '', peer, serviceSubset } = destination
-  const enterprise = enterpriseProblem(destination)
-  if (enterprise !== undefined) return `Destination: ${enterprise}`
+  const tenancy = tenancyProblem(destination, own)
+  if (tenancy !== undefined) return `Destination: ${tenancy}`
   if (peer && serviceSubset) return 'Destination: Peer cannot be set with ServiceSubset'
   if (prefixRewrite !== '' && !rewritable) return 'cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix'
   // It becomes part of the request line, so characters that would end the path or the line are refused.

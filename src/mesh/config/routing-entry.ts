@@ -6,8 +6,8 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { HeaderMatch, HeaderModifiers, indexes, LoadBalancer, opaque } from './entry-members.ts'
 
-/** Accepted only to refuse them by name: there is one namespace and one partition. */
-const enterprise = { namespace: z.string().optional(), partition: z.string().optional() }
+/** `namespace` is accepted only to refuse it by name. Without `partition`, the service is in that of the entry. */
+const tenancy = { namespace: z.string().optional(), partition: z.string().optional() }
 
 export const ResolverSubset = z.object({ filter: z.string().optional(), onlyPassing: z.boolean().optional() })
 export type ResolverSubset = z.infer<typeof ResolverSubset>
@@ -17,7 +17,7 @@ export const FailoverTarget = z.object({
   serviceSubset: z.string().optional(),
   datacenter: z.string().optional(),
   peer: z.string().optional(),
-  ...enterprise,
+  ...tenancy,
 })
 export type FailoverTarget = z.infer<typeof FailoverTarget>
 
@@ -28,7 +28,7 @@ export const ResolverFailover = z.object({
   targets: z.array(FailoverTarget).optional(),
   policy: z.object({ mode: z.string().optional(), regions: z.array(z.string()).optional() }).optional(),
   samenessGroup: z.string().optional(),
-  ...enterprise,
+  ...tenancy,
 })
 export type ResolverFailover = z.infer<typeof ResolverFailover>
 
@@ -69,7 +69,7 @@ export const RouteDestination = z.object({
   service: z.string().optional(),
   serviceSubset: z.string().optional(),
   peer: z.string().optional(),
-  ...enterprise,
+  ...tenancy,
   prefixRewrite: z.string().optional(),
   requestTimeoutMs: duration('RequestTimeout').optional(),
   idleTimeoutMs: duration('IdleTimeout').optional(),
@@ -101,7 +101,7 @@ export const Split = z.object({
   service: z.string().optional(),
   serviceSubset: z.string().optional(),
   peer: z.string().optional(),
-  ...enterprise,
+  ...tenancy,
   requestHeaders: HeaderModifiers.optional(),
   responseHeaders: HeaderModifiers.optional(),
 })

@@ -5,7 +5,7 @@ import { redirectMeta, type ApiGateway, type HttpRoute } from '../config/gateway
 import { hostsOf, protocolOf, routesOf, type ApiListener, type Route } from './binding.ts'
 import { requirementsOf } from './edge-tokens.ts'
 import { EdgeMatch, type EdgeHost, type EdgeListener, type EdgeRule, type EdgeTls } from './listener.ts'
-import { anyRequest, type EdgeSources } from './sources.ts'
+import { anyRequest, dialledName, type EdgeSources } from './sources.ts'
 
 type Rule = NonNullable<HttpRoute['rules']>[number]
 type Filters = Rule['filters']
@@ -71,16 +71,20 @@ export function rulesOf(route: Route, listeners: readonly ApiListener[] = []): E
   const entry = `${route.kind}/${route.name}`
   if (route.kind === 'tcp-route')
     return [
-      { entry, match: anyRequest, targets: [{ service: route.services![0]!.name, weight: 1, requestHeaders: [], responseHeaders: [] }] },
+      {
+        entry,
+        match: anyRequest,
+        targets: [{ service: dialledName(route.services![0]!), weight: 1, requestHeaders: [], responseHeaders: [] }],
+      },
     ]
   return (route.rules ?? []).flatMap(({ matches, filters, responseFilters, services }, i) => {
-    const targets = services.map(({ name, weight, filters: own, responseFilters: ownResponse }) => {
+    const targets = services.map(({ name, partition, weight, filters: own, responseFilters: ownResponse }) => {
       const rewrite = rewriteOf(own.urlRewrite ?? filters.urlRewrite)
       const requestHeaders = [...editsOf(filters), ...editsOf(own)]
       const responseHeaders = [...editsOf(ownResponse), ...editsOf(responseFilters)]
       const limits = { ...(own.retryFilter ?? filters.retryFilter), ...(own.timeoutFilter ?? filters.timeoutFilter) }
       const optional = { ...(rewrite && { rewrite }), ...(Object.keys(limits).length > 0 && { limits }) }
-      return { service: name, weight: Math.max(1, weight), requestHeaders, responseHeaders, ...optional }
+      return { service: dialledName({ name, partition }), weight: Math.max(1, weight), requestHeaders, responseHeaders, ...optional }
     })
     const jwt = requirementsOf(filters.jwt, listeners)
     const all = matches.length === 0 ? [everything] : matches.flatMap(each => matchOf(each) ?? [])

@@ -2,22 +2,27 @@
 import type { ApiGateway, HttpRoute, TcpRoute } from '../config/gateway-entry.ts'
 import { isHttpLike } from '../protocol.ts'
 import { isSameName } from '../service-name.ts'
-import type { EdgeSources } from './sources.ts'
+import { dialledName, type Backend, type EdgeSources } from './sources.ts'
 
 export type Route = HttpRoute | TcpRoute
 export type ApiListener = ApiGateway['listeners'][number]
 type Parent = NonNullable<Route['parents']>[number]
 
+export function backendsOf(route: Route): Backend[] {
+  return (route.kind === 'tcp-route' ? route.services : route.rules?.flatMap(rule => rule.services)) ?? []
+}
+
 export function servicesOf(route: Route): string[] {
-  const services = route.kind === 'tcp-route' ? route.services : route.rules?.flatMap(rule => rule.services)
-  return (services ?? []).map(({ name }) => name)
+  return backendsOf(route).map(dialledName)
 }
 
 /** Why a route is not accepted. One with services is bound all the same: its hosts must not fall to other routes, and its other rules go on. */
 export function routeProblem(route: Route, sources: EdgeSources): { reason: string; message: string } | undefined {
-  const services = servicesOf(route)
+  const services = backendsOf(route)
   if (services.length === 0) return { reason: 'NoUpstreamServicesTargeted', message: 'route must target at least one upstream service' }
-  const other = services.find(name => isHttpLike(sources.protocolOf(name)) !== (route.kind === 'http-route'))
+  // The protocol of a service in another partition is that partition's matter.
+  const own = services.filter(({ partition }) => !partition).map(({ name }) => name)
+  const other = own.find(name => isHttpLike(sources.protocolOf(name)) !== (route.kind === 'http-route'))
   if (other === undefined) return undefined
   const message = `route protocol does not match targeted service protocol: ${JSON.stringify(other)} has ${sources.protocolOf(other)}, so calls to it fail; check its name, and Protocol in its service-defaults`
   return { reason: 'InvalidDiscoveryChain', message }

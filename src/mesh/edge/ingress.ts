@@ -3,7 +3,7 @@ import type { IngressGateway } from '../config/gateway-entry.ts'
 import { isHttpLike } from '../protocol.ts'
 import { isSameName } from '../service-name.ts'
 import type { EdgeCertificate, EdgeHost, EdgeListener, EdgeTls } from './listener.ts'
-import { anyRequest, type EdgeSources } from './sources.ts'
+import { anyRequest, dialledName, type EdgeSources } from './sources.ts'
 
 type Listener = NonNullable<IngressGateway['listeners']>[number]
 export type IngressService = Listener['services'][number]
@@ -31,7 +31,8 @@ export function protocolProblem(service: string, { protocol }: Listener, sources
 function servicesOf(listener: Listener, sources: IngressSources): IngressService[] {
   const named = listener.services.filter(({ name }) => name !== '*')
   const wildcard = listener.services.find(({ name }) => name === '*')
-  const isOther = (name: string) => sources.protocolOf(name) === listener.protocol && !named.some(each => isSameName(each.name, name))
+  const isNamed = (name: string) => named.some(each => isSameName(each.name, name) && !(each.partition && each.hosts?.length))
+  const isOther = (name: string) => sources.protocolOf(name) === listener.protocol && !isNamed(name)
   const others = wildcard
     ? sources
         .services()
@@ -41,9 +42,10 @@ function servicesOf(listener: Listener, sources: IngressSources): IngressService
   return [...named, ...others]
 }
 
-function hostsOf({ name, hosts, requestHeaders, responseHeaders }: IngressService, listener: Listener, entry: IngressGateway): EdgeHost[] {
+function hostsOf(service: IngressService, listener: Listener, entry: IngressGateway): EdgeHost[] {
+  const { name, hosts, requestHeaders, responseHeaders } = service
   const target = {
-    service: name,
+    service: dialledName(service),
     weight: 1,
     requestHeaders: requestHeaders ? [requestHeaders] : [],
     responseHeaders: responseHeaders ? [responseHeaders] : [],

@@ -3,16 +3,18 @@ import { targetId, type ChainTarget } from './discovery-chain.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import { isSameName } from '../service-name.ts'
 import type { FailoverTarget, ResolverFailover, Split } from '../config/routing-entry.ts'
+import { partitionOf } from '../partition-name.ts'
 
-export type Target = Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer'>
+export type Target = Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer' | 'partition'>
 
 /** Applies a redirect or failover to a target. The subset is kept only if the service stays the same. */
 export function applyRedirect(target: Target, by: FailoverTarget): Target {
   const service = by.service || target.service
-  if (by.peer) return { service, peer: by.peer }
-  const inherited = isSameName(service, target.service) && !target.peer ? target.serviceSubset : undefined
+  if (by.peer) return { service, peer: by.peer, partition: target.partition }
+  const partition = partitionOf(by.partition, target.partition)
+  const inherited = isSameName(service, target.service) && !target.peer && partition === target.partition ? target.serviceSubset : undefined
   const serviceSubset = by.serviceSubset || inherited
-  return { service, datacenter: by.datacenter || target.datacenter, ...(serviceSubset ? { serviceSubset } : {}) }
+  return { service, partition, datacenter: by.datacenter || target.datacenter, ...(serviceSubset ? { serviceSubset } : {}) }
 }
 
 /** In order of preference, without the target itself. */

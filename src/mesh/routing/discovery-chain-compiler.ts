@@ -15,11 +15,21 @@ import {
   type DiscoveryChain,
 } from './discovery-chain.ts'
 import type { LoadBalancer } from '../config/entry-members.ts'
-import { scaledWeight, type ServiceResolver, type ServiceRouter, type ServiceSplitter, type Split } from '../config/routing-entry.ts'
+import {
+  scaledWeight,
+  type FailoverTarget,
+  type ServiceResolver,
+  type ServiceRouter,
+  type ServiceSplitter,
+  type Split,
+} from '../config/routing-entry.ts'
 import { internalSni } from '../sni.ts'
+import { defaultPartition, partitionOf } from '../partition-name.ts'
 
-/** Reads config entries by the name of a service in this cluster. */
+/** Reads config entries by the name of a service in one partition. Those of other partitions are never read. */
 export interface ChainEntries {
+  /** Absent for `default`. */
+  readonly partition?: string
   router(service: string): ServiceRouter | undefined
   splitter(service: string): ServiceSplitter | undefined
   resolver(service: string): ServiceResolver | undefined
@@ -69,6 +79,7 @@ const hashing = new Set(['ring_hash', 'maglev'])
 class ChainCompiler {
   readonly #request: ChainRequest
   readonly #entries: ChainEntries
+  readonly #partition: string
   readonly #nodes = new Map<string, ChainNode>()
   readonly #targets = new Map<string, ChainTarget>()
   readonly #customized: Customization = { meshGatewayMode: '', protocol: '', connectTimeoutMs: 0 }
@@ -81,11 +92,12 @@ class ChainCompiler {
   constructor(request: ChainRequest, entries: ChainEntries) {
     this.#request = request
     this.#entries = entries
+    this.#partition = entries.partition ?? defaultPartition
   }
 
   compile(): DiscoveryChain {
     const { service, datacenter } = this.#request
-    const start = this.#router() ?? this.#splitterOrResolver({ service, datacenter })
+    const start = this.#router() ?? this.#splitterOrResolver(this.#destination({}, service))
     this.#refuseCycles(start.node)
     this.#flatten()
     const protocol = this.#effectiveProtocol()
@@ -93,7 +105,7 @@ class ChainCompiler {
     const chain: DiscoveryChain = {
       serviceName: service,
       namespace: 'default',
-      partition: 'default',
+      partition: this.#partition,
       datacenter,
       protocol,
       startNode: keyOf(start.node),
@@ -122,12 +134,28 @@ class ChainCompiler {
   /** True if the chain only leads to the service itself, without any resolver entry. */
   #isDefault(start: ChainNode): boolean {
     const target = start.resolver && this.#targets.get(start.resolver.target)
-    return start.resolver?.default === true && target?.service === this.#request.service && target.peer === undefined
+    return start.resolver?.default === true && target?.service === this.#request.service && !this.#isForeign(target)
+  }
+
+  /** A peer or another partition resolves the name by its own entries; those with the same name here do not apply. */
+  #isForeign({ peer, partition }: Target): boolean {
+    return Boolean(peer) || partition !== this.#partition
+  }
+
+  /** Where a route or a split of the service `own` leads. */
+  #destination({ service, serviceSubset = '', peer, partition }: FailoverTarget, own: string): Target {
+    if (peer) return { service: service || own, peer, partition: this.#partition }
+    return {
+      service: service || own,
+      serviceSubset,
+      partition: partitionOf(partition, this.#partition),
+      datacenter: this.#request.datacenter,
+    }
   }
 
   #effectiveProtocol(): string {
     const { service, overrides } = this.#request
-    // If all targets are in peers, no local service has set the protocol.
+    // If all targets are in peers or other partitions, no local service has set the protocol.
     if (this.#protocol === '') this.#record(service)
     if (this.#needsHttp && !httpLike.has(this.#protocol)) {
       throw new InvalidChain(
@@ -146,20 +174,18 @@ class ChainCompiler {
   }
 
   #router(): NextNode | undefined {
-    const { service, datacenter } = this.#request
+    const { service } = this.#request
     const entry = this.#entries.router(service)
     if (entry === undefined || this.#skipped(entry)) return undefined
     this.#needsHttp = true
     this.#record(service)
-    const node: ChainNode = { type: 'router', name: `${entry.name}.default.default`, routes: [] }
+    const node: ChainNode = { type: 'router', name: `${entry.name}.default.${this.#partition}`, routes: [] }
     for (const definition of entry.routes ?? []) {
-      const { service: named = '', serviceSubset = '', peer = '' } = definition.destination ?? {}
-      const target = { service: named || service, serviceSubset, ...(peer === '' ? { datacenter } : { peer }) }
-      const next = serviceSubset === '' && peer === '' ? this.#splitterOrResolver(target) : this.#resolver(target)
+      const next = this.#splitterOrResolver(this.#destination(definition.destination ?? {}, service))
       node.routes!.push({ definition, nextNode: keyOf(next.node), via: next.via })
     }
-    const rest = this.#splitterOrResolver({ service, datacenter })
-    const destination = { service: entry.name, namespace: 'default', partition: 'default' }
+    const rest = this.#splitterOrResolver(this.#destination({}, service))
+    const destination = { service: entry.name, namespace: 'default', partition: this.#partition }
     const definition = { match: { http: { pathPrefix: '/' } }, destination }
     node.routes!.push({ definition, nextNode: keyOf(rest.node), via: rest.via })
     this.#add(node)
@@ -174,16 +200,16 @@ class ChainCompiler {
   }
 
   #splitterOrResolver(target: Target): NextNode {
-    const node = this.#splitter(target.service)
+    const node = target.serviceSubset || this.#isForeign(target) ? undefined : this.#splitter(target.service)
     return node ? { node, via: [] } : this.#resolver(target)
   }
 
   #splitter(service: string): ChainNode | undefined {
-    const known = this.#nodes.get(`splitter:${service}.default.default`)
+    const known = this.#nodes.get(`splitter:${service}.default.${this.#partition}`)
     if (known !== undefined) return known
     const entry = this.#entries.splitter(service)
     if (entry === undefined || this.#skipped(entry)) return undefined
-    const node: ChainNode = { type: 'splitter', name: `${service}.default.default`, splits: [] }
+    const node: ChainNode = { type: 'splitter', name: `${service}.default.${this.#partition}`, splits: [] }
     // Added before its splits are compiled, so that a cycle ends here.
     this.#add(node)
     this.#needsHttp = true
@@ -200,12 +226,9 @@ class ChainCompiler {
     return node
   }
 
-  #split({ service: named = '', serviceSubset = '', peer = '' }: Split, own: string): NextNode {
-    const service = named || own
-    if (peer !== '') return this.#resolver({ service, peer })
-    const nested = service !== own && serviceSubset === '' ? this.#splitter(service) : undefined
-    if (nested !== undefined) return { node: nested, via: [] }
-    return this.#resolver({ service, serviceSubset, datacenter: this.#request.datacenter })
+  #split(split: Split, own: string): NextNode {
+    const target = this.#destination(split, own)
+    return target.service === own ? this.#resolver(target) : this.#splitterOrResolver(target)
   }
 
   /** Follows redirects and default subsets from a target to its resolver node. `failover`: the target is a failover's, whose own failovers are ignored. */
@@ -217,9 +240,9 @@ class ChainCompiler {
       const id = targetId(target)
       const known = this.#nodes.get(`resolver:${id}`)
       if (known !== undefined) return { node: known, via }
-      if (!target.peer) this.#record(target.service)
-      // The peer resolves the name by its own entries; a local resolver with this name does not apply.
-      const entry = target.peer ? undefined : this.#entries.resolver(target.service)
+      const isForeign = this.#isForeign(target)
+      if (!isForeign) this.#record(target.service)
+      const entry = isForeign ? undefined : this.#entries.resolver(target.service)
       if (seen.includes(id)) throw new InvalidChain(`detected circular resolver redirect: [${[...seen, id].join(' -> ')}]`)
       seen.push(id)
       const redirected = entry?.redirect && applyRedirect(target, entry.redirect)
@@ -247,7 +270,7 @@ class ChainCompiler {
     const { connectTimeoutMs } = made
     const node: ChainNode = { type: 'resolver', name: made.id, resolver: { connectTimeoutMs, target: made.id } }
     // Consul also looks at the local resolver for a target in a peer, although it does not apply there.
-    if (changesNothing(this.#entries.resolver(service))) node.resolver!.default = true
+    if (target.partition !== this.#partition || changesNothing(this.#entries.resolver(service))) node.resolver!.default = true
     if (entry?.requestTimeoutMs) node.resolver!.requestTimeoutMs = entry.requestTimeoutMs
     if (entry?.loadBalancer) node.loadBalancer = entry.loadBalancer
     if (failover) return node
@@ -264,21 +287,21 @@ class ChainCompiler {
   }
 
   #target(target: Target, entry: ServiceResolver | undefined): ChainTarget {
-    const { service, serviceSubset = '', datacenter, peer } = target
-    const defaults = peer ? undefined : this.#entries.serviceDefaults(service)
+    const { service, serviceSubset = '', datacenter, peer, partition } = target
+    const defaults = this.#isForeign(target) ? undefined : this.#entries.serviceDefaults(service)
     const made: ChainTarget = {
       connectTimeoutMs: this.#connectTimeout(entry),
       id: targetId(target),
       service,
       namespace: 'default',
-      partition: 'default',
+      partition,
       meshGateway: this.#gatewayMode(defaults),
       subset: entry?.subsets?.[serviceSubset] ?? {},
       transparentProxy: defaults?.transparentProxy.dialedDirectly ? { dialedDirectly: true } : {},
     }
     if (serviceSubset !== '') made.serviceSubset = serviceSubset
     if (peer) return { ...made, peer }
-    const name = internalSni(service, datacenter ?? '', this.#request.trustDomain)
+    const name = internalSni(service, datacenter ?? '', this.#request.trustDomain, partition)
     made.datacenter = datacenter
     made.sni = made.name = serviceSubset === '' ? name : `${serviceSubset}.${name}`
     return defaults?.externalSni ? external(made, defaults.externalSni, entry) : made

@@ -17,6 +17,7 @@ export const ChainTarget = z.object({
   service: z.string(),
   serviceSubset: z.string().optional(),
   namespace: z.string().default('default'),
+  /** For a target in a peer: the partition that has the peering. */
   partition: z.string().default('default'),
   /** Undefined for a target in a peer. */
   datacenter: z.string().optional(),
@@ -99,8 +100,9 @@ export function targetId({
   serviceSubset = '',
   datacenter,
   peer = '',
-}: Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer'>): string {
-  if (peer !== '') return `${service}.default.default.external.${peer}`
-  const name = `${service}.default.default.${datacenter ?? ''}`
+  partition,
+}: Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer' | 'partition'>): string {
+  if (peer !== '') return `${service}.default.${partition}.external.${peer}`
+  const name = `${service}.default.${partition}.${datacenter ?? ''}`
   return serviceSubset === '' ? name : `${serviceSubset}.${name}`
 }

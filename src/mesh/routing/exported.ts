@@ -1,13 +1,14 @@
 /**
- * Which peers a service is exported to, and the part of its discovery chain that callers from a peer may use: no targets in other peers or
- * datacenters, and no failover. The `consul` service is never exported.
+ * Which peers and partitions a service is exported to, and the part of its discovery chain that their callers may use: no targets in other
+ * peers, partitions or datacenters, and for peers no failover. The `consul` service is never exported.
  */
 import { isHttpLike } from '../protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
 import { NameIndex } from '../name-index.ts'
 import { isSameName } from '../service-name.ts'
-import type { DiscoveryChain } from './discovery-chain.ts'
-import { partitionOf } from '../partition-name.ts'
+import type { ChainNode, ChainTarget, DiscoveryChain } from './discovery-chain.ts'
+import { otherPartition } from '../partition-name.ts'
+import type { Route } from '../config/routing-entry.ts'
 
 export const neverExported = 'consul'
 
@@ -27,7 +28,11 @@ export function consumersIn(entry: ExportedServices | undefined, service: string
 export function partitionConsumersIn(entry: ExportedServices | undefined, service: string): string[] {
   if (entry === undefined || isSameName(service, neverExported)) return []
   const consumers = rowsByName.find(entry.services, service, '*').flatMap(row => row.consumers)
-  return [...new Set(consumers.flatMap(({ partition }) => (partition ? partitionOf(partition) : [])))]
+  return [...new Set(consumers.flatMap(({ partition }) => otherPartition(partition, entry.name) ?? []))]
+}
+
+export function exportsToPartitions(entry: ExportedServices | undefined): boolean {
+  return entry?.services.some(({ consumers }) => consumers.some(({ partition }) => partition)) ?? false
 }
 
 export function isExportedToPartition(entry: ExportedServices | undefined, service: string, partition: string): boolean {
@@ -48,12 +53,62 @@ function restricted(chain: DiscoveryChain): DiscoveryChain {
     const { failover: _, ...resolver } = node.resolver ?? {}
     return [key, node.resolver ? { ...node, resolver } : node] as const
   })
-  const targets = Object.entries(chain.targets).filter(([, target]) => target.datacenter === chain.datacenter)
+  const targets = Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain))
   return { ...chain, nodes: Object.fromEntries(nodes) as DiscoveryChain['nodes'], targets: Object.fromEntries(targets) }
 }
 
-export function leadsTo({ targets, datacenter }: DiscoveryChain, service: string): boolean {
-  return Object.values(targets).some(target => isSameName(target.service, service) && target.datacenter === datacenter)
+/** True for a target in the datacenter and the partition of its chain. */
+export function isOwnTarget(target: ChainTarget, { datacenter, partition }: DiscoveryChain): boolean {
+  return target.datacenter === datacenter && target.partition === partition
+}
+
+/** The target of a chain that does nothing but lead to a service in another partition. */
+export function redirectToPartition({ nodes, startNode, targets, datacenter, partition }: DiscoveryChain): ChainTarget | undefined {
+  const { resolver } = nodes[startNode]!
+  const target = resolver && !resolver.failover ? targets[resolver.target] : undefined
+  return target?.datacenter === datacenter && target.partition !== partition ? target : undefined
+}
+
+const partitionChains = new WeakMap<DiscoveryChain, DiscoveryChain>()
+
+/** Stands for all resolvers that lead out of the partition. Their requests fail. */
+const elsewhere = {
+  key: 'resolver:elsewhere',
+  node: { type: 'resolver', name: 'elsewhere', resolver: { connectTimeoutMs: 0, target: 'elsewhere' } },
+} as const
+
+/** The chain for the proxies of other partitions. It does not name the peers and the other partitions that the whole chain leads to. */
+export function withinPartition(chain: DiscoveryChain): DiscoveryChain {
+  let known = partitionChains.get(chain)
+  if (known === undefined) partitionChains.set(chain, (known = withoutOthers(chain)))
+  return known
+}
+
+function withoutOthers(whole: DiscoveryChain): DiscoveryChain {
+  const { serviceMeta: _, ...chain } = whole
+  const targets = Object.fromEntries(Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain)))
+  const nodes: Record<string, ChainNode> = {}
+  const leaves = (key: string) => chain.nodes[key]!.resolver !== undefined && !Object.hasOwn(targets, chain.nodes[key]!.resolver!.target)
+  for (const [key, node] of Object.entries(chain.nodes)) {
+    const { routes, splits, resolver } = node
+    if (leaves(key)) nodes[elsewhere.key] = elsewhere.node
+    else if (resolver) {
+      const { failover, ...rest } = resolver
+      const others = failover?.targets.filter(id => Object.hasOwn(targets, id)) ?? []
+      nodes[key] = { ...node, resolver: others.length > 0 ? { ...rest, failover: { targets: others } } : rest }
+    } else if (routes) {
+      const cut = ({ match }: Route) => ({ definition: { match }, nextNode: elsewhere.key, via: [] })
+      nodes[key] = { ...node, routes: routes.map(each => (leaves(each.nextNode) ? cut(each.definition) : each)) }
+    } else {
+      const cut = (weight: number) => ({ definition: { weight }, weight, nextNode: elsewhere.key, via: [], entry: '' })
+      nodes[key] = { ...node, splits: splits!.map(each => (leaves(each.nextNode) ? cut(each.weight) : each)) }
+    }
+  }
+  return { ...chain, nodes, targets, ...(leaves(chain.startNode) && { startNode: elsewhere.key, startVia: [] }) }
+}
+
+export function leadsTo(chain: DiscoveryChain, service: string): boolean {
+  return Object.values(chain.targets).some(target => isSameName(target.service, service) && isOwnTarget(target, chain))
 }
 
 /** True if the chain begins with a router or a splitter: the gateway of an exported service then ends TLS. */

@@ -1,10 +1,10 @@
 /**
  * POST /v1/agent/connect/authorize: tells whether the owner of a certificate may connect to a service. Intentions with HTTP permissions
- * cannot be evaluated without a request, so they do not allow the connection. Callers from a peer are denied unless an intention for that
- * peer allows them.
+ * cannot be evaluated without a request, so they do not allow the connection. Callers from a peer or another partition are denied unless an
+ * intention that names it allows them.
  */
 import * as z from 'zod'
-import { decidingFor, intentionsOf, isPlainAllow, type Intention } from '../../../mesh/config/intention.ts'
+import { decidingFor, intentionsOf, isPlainAllow, withPartitions, type Intention } from '../../../mesh/config/intention.ts'
 import { parseSpiffeId } from '../../../mesh/spiffe.ts'
 import { entriesTo } from '../../catalog/intention-entries.ts'
 import { badRequest } from '../errors.ts'
@@ -12,6 +12,8 @@ import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { handlerDemands } from '../needs.ts'
+import { partitionOf } from '../../../mesh/partition-name.ts'
+import { callingPartitions } from '../../catalog/partition-exports.ts'
 
 const Request = z.object({
   target: z.string().default(''),
@@ -29,20 +31,33 @@ function authorize(call: Call): Reply {
   call.caller.demand('service', 'write', target)
   const { defaultIntentionPolicy } = call.agent.acl
   const tables = call.unfiltered
-  const peer = tables.trustBundles().value.find(bundle => bundle.trustDomain === identity.trustDomain)?.peer ?? ''
+  const headers = { 'X-Cache': 'MISS' }
+  const denied = (Reason: string) => json({ Authorized: false, Reason }, headers)
+  const bundles = tables.trustBundles().value.filter(bundle => bundle.trustDomain === identity.trustDomain)
+  const peer = bundles.find(bundle => partitionOf(bundle.exportedPartition) === identity.partition)?.peer ?? ''
+  if (peer === '' && bundles.length > 0) return denied(`There is no peering with the partition ${identity.partition} of that cluster`)
+  const partition = peer === '' && identity.partition !== tables.partitionName ? identity.partition : undefined
+  if (partition !== undefined) {
+    const cluster = { datacenter: call.agent.config.datacenter, trustDomain: call.agent.ca.trustDomain }
+    if (!callingPartitions(tables, target, cluster).value.includes(partition))
+      return denied(`${target} is not exported to the partition ${partition}`)
+  }
   const concerned = entriesTo(tables, target)
     .value.flatMap(intentionsOf)
-    .filter(each => (each.sourcePeer ?? '') === peer)
+    .filter(each => (each.sourcePeer ?? '') === peer && each.sourcePartition === partition)
     .sort((a, b) => b.precedence - a.precedence)
-  const intention = decidingFor(identity.service, concerned, peer === '' ? defaultIntentionPolicy : 'deny')
-  const headers = { 'X-Cache': 'MISS' }
-  if (intention) return json({ Authorized: isPlainAllow(intention), Reason: reasonOf(intention) }, headers)
-  if (peer !== '') return json({ Authorized: false, Reason: `Callers of peer ${peer} are denied by default` }, headers)
+  const intention = decidingFor(identity.service, concerned, peer === '' && !partition ? defaultIntentionPolicy : 'deny')
+  if (intention)
+    return json({ Authorized: isPlainAllow(intention), Reason: reasonOf(withPartitions(intention, tables.partitionName)) }, headers)
+  if (peer !== '') return denied(`Callers of peer ${peer} are denied by default`)
+  if (partition) return denied(`Callers of partition ${partition} are denied by default`)
   return json({ Authorized: defaultIntentionPolicy === 'allow', Reason: 'Default behavior configured by ACLs' }, headers)
 }
 
-function reasonOf({ sourceName, destinationName, permissions, precedence, action }: Intention): string {
-  const pair = `default/${sourceName} => default/${destinationName}`
+function reasonOf(intention: Intention): string {
+  const { sourceName, sourcePartition, destinationName, destinationPartition, permissions, precedence, action } = intention
+  const named = (name: string, partition: string | undefined) => `${partition ? `${partition}/` : ''}default/${name}`
+  const pair = `${named(sourceName, sourcePartition)} => ${named(destinationName, destinationPartition)}`
   const last = (permissions ?? []).length > 0 ? `Permissions: ${permissions!.length}` : `Action: ${(action ?? '').toUpperCase()}`
   return `Matched ${(permissions ?? []).length > 0 ? 'L7' : 'L4'} intention: ${pair} (Precedence: ${precedence}, ${last})`
 }

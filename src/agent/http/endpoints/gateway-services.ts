@@ -13,6 +13,8 @@ export interface GatewayService {
   gateway: string
   kind: 'ingress-gateway' | 'terminating-gateway'
   service: string
+  /** Set for a service in another partition. */
+  partition?: string
   port: number
   protocol: string
   hosts: string[]
@@ -28,7 +30,7 @@ export interface GatewayService {
 /** Sorted by service name. Give it the unfiltered tables and filter the rows: what `*` stands for depends on sidecars, which have other names. */
 export function gatewayServices(tables: ReadTables, gateway: string, reads: ReadSet): GatewayService[] {
   const rows = [...ingressRows(tables, gateway, reads), ...terminatingRows(tables, gateway, reads)]
-  const named = new Set(rows.map(row => `${row.port} ${nameKey(row.service)}`))
+  const named = new Set(rows.filter(row => !(row.partition && row.hosts.length > 0)).map(row => `${row.port} ${nameKey(row.service)}`))
   const all = rows.flatMap(row =>
     row.service === '*'
       ? wildcardServices(tables, row, reads)
@@ -48,8 +50,9 @@ function ingressRows(tables: ReadTables, gateway: string, reads: ReadSet): Gatew
   if (!entry) return []
   const { createIndex, modifyIndex } = entry
   return (entry.listeners ?? []).flatMap(({ port, protocol, services }) =>
-    services.map(({ name, hosts }) => ({
+    services.map(({ name, hosts, partition }) => ({
       ...nothing,
+      ...(partition && { partition }),
       gateway: entry.name,
       kind: 'ingress-gateway' as const,
       service: name,
@@ -93,7 +96,7 @@ function wildcardServices(tables: ReadTables, { kind, protocol }: GatewayService
 export function encodeGatewayService(row: GatewayService): unknown {
   return {
     Gateway: { Name: row.gateway },
-    Service: { Name: row.service },
+    Service: { Name: row.service, ...(row.partition && { Partition: row.partition }) },
     GatewayKind: row.kind,
     ...(row.port === 0 ? {} : { Port: row.port }),
     ...(row.protocol === '' ? {} : { Protocol: row.protocol }),

@@ -4,6 +4,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import { isObject } from '../../../lib/shape.ts'
 import { type IntentionSource, JwtRequirement, Permission } from '../../../mesh/config/intention-entry.ts'
 import type { Query } from '../request.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
 
 /** Members that Consul computes itself, or takes from the entry, are accepted and ignored. */
 export const IntentionRequest = z.object({
@@ -34,9 +35,10 @@ export const IntentionRequest = z.object({
 export type IntentionRequest = z.infer<typeof IntentionRequest>
 
 /** The source as stored in a config entry. Its precedence is computed when it is written. */
-export function sourceOf(request: IntentionRequest, name: string): IntentionSource {
+export function sourceOf(request: IntentionRequest, name: string, partition: string | undefined): IntentionSource {
   return {
     name,
+    ...(partition && { partition }),
     action: request.action || undefined,
     permissions: request.permissions?.length ? request.permissions : undefined,
     description: request.description || undefined,
@@ -45,8 +47,15 @@ export function sourceOf(request: IntentionRequest, name: string): IntentionSour
   }
 }
 
-/** Parses `NAME`, `NAMESPACE/NAME` and `PARTITION/NAMESPACE/NAME`, and for reads `peer:PEER/NAME`. Namespace and partition are ignored. */
-export function parseIntentionName(param: string, text: string, peerAllowed: boolean): { name: string; peer: string } {
+export interface IntentionName {
+  name: string
+  peer: string
+  /** Set if it is another one than that of the request. */
+  partition?: string | undefined
+}
+
+/** Parses `NAME`, `NAMESPACE/NAME` and `PARTITION/NAMESPACE/NAME`, and for reads `peer:PEER/NAME`. The namespace is ignored. */
+export function parseIntentionName(param: string, text: string, own: string, peerAllowed = false): IntentionName {
   const bad = (why: string) => new MeshError('invalid', `${param} ${JSON.stringify(text)} is invalid: ${why}`)
   const parts = text.split('/')
   if (parts[0]!.startsWith('peer:')) {
@@ -55,7 +64,7 @@ export function parseIntentionName(param: string, text: string, peerAllowed: boo
     return { name: parts[1]!, peer: parts[0]!.slice('peer:'.length) }
   }
   if (parts.length > 3) throw bad("input can contain at most two '/'")
-  return { name: parts.at(-1)!, peer: '' }
+  return { name: parts.at(-1)!, peer: '', partition: otherPartition(partitionIn(text), own) }
 }
 
 /** The partition in `PARTITION/NAMESPACE/NAME`, in lower case; undefined for the shorter forms. */

@@ -8,7 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
-import { Intention, isConnectionAllowed, listIntentions, matchIntentions } from '../../../mesh/config/intention.ts'
+import { Intention, isConnectionAllowed, listIntentions, matchIntentions, withPartitions } from '../../../mesh/config/intention.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { entriesFrom, entriesTo } from '../../catalog/intention-entries.ts'
 import { readTogether } from '../../catalog/read-set.ts'
@@ -16,21 +16,25 @@ import { readHeaders } from '../catalog-reads.ts'
 import { blockingRead } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
-import { IntentionRequest, parseIntentionName, sourceOf } from './intention-request.ts'
+import { IntentionRequest, parseIntentionName, sourceOf, type IntentionName } from './intention-request.ts'
 import { json, noteHeader, metaHeaders, type Reply } from '../reply.ts'
-import { decodeBody, type Query } from '../request.ts'
+import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../needs.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
+import { callingPartitions } from '../../catalog/partition-exports.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
 
-const encodeIntention = (intention: Intention) => encode(Intention, intention)
+const encodeIntention = (call: Call, intention: Intention) => encode(Intention, withPartitions(intention, call.unfiltered.partitionName))
 
-/** Reading needs intentions:read for the source or the destination. A source in another cluster does not count. */
-export function mayRead(caller: Caller, { sourceName, sourcePeer, destinationName }: Intention): boolean {
-  return (!sourcePeer && caller.may('intention', 'read', sourceName)) || caller.may('intention', 'read', destinationName)
+/** Reading needs intentions:read for the source or the destination. A source in another cluster or partition does not count. */
+export function mayRead(caller: Caller, { sourceName, sourcePeer, sourcePartition, destinationName }: Intention): boolean {
+  return (
+    (!sourcePeer && !sourcePartition && caller.may('intention', 'read', sourceName)) || caller.may('intention', 'read', destinationName)
+  )
 }
 
 /** For an intention that may not exist. Only callers who could read it learn whether it does. */
@@ -42,25 +46,48 @@ async function list(call: Call): Promise<Reply> {
   requireConnect(call)
   const reading = await blockingRead(call, () => call.unfiltered.configEntries(kind), { kind: 'config' })
   const readable = call.caller.only(listIntentions(reading.value), each => mayRead(call.caller, each))
-  return json(applyFilter(call.query, Intention, readable).map(encodeIntention), metaHeaders(reading))
+  const shown = readable.map(each => withPartitions(each, call.unfiltered.partitionName))
+  return json(
+    applyFilter(call.query, Intention, shown).map(each => encode(Intention, each)),
+    metaHeaders(reading),
+  )
 }
 
-function nameParam(query: Query, param: 'source' | 'destination', peerAllowed = false): { name: string; peer: string } {
-  const text = query.get(param)
+function nameParam(call: Call, param: 'source' | 'destination', peerAllowed = false): IntentionName {
+  const text = call.query.get(param)
   if (text === '') throw new MeshError('invalid', `required query parameter '${param}' not set`)
-  return parseIntentionName(param, text, peerAllowed)
+  const name = parseIntentionName(param, text, call.unfiltered.partitionName, peerAllowed)
+  if (param === 'destination') refuseOtherDestination(call, name.partition)
+  return name
+}
+
+/** An intention is stored in the partition of its destination. */
+function refuseOtherDestination({ unfiltered: { partitionName } }: Call, given: string | undefined): void {
+  const other = otherPartition(given, partitionName)
+  if (other === undefined) return
+  throw badRequest(
+    `the destination is in the partition ${JSON.stringify(other)}, but the request is for ${JSON.stringify(partitionName)}; send it to the partition of the destination`,
+  )
+}
+
+function isSource(each: Sources[number], { name, partition }: IntentionName): boolean {
+  return each.name === name && !each.peer && each.partition === partition
 }
 
 function exactGet(call: Call): Reply {
-  const source = nameParam(call.query, 'source', true)
-  const destination = nameParam(call.query, 'destination')
-  demandRead(call, Intention.parse({ sourceName: source.name, sourcePeer: source.peer, destinationName: destination.name }))
+  const source = nameParam(call, 'source', true)
+  const destination = nameParam(call, 'destination')
+  const { name: sourceName, peer: sourcePeer, partition: sourcePartition } = source
+  demandRead(call, Intention.parse({ sourceName, sourcePeer, sourcePartition, destinationName: destination.name }))
   const found = listIntentions(entriesTo(call.unfiltered, destination.name).value).find(
     each =>
-      each.sourceName === source.name && (each.sourcePeer ?? '') === source.peer && isSameName(each.destinationName, destination.name),
+      each.sourceName === sourceName &&
+      (each.sourcePeer ?? '') === sourcePeer &&
+      each.sourcePartition === sourcePartition &&
+      isSameName(each.destinationName, destination.name),
   )
   if (!found) throw new MeshError('not-found', 'Intention not found')
-  return json(encodeIntention(found))
+  return json(encodeIntention(call, found))
 }
 
 type Sources = ServiceIntentions['sources']
@@ -86,13 +113,16 @@ async function edit(call: Call, destination: string, change: (sources: Sources) 
 }
 
 async function exactPut(call: Call): Promise<Reply> {
-  const source = nameParam(call.query, 'source')
-  const destination = nameParam(call.query, 'destination')
+  const named = nameParam(call, 'source')
+  const destination = nameParam(call, 'destination')
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
   if (request.sourcePeer) throw new MeshError('invalid', 'SourcePeer field is not supported on this endpoint. Use config entries instead')
+  refuseOtherDestination(call, request.destinationPartition)
+  const isNamed = call.query.get('source').split('/').length === 3
+  const source = isNamed ? named : { ...named, partition: otherPartition(request.sourcePartition, call.unfiltered.partitionName) }
   await edit(call, destination.name, sources => {
-    const made = sourceOf(request, source.name)
-    const at = sources.findIndex(each => each.name === source.name && !each.peer)
+    const made = sourceOf(request, source.name, source.partition)
+    const at = sources.findIndex(each => isSource(each, source))
     return at === -1 ? [...sources, made] : sources.with(at, { ...made, ...legacyOf(sources[at]!) })
   })
   const isMetaLost = Object.keys(request.meta ?? {}).length > 0
@@ -111,10 +141,10 @@ function legacyOf(source: Sources[number]): Partial<Sources[number]> {
 }
 
 async function exactDelete(call: Call): Promise<Reply> {
-  const source = nameParam(call.query, 'source')
-  const destination = nameParam(call.query, 'destination')
+  const source = nameParam(call, 'source')
+  const destination = nameParam(call, 'destination')
   await edit(call, destination.name, sources => {
-    const kept = sources.filter(each => each.name !== source.name || each.peer)
+    const kept = sources.filter(each => !isSource(each, source))
     return kept.length === sources.length ? undefined : kept
   })
   return json(true)
@@ -126,25 +156,33 @@ async function match(call: Call): Promise<Reply> {
   if (by !== 'source' && by !== 'destination') throw new MeshError('invalid', "'by' parameter must be one of 'source' or 'destination'")
   const asked = call.query.all('name')
   if (asked.length === 0) throw new MeshError('invalid', "required query parameter 'name' not set")
-  const names = asked.map(text => [text, parseIntentionName('name', text, false).name] as const)
+  const names = asked.map(text => [text, parseIntentionName('name', text, call.unfiltered.partitionName)] as const)
+  if (by === 'destination') for (const [, { partition }] of names) refuseOtherDestination(call, partition)
   const entriesOf = by === 'source' ? entriesFrom : entriesTo
   const read = () =>
     readTogether(reads =>
-      names.map(
-        ([text, name]) => [text, matchIntentions(reads.read(entriesOf(call.unfiltered, name)), by, name).map(encodeIntention)] as const,
-      ),
+      names.map(([text, { name, partition }]) => {
+        const found = matchIntentions(reads.read(entriesOf(call.unfiltered, name)), by, name, partition)
+        const readable = partition === undefined ? found : call.caller.only(found, each => mayRead(call.caller, each))
+        return [text, readable.map(each => encodeIntention(call, each))] as const
+      }),
     )
   const reading = await blockingRead(call, read, { ignoreUnchanged: true })
   return json(Object.fromEntries(reading.value), readHeaders(call, reading, { cacheable: true }))
 }
 
 function check(call: Call): Reply {
-  const source = nameParam(call.query, 'source')
-  const destination = nameParam(call.query, 'destination')
+  const source = nameParam(call, 'source')
+  const destination = nameParam(call, 'destination')
   const type = call.query.get('source-type') || 'consul'
   if (type !== 'consul') throw new MeshError('invalid', `unsupported SourceType: ${JSON.stringify(type)}`)
   const entries = entriesTo(call.unfiltered, destination.name).value
-  return json({ Allowed: isConnectionAllowed(entries, source.name, destination.name, call.agent.acl.defaultIntentionPolicy) })
+  const { partition } = source
+  const { acl, ca, config } = call.agent
+  if (partition === undefined)
+    return json({ Allowed: isConnectionAllowed(entries, source.name, destination.name, acl.defaultIntentionPolicy) })
+  const callers = callingPartitions(call.unfiltered, destination.name, { datacenter: config.datacenter, trustDomain: ca.trustDomain }).value
+  return json({ Allowed: callers.includes(partition) && isConnectionAllowed(entries, source.name, destination.name, 'deny', partition) })
 }
 
 async function create(call: Call): Promise<Reply> {
@@ -152,6 +190,7 @@ async function create(call: Call): Promise<Reply> {
   if (request.id) throw badRequest('ID must be empty when creating a new intention')
   refuseNamespaces(request)
   refusePeerSource(request)
+  refuseOtherDestination(call, request.destinationPartition)
   const id = randomUUID()
   const now = new Date().toISOString()
   const name = required(request.sourceName, 'SourceName')
@@ -159,7 +198,7 @@ async function create(call: Call): Promise<Reply> {
   call.caller.demand('intention', 'write', destination)
   await edit(call, destination, sources => [
     ...sources,
-    { ...sourceOf(request, name), ...metaOf(request), legacyId: id, legacyCreateTime: now, legacyUpdateTime: now },
+    { ...sourceOf(request, name, request.sourcePartition), ...metaOf(request), legacyId: id, legacyCreateTime: now, legacyUpdateTime: now },
   ])
   return json({ ID: id })
 }
@@ -198,8 +237,11 @@ function destinationOfId(asked: Asked): string | undefined {
   return findById(asked)?.destinationName
 }
 
-function matched({ query }: Asked): Permission[] {
-  return query.all('name').map(text => ({ resource: 'intention', access: 'read', name: text.split('/').at(-1)! }))
+function matched({ query, unfiltered }: Asked): Permission[] {
+  // For a source in another partition, the answer is filtered by its destinations.
+  const isOwn = (text: string) => parseIntentionName('name', text, unfiltered.partitionName).partition === undefined
+  const names = query.all('name').filter(text => text.split('/').length !== 3 || query.get('by') !== 'source' || isOwn(text))
+  return names.map(text => ({ resource: 'intention', access: 'read', name: text.split('/').at(-1)! }))
 }
 
 function byId(call: Call): Intention | undefined {
@@ -211,7 +253,7 @@ function getById(call: Call): Reply {
   const found = byId(call)
   if (!found) throw new MeshError('not-found', 'Intention not found')
   demandRead(call, found)
-  return json(encodeIntention(found))
+  return json(encodeIntention(call, found))
 }
 
 async function putById(call: Call): Promise<Reply> {
@@ -222,10 +264,17 @@ async function putById(call: Call): Promise<Reply> {
   if (!found?.id) throw new MeshError('invalid', `Cannot modify non-existent intention: '${call.rest}'`)
   const destination = request.destinationName || found.destinationName
   if (!isSameName(destination, found.destinationName)) throw new MeshError('invalid', 'Cannot modify DestinationName for an intention')
+  refuseOtherDestination(call, request.destinationPartition)
   const { id } = found
   await edit(call, destination, sources =>
     sources.map(each =>
-      each.legacyId === id ? { ...sourceOf(request, request.sourceName || each.name), ...metaOf(request), ...legacyOf(each) } : each,
+      each.legacyId === id
+        ? {
+            ...sourceOf(request, request.sourceName || each.name, request.sourcePartition || each.partition),
+            ...metaOf(request),
+            ...legacyOf(each),
+          }
+        : each,
     ),
   )
   return json({ ID: id })

@@ -32,6 +32,7 @@ import { isStillAllowed } from '../while-allowed.ts'
 import { proxyNodeRoutes } from './proxy-nodes.ts'
 import { TapReport, type TapLine } from '../../../mesh/records/tap.ts'
 import { askedNode } from '../asked-agent.ts'
+import { partitionOf } from '../../../mesh/partition-name.ts'
 
 export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
 
@@ -167,9 +168,15 @@ function linkedService(call: Call, name: string): string {
 }
 
 async function sign(call: Call): Promise<Reply> {
-  const { csr, service } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
+  const { csr, service, partition } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
+  const own = call.unfiltered.partitionName
+  if (partitionOf(partition) !== own) {
+    throw badRequest(
+      `this proxy is registered in the partition ${own}, but did not ask for a certificate of it; update the proxy to a release that knows admin partitions`,
+    )
+  }
   const { ca, config } = call.agent
-  if (service) return signed(await ca.signCsr(csr, serviceId(ca.trustDomain, config.datacenter, linkedService(call, service))))
+  if (service) return signed(await ca.signCsr(csr, serviceId(ca.trustDomain, config.datacenter, linkedService(call, service), own)))
   const { proxyId, node } = proxyOf(call)
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
@@ -220,10 +227,11 @@ function defaultCall(call: Call): Reply {
   if (destination === undefined) throw unknownProxy(call)
   const { acl, ca } = call.agent
   const isDenied = acl.defaultIntentionPolicy === 'deny'
-  // Callers of peers are denied by default in every mode.
+  // Callers of peers and of other partitions are denied by default in every mode.
   if (
     source?.kind === 'service' &&
     source.trustDomain === ca.trustDomain &&
+    source.partition === call.unfiltered.partitionName &&
     (acl.mode === 'report' || (acl.mode === 'enforce' && isDenied))
   )
     acl.denials.noteCall(source.service, destination, isDenied)

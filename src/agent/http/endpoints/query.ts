@@ -136,10 +136,11 @@ function execute(call: Call): Reply {
   return json(
     {
       Service: query.service.service,
-      Nodes: found.nodes.map(encodeNode),
+      Nodes: found.nodes.map(each => encodeNode(each, found.partition)),
       DNS: { TTL: query.dns.ttl },
       Datacenter: found.datacenter,
       PeerName: found.peerName,
+      ...(found.partition && { Partition: found.partition }),
       Failovers: found.failovers,
       ...queryMeta(call.read.consistency, 1, caller.isToldOfHidden),
     },
@@ -154,9 +155,12 @@ function authorizerOf({ agent }: Call, secretId: string): Authorizer {
   return resolved.authorizer
 }
 
-function encodeNode(instance: CheckServiceNode): unknown {
-  const wire = encodeInstance(instance) as { Service: unknown; Checks: unknown[] }
-  return { ...wire, Service: tagless(wire.Service, 'Tags'), Checks: wire.Checks.map(check => tagless(check, 'ServiceTags')) }
+/** `partition`: that of an instance in another one. */
+function encodeNode(instance: CheckServiceNode, partition: string | undefined): unknown {
+  const wire = encodeInstance(instance) as { Node: unknown; Service: unknown; Checks: unknown[] }
+  const placed = (record: unknown) => (partition ? { ...(record as object), Partition: partition } : record)
+  const checks = wire.Checks.map(check => placed(tagless(check, 'ServiceTags')))
+  return { ...wire, Node: placed(wire.Node), Service: placed(tagless(wire.Service, 'Tags')), Checks: checks }
 }
 
 function explain(call: Call): Reply {

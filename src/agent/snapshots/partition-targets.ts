@@ -1,0 +1,87 @@
+/**
+ * How a proxy dials a service in another admin partition: at its sidecars, or through mesh gateways, which pass TLS on by its internal server name.
+ * Of a service that is not exported, nothing is read but the exports.
+ */
+import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
+import { internalSni } from '../../mesh/sni.ts'
+import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/snapshot.ts'
+import { serviceId } from '../../mesh/spiffe.ts'
+import { passedThrough } from '../catalog/chains.ts'
+import type { ForeignTables } from '../catalog/foreign-tables.ts'
+import { nameOwner } from '../catalog/name-owner.ts'
+import { exportedChain } from '../catalog/partition-exports.ts'
+import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
+import { clusterOf } from './place.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { gatewayMode, type Dialled } from './upstreams.ts'
+
+export type PartitionTarget = Pick<
+  UpstreamResource,
+  'service' | 'peer' | 'partition' | 'throughGateways' | 'sni' | 'spiffeIds' | 'endpoints'
+>
+
+/** A target without endpoints. It is the same whether the service is not exported, or it or its partition does not exist. */
+export function closedTarget(service: string, partition: string, { datacenter, ca: { trustDomain } }: SnapshotContext): PartitionTarget {
+  const spiffeIds = [serviceId(trustDomain, datacenter, service, partition)]
+  return { service, peer: '', partition, sni: internalSni(service, datacenter, trustDomain, partition), spiffeIds, endpoints: '' }
+}
+
+/** The target to which the resolver of the other partition leads a name. Routers and splitters there do not apply. */
+export function resolvedTarget(
+  service: string,
+  partition: string,
+  dialled: Dialled,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): PartitionTarget {
+  const foreign = context.tables.foreign(partition)
+  const isExported = builder.read(foreign.exports(service))
+  const chain = isExported ? builder.read(foreign.read(tables => exportedChain(tables, service, clusterOf(context), 'tcp'))) : undefined
+  const target = chain && passedThrough(chain)
+  return target ? exportedTarget(target, dialled, builder, context) : closedTarget(service, partition, context)
+}
+
+/** `target` must be one of a chain that is exported to this partition. */
+export function exportedTarget(target: ChainTarget, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): PartitionTarget {
+  const { service, partition, subset } = target
+  const foreign = context.tables.foreign(partition)
+  const { spelling = service, instances } = nameOwner(builder.read(foreign.connectInstances(service)))
+  const spiffeIds = [serviceId(context.ca.trustDomain, context.datacenter, spelling, partition)]
+  const found = { service, peer: '', partition, sni: target.name!, spiffeIds }
+  const direct = subsetEndpoints(instances, subset)
+  const name = names.inPartition(targetEndpoints(target), partition)
+  const mode = gatewayMode(dialled, builder, context)
+  if (mode !== 'local' && mode !== 'remote') {
+    builder.add('endpoints', name, inPartition(direct, partition))
+    return { ...found, endpoints: name }
+  }
+  const theirs = gatewaysOf(foreign, builder)
+  const behind = theirs.endpoints.filter(each => each.healthy).map(addressOf)
+  const gateways = mode === 'local' ? { ...lanEndpoints(builder.read(context.tables.gateways())), behind } : theirs
+  const healthy = direct.endpoints.filter(each => each.healthy).length
+  const endpoints = `${name}&mode=${mode}`
+  const isOpen = healthy > 0 && behind.length > 0
+  builder.add('endpoints', endpoints, isOpen ? { ...gateways, instances: healthy } : allDown(gateways))
+  return { ...found, throughGateways: true, endpoints }
+}
+
+/** The WAN addresses of the mesh gateways of another partition, without their nodes and names. */
+export function gatewaysOf(foreign: ForeignTables, builder: SnapshotBuilder): Endpoints {
+  const all = wanEndpoints(builder.read(foreign.gateways())).endpoints
+  // Gateways behind one load balancer have the same address, which is healthy if one of them is.
+  const byAddress = new Map([...all, ...all.filter(each => each.healthy)].map(each => [addressOf(each), each]))
+  const origin = names.partitionSource(foreign.partition)
+  return { endpoints: [...byAddress].map(([at, each]) => ({ ...each, id: `${origin}@${at}` })) }
+}
+
+const renamed = new WeakMap<Endpoints, Endpoints>()
+
+/** Two partitions may have nodes of the same name: an agent must not take these for instances of its own host (own-host.ts). */
+function inPartition(own: Endpoints, partition: string): Endpoints {
+  let value = renamed.get(own)
+  if (value === undefined) {
+    value = { endpoints: own.endpoints.map(each => ({ ...each, id: `${names.partitionSource(partition)}/${each.id}` })) }
+    renamed.set(own, value)
+  }
+  return value
+}

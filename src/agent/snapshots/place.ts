@@ -1,0 +1,19 @@
+/** The members of `Self` that say where a proxy is. */
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import type { Self } from '../../mesh/snapshot.ts'
+import type { Cluster } from '../catalog/partition-exports.ts'
+import type { SnapshotContext } from './snapshot-builder.ts'
+
+export function placeOf(context: SnapshotContext): Pick<Self, 'datacenter' | 'partition' | 'trustDomain' | 'isTemporary'> {
+  const partition = context.tables.partitionName
+  return {
+    datacenter: context.datacenter,
+    ...(partition !== defaultPartition && { partition }),
+    trustDomain: context.ca.trustDomain,
+    ...(context.isTemporary && { isTemporary: true }),
+  }
+}
+
+export function clusterOf({ datacenter, ca }: SnapshotContext): Cluster {
+  return { datacenter, trustDomain: ca.trustDomain }
+}

@@ -1,0 +1,50 @@
+/**
+ * Admin partitions in config entries. An entry is stored without its own partition, and so are the sources of intentions, the overrides of upstreams
+ * and the services of gateways: there, a stored `partition` is always another one.
+ */
+import { otherPartition, partitionNameProblem } from '../partition-name.ts'
+import type { ConfigEntry } from './config-entry.ts'
+
+export function isPartitionKey(key: string, value: unknown): value is string {
+  return key.toLowerCase() === 'partition' && typeof value === 'string'
+}
+
+/** The top-level `Partition` of an entry that is not parsed yet, in lower case; undefined if it names none. */
+export function partitionOfEntry(document: unknown): string | undefined {
+  if (typeof document !== 'object' || document === null) return undefined
+  for (const [key, value] of Object.entries(document)) if (isPartitionKey(key, value) && value !== '') return value.toLowerCase()
+  return undefined
+}
+
+/** Why a `Partition` member is invalid; undefined if it is valid or empty. It is never asked whether the partition exists. */
+export function partitionProblem(given: string | undefined): string | undefined {
+  return given ? partitionNameProblem(given.toLowerCase()) : undefined
+}
+
+/** The member without `partition` if that is `own`. */
+export function relativeTo<T extends { partition?: string | undefined }>(member: T, own: string): T {
+  if (member.partition === undefined) return member
+  const { partition: given, ...rest } = member
+  const partition = otherPartition(given, own)
+  return (partition === undefined ? rest : { ...rest, partition }) as T
+}
+
+export function withoutOwnPartition(entry: ConfigEntry, own: string): ConfigEntry {
+  const relative = <T extends { partition?: string | undefined }>(members: T[]) => members.map(each => relativeTo(each, own))
+  switch (entry.kind) {
+    case 'service-intentions':
+      return { ...entry, sources: relative(entry.sources) }
+    case 'service-defaults': {
+      const overrides = entry.upstreamConfig?.overrides
+      return overrides ? { ...entry, upstreamConfig: { ...entry.upstreamConfig, overrides: relative(overrides) } } : entry
+    }
+    case 'ingress-gateway':
+      return { ...entry, listeners: entry.listeners?.map(each => ({ ...each, services: relative(each.services) })) ?? null }
+    case 'http-route':
+      return { ...entry, rules: entry.rules?.map(each => ({ ...each, services: relative(each.services) })) ?? null }
+    case 'tcp-route':
+      return { ...entry, services: entry.services && relative(entry.services) }
+    default:
+      return entry
+  }
+}

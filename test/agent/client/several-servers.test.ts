@@ -87,3 +87,20 @@ t.test('a host whose answer was lost asks another server, which knows that it wa
   }
   t.equal(ids[0], ids[1])
 })
+
+t.test('a host of a partition goes on at another server when its own ends', async t => {
+  const { servers } = await start(t, ['one', 'two'], { lateMs: 20 })
+  await servers[0]!.parts.partitions!.records.create('a', '')
+  const ofA = ({ parts }: OneOfSeveral) => parts.partitions!.get('a')
+  await eventually(() => servers.every(ofA))
+  const agent = await join(t, (await ofA(servers[0]!)!.nodes.joinTokens.create({})).text)
+  const [gone, other] = (addressOf(servers[0]!) === agent.server() ? servers : servers.toReversed()) as [OneOfSeveral, OneOfSeveral]
+  await gone.closing.close()
+  await eventually(() => agent.server() === addressOf(other))
+  t.match(ofA(other)!.roster.list(), [{ name: 'app-1', state: 'alive', id: agent.membership.identity.nodeId }])
+  t.same(
+    other.parts.roster.list().filter(each => !each.isServer),
+    [],
+  )
+  t.notMatch(agent.log.join(''), /was deleted/)
+})

@@ -171,8 +171,8 @@ function parseLocality(suffix: string[], single: 'datacenter' | 'peer'): Localit
   return locality.datacenter !== '' && locality.peer !== '' ? undefined : locality
 }
 
-function withoutPeer({ peer: _, ...rest }: Locality): Omit<Locality, 'peer'> {
-  return rest
+function withoutPeer({ datacenter, partition }: Locality): Omit<Locality, 'peer'> {
+  return partition === undefined ? { datacenter } : { datacenter, partition }
 }
 
 /**

@@ -225,6 +225,8 @@ void t.test('requests are signed at 50 a second', async t => {
     code: 'unavailable',
     message: 'rate limit of certificate requests reached; try again in a second, or raise CSRMaxPerSecond',
   })
+  const ofPartition = apiId.replace('/ns/', '/ap/a/ns/')
+  t.match(await ca.signCsr(csr(dir, `URI:${ofPartition}`).pem, ofPartition), { uri: ofPartition }, 'each partition has its own rate')
   await clock.advance(20)
   await ca.signCsr(pem, apiId)
   await t.rejects(ca.signCsr(pem, apiId), { code: 'unavailable' })

@@ -18,7 +18,7 @@ import { continueIndexes, isOfEveryServer } from './continued-indexes.ts'
 import { generationIn, nextGeneration } from './generation.ts'
 import { keys } from './keys.ts'
 import { migrations } from './open-store.ts'
-import { isCa, planRestore } from './restore-plan.ts'
+import { isCa, isPartition, planRestore } from './restore-plan.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
 import { Tables } from './tables.ts'
@@ -180,7 +180,9 @@ export class Backup {
     // Change all records of the CA in one transaction, and with them what tells hosts that they are now those of this server.
     await this.#write([...takeover, ...all.filter(op => 'key' in op && isCa(op.key))])
     const isMode = (op: Op) => 'key' in op && op.key === keys.aclMode()
-    await this.#write(all.filter(op => 'key' in op && !isCa(op.key) && !isMode(op)))
+    await this.#write(all.filter(op => 'key' in op && !isCa(op.key) && !isPartition(op.key) && !isMode(op)))
+    // A partition appears when all of it is there, and goes when nothing is left.
+    await this.#write(all.filter(op => 'key' in op && isPartition(op.key)))
     // Once it counts, only the tokens of the archive can repeat a restore that was cut short.
     await this.#write(all.filter(isMode))
     if (isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')

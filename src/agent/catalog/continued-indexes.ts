@@ -7,9 +7,11 @@ import { baseFloor } from './floors.ts'
 import { keys } from './keys.ts'
 import { lockDelays } from './lock-delays.ts'
 import type { Tables } from './tables.ts'
+import { keyInPartition } from '../store/partition-store.ts'
 
 /** True for records that a restore neither takes from an archive nor removes. */
-export function belongsToStore(key: string): boolean {
+export function belongsToStore(stored: string): boolean {
+  const key = keyInPartition(stored)
   return (
     isOfEveryServer(key) ||
     [floorPrefix, lockDelays, keys.server(''), keys.proxySightings(''), keys.importedFreshness()].some(prefix => key.startsWith(prefix))

@@ -69,6 +69,8 @@ export class PartitionRecords {
       const current = this.read(name).value
       if (current?.deletedAt) throw beingDeleted(name)
       if (current) throw new MeshError('conflict', `the partition ${name} already exists; to change it: isthmus partition update`)
+      if (tables.partition(name))
+        throw new MeshError('conflict', `a restore that was cut short has left records of ${name}; repeat it first`)
       // Indexes in it are higher than those of a former partition with this name.
       const own = [
         ...firstRecords,

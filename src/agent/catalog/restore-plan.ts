@@ -5,13 +5,15 @@
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
 import type { StoredPeering } from '../../mesh/peering.ts'
-import type { Entry } from '../store/store.ts'
+import { floorPrefix, type Entry } from '../store/store.ts'
 import { belongsToStore } from './continued-indexes.ts'
 import { generationIn } from './generation.ts'
 import { joinedRecords, recordsOfServers } from './joined-records.ts'
 import { keys } from './keys.ts'
 import type { CaRoot } from './records.ts'
 import type { Saved } from './saved-state.ts'
+import { managementPolicyId } from '../../mesh/acl/builtin-policies.ts'
+import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 
 export interface RestoreRequest {
   /** Opened as far as possible. */
@@ -38,10 +40,11 @@ export interface RestorePlan {
 }
 
 export const isCa = (key: string) => key.startsWith('ca/') || key.startsWith('ca-key/')
+export const isPartition = (key: string) => key.startsWith(keys.partition(''))
 const isLocal = (key: string) => key.startsWith('local/')
-const isAcl = (key: string) => key.startsWith('acl/')
-const isToken = (key: string) => key.startsWith(keys.aclToken(''))
-const isPeeringSecret = (key: string) => key.startsWith(keys.peeringSecrets(''))
+const isAcl = (key: string) => keyInPartition(key).startsWith('acl/')
+const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''))
+const isPeeringSecret = (key: string) => keyInPartition(key).startsWith(keys.peeringSecrets(''))
 
 const maxNamedTokens = 20
 const onlyWithKey = 'ACLs are not enforced and the caller did not prove to have the cluster key'
@@ -66,7 +69,12 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   const takes = (key: string) => !isPeeringSecret(key) || sameCluster || takesCa
   const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()])
   const isOfServers = recordsOfServers(present.values())
+  const partitions = new Set(saved.map(({ key }) => key).filter(isPartition))
   const replaces = (key: string) => {
+    const place = placeOf(key)
+    // Nothing stays of a partition that the archive does not have, and each that it has gets the policy for its operators.
+    if (place && !partitions.has(keys.partition(place.partition))) return present.has(key) && !key.startsWith(floorPrefix)
+    if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
     if (belongsToStore(key)) return false
     if (
       isLocal(key) ||
@@ -91,10 +99,19 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
-  const waiting = saved.filter(({ key }) => key.startsWith(keys.peering(''))).map(({ value }) => parse(value) as StoredPeering)
-  const names = waiting
-    .filter(({ state, id }) => state !== 'DELETING' && state !== 'TERMINATED' && !remaining.has(keys.peeringSecrets(id)))
-    .map(({ name }) => name)
+  const names = saved.flatMap(({ key, value }) => {
+    if (!keyInPartition(key).startsWith(keys.peering(''))) return []
+    const { state, id, name } = parse(value) as StoredPeering
+    const partition = placeOf(key)?.partition
+    const secrets = partition === undefined ? keys.peeringSecrets(id) : storedKey(partition, keys.peeringSecrets(id))
+    if (state === 'DELETING' || state === 'TERMINATED' || remaining.has(secrets)) return []
+    return partition === undefined ? name : `${name} (partition ${partition})`
+  })
+  const deleted = [...present.keys()]
+    .filter(key => isPartition(key) && !partitions.has(key))
+    .map(key => key.slice(keys.partition('').length))
+  if (deleted.length > 0)
+    notes.push(`These partitions are not in the archive, and were deleted with all that was in them: ${deleted.join(', ')}.`)
   if (names.length > 0) {
     notes.push(
       `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,

@@ -1,6 +1,6 @@
 /**
  * Wires the control plane: creates each part once, in the order of their dependencies, and closes them in reverse order. No other file
- * of the agent creates parts, but partition-parts.ts for the admin partitions beside the default one.
+ * of the agent creates parts, but partitions/partition-parts.ts for the admin partitions beside the default one.
  */
 import { resolve as resolvePath } from 'node:path'
 import { hostPort } from '../lib/address.ts'
@@ -60,8 +60,8 @@ import { WriteFailures } from './traffic/write-failures.ts'
 import { firstAclRecords } from './acl/partition-access.ts'
 import { partitionsFormat } from './catalog/open-store.ts'
 import { PartitionRecords } from './catalog/partition-records.ts'
-import { wirePartition } from './partition-parts.ts'
-import { Partitions } from './partitions.ts'
+import { wirePartition } from './partitions/partition-parts.ts'
+import { Partitions } from './partitions/partitions.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 
 export interface AgentOptions {

@@ -228,6 +228,8 @@ function isAbsent(name: string): boolean {
 const answer = 'status headers.content-type body'
 const tells = 'of the configuration only what clients read is shown; there is no Raft, no Serf and no Go'
 const ofSelf = 'body.DebugConfig body.Stats.build body.Stats.raft body.Stats.runtime body.Stats.serf_lan body.Stats.serf_wan'
+const partitions = 'there are admin partitions'
+const ofRead = ['knownleader', 'lastcontact', 'query-backend', 'index'].map(name => `headers.x-consul-${name}`).join(' ')
 const forgets = 'a bug of Consul: who dials a peering loses the meta it was given'
 
 /** area/name -> where our answer differs, and why. */
@@ -237,6 +239,10 @@ export const differences: ReadonlyMap<string, Difference> = new Map([
   ...because('metrics are our own', 'agent', 'metrics', 'body.Counters body.Gauges body.Samples'),
   ...because('metrics are our own', 'agent', 'metrics-prometheus', 'headers.content-type body'),
   ...because(tells, 'agent', 'self', ofSelf),
+  ...because(partitions, 'general', 'partition-header-ce', 'body'),
+  ...because(partitions, 'general', 'partition-query-ce', `${answer} ${ofRead} headers.x-consul-effective-consistency`),
+  ...because(partitions, 'peering', '08-token-partition', 'status body'),
+  ...because(partitions, 'peering', '31-read-partition', `${answer} ${ofRead}`),
   ...because(tells, 'general', 'token-unknown-acl-disabled', ofSelf),
   ...because('there is no gossip: clusters are joined by a peering', 'agent', 'join-bad', 'body'),
   ...because('a bug of Consul: it empties the node', 'catalog', 'service-merge-central', 'body.0'),

@@ -172,7 +172,7 @@ t.test('answers to malformed requests never tell where the code is', async t => 
 
 t.test('a coordinate with long names, of which ten thousand would be kept, is refused', async t => {
   const Coord = { Vec: [0, 0, 0, 0, 0, 0, 0, 0] }
-  for (const more of [{ Node: 'n'.repeat(300) }, { Node: 'n', Segment: 's'.repeat(300) }, { Node: 'n', Partition: 'p'.repeat(300) }]) {
+  for (const more of [{ Node: 'n'.repeat(300) }, { Node: 'n', Segment: 's'.repeat(300) }]) {
     t.equal((await ask(agent.url, 'PUT', '/v1/coordinate/update', {}, JSON.stringify({ Coord, ...more }))).status, 500)
   }
 })

@@ -110,7 +110,7 @@ t.test('the parameters that are documented are those that are read', async t => 
   // Read by names that stand elsewhere: filters of events, sessions of a lock, refusals of what the community edition has not.
   const elsewhere = new Set(['proxy-node', 'node', 'service', 'tag', 'acquire', 'release', 'near', 'pretty'])
   // Spellings that are taken and not told of, and what every endpoint takes or refuses.
-  const silent = new Set(['token', 'datacenter', 'seperator', 'merge-central-config'])
+  const silent = new Set(['token', 'datacenter', 'seperator', 'merge-central-config', 'ns'])
   t.same(
     [...read].filter(name => !silent.has(name) && !(name in parameters)),
     [],
@@ -122,7 +122,7 @@ t.test('the parameters that are documented are those that are read', async t => 
     'everything that is documented is read',
   )
   const taken = new Set<string>(routes.flatMap(route => route.takes ?? []))
-  const everywhere = new Set(['dc', 'stale', 'consistent', 'leader', 'max_stale', 'pretty'])
+  const everywhere = new Set(['dc', 'stale', 'consistent', 'leader', 'max_stale', 'pretty', 'partition'])
   t.same(
     Object.keys(parameters).filter(name => !taken.has(name) && !everywhere.has(name)),
     [],

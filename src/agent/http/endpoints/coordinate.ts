@@ -19,7 +19,6 @@ const maxNameLength = 256
 const Coordinate = z.object({
   node: z.string().default(''),
   segment: z.string().default(''),
-  partition: z.string().optional(),
   coord: z.object({
     vec: z.array(z.number()).default([]),
     error: z.number().default(0),
@@ -103,7 +102,7 @@ function update(call: Call): Reply {
   call.caller.demand('node', 'write', coordinate.node)
   const { vec, error, adjustment, height } = coordinate.coord
   if (vec.length !== dimensions) throw new MeshError('invalid', 'incompatible coordinate')
-  if ([coordinate.node, coordinate.segment, coordinate.partition ?? ''].some(name => name.length > maxNameLength)) {
+  if ([coordinate.node, coordinate.segment].some(name => name.length > maxNameLength)) {
     throw new MeshError('invalid', `the name of a node or a segment is longer than ${maxNameLength}`)
   }
   if (![...vec, error, adjustment, height].every(Number.isFinite)) throw new MeshError('invalid', 'invalid coordinate')

@@ -43,12 +43,12 @@ async function list(call: Call): Promise<Reply> {
 
 async function read(call: Call): Promise<Reply> {
   const name = nameOf(call)
-  if (!mayEnter(call, name)) call.caller.demand('operator', 'read')
+  const hasContents = call.query.has('contents')
+  if (hasContents || !mayEnter(call, name)) call.caller.demand('operator', 'read')
   const { value, index } = recordsOf(call).read(name)
   if (!value) throw new MeshError('not-found', missingPartition(name))
   const wire = encode(Partition, value) as object
-  if (!call.query.has('contents')) return json(wire, metaHeaders({ index }))
-  call.caller.demand('operator', 'read')
+  if (!hasContents) return json(wire, metaHeaders({ index }))
   return json({ ...wire, Contents: await recordsOf(call).contents(name) }, metaHeaders({ index }))
 }
 

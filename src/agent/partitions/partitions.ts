@@ -2,18 +2,18 @@
  * Keeps the parts of each admin partition open for as long as it exists, starts their duties while this server leads, and finishes deletions. The default
  * partition is the agent itself.
  */
-import type { Clock, Timer } from '../lib/clock.ts'
-import { Closing } from '../lib/closing.ts'
-import { messageOf } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
-import type { PartitionRecords } from './catalog/partition-records.ts'
-import type { Tables } from './catalog/tables.ts'
-import { partitionsTopic } from './catalog/topics.ts'
-import type { AgentParts, PartitionList } from './http/parts.ts'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { Closing } from '../../lib/closing.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import type { PartitionRecords } from '../catalog/partition-records.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { partitionsTopic } from '../catalog/topics.ts'
+import type { AgentParts, PartitionList } from '../http/parts.ts'
 import type { WiredPartition } from './partition-parts.ts'
-import type { Duty } from './servers/duties.ts'
-import type { Term } from './store/upkeep.ts'
+import type { Duty } from '../servers/duties.ts'
+import type { Term } from '../store/upkeep.ts'
 
 export interface PartitionsOptions {
   records: PartitionRecords

@@ -5,9 +5,17 @@
 import { shellWord } from '../lib/shell-word.ts'
 import type { AgentClient } from './client.ts'
 import type { AgentCall } from './command.ts'
+import { defaultPartition, partitionOf } from '../mesh/partition-name.ts'
 
 interface Listed {
-  found: readonly { SourceName: string; SourcePeer?: string; DestinationName: string; Action?: string }[]
+  found: readonly {
+    SourceName: string
+    SourcePeer?: string
+    SourcePartition?: string
+    DestinationPartition?: string
+    DestinationName: string
+    Action?: string
+  }[]
   /** The caller or called service that the list was filtered by; undefined for a full list. */
   source?: string
   destination?: string
@@ -17,12 +25,16 @@ interface Listed {
 export async function printDefaultPolicy({ client, context, sameAgent }: AgentCall, listed: Listed): Promise<void> {
   const { found, source, destination } = listed
   const decidesAll = found.some(
-    ({ SourceName, SourcePeer, DestinationName, Action }) =>
-      Action && !SourcePeer && SourceName === '*' && (DestinationName === '*' || DestinationName === destination),
+    ({ SourceName, SourcePeer, SourcePartition, DestinationPartition, DestinationName, Action }) =>
+      Action &&
+      !SourcePeer &&
+      SourcePartition === DestinationPartition &&
+      SourceName === '*' &&
+      (DestinationName === '*' || DestinationName === destination),
   )
   const policy = decidesAll ? undefined : await defaultPolicy(client)
   if (policy === undefined) return
-  const callers = source ?? 'every service of this cluster'
+  const callers = source ?? `every service of this ${partitionOf(client.partition) === defaultPartition ? 'cluster' : 'partition'}`
   const called = destination ?? 'every service'
   const change =
     policy === 'allow'

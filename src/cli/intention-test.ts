@@ -42,7 +42,7 @@ export function registerIntentionTest(intention: Command, context: CliContext): 
       for (const { title, differs } of failed) say(context, `FAILED ${title}\n${differs.map(each => `  ${each}`).join('\n')}`)
       say(context, `${results.length - failed.length} passed, ${failed.length} failed`)
     }
-    const served = file.cases.flatMap(({ destination }) => (destination.peer ? [] : [destination.service]))
+    const served = file.cases.flatMap(({ destination }) => (destination.peer || destination.partition ? [] : [destination.service]))
     if (file.entries === undefined && served.length > 0) await warnOfDetached(call, [...new Set(served)])
     if (failed.length > 0) throw new CliError('')
   })
@@ -60,8 +60,12 @@ function outcomeOf(each: IntentionCase, outcomes: Outcomes, tokens: Tokens): Out
 
 /** The entries in the file, or else those of the agent. */
 async function entriesOf(file: CaseFile, name: string, client: AgentClient): Promise<Omit<AgentEntries, 'services'>> {
-  if (file.entries === undefined) return agentEntries(client)
-  const entries = file.entries.map((each, i) => entryOf(each, `${name}: entries[${i}]`))
+  const partition = file.partition?.toLowerCase() ?? client.partition
+  if (file.entries === undefined) {
+    const { entries, context } = await agentEntries(partition === undefined ? client : client.inPartition(partition))
+    return { entries: entries.inPartition(partition), context }
+  }
+  const entries = file.entries.map((each, i) => entryOf({ ...(partition && { partition }), ...each }, `${name}: entries[${i}]`))
   // The default policy of an agent without configuration.
-  return { entries: new EntrySet(entries), context: { datacenter: file.datacenter, defaultAction: 'allow' } }
+  return { entries: new EntrySet(entries, partition), context: { datacenter: file.datacenter, defaultAction: 'allow' } }
 }

@@ -14,11 +14,14 @@ import { printIntentionNotes } from './intention-notes.ts'
 import { noteMissingPeerings, warnOfExposedPaths } from './intention-reach.ts'
 import { registerIntentionTest } from './intention-test.ts'
 import { isMissing, KnownNames, printNotes } from './known-names.ts'
+import { atDestination, noteMissingExport, splitPartition } from './intention-partitions.ts'
 
 interface IntentionView {
   ID?: string
   SourceName: string
   SourcePeer?: string
+  SourcePartition?: string
+  DestinationPartition?: string
   DestinationName: string
   Action?: string
   Permissions?: unknown[] | null
@@ -34,7 +37,8 @@ export function registerIntention(program: Command, context: CliContext): void {
   const intention = program.command('intention').description('Allow and deny calls between services')
   registerCreate(intention, context)
   registerReaders(intention, context)
-  agentCommand(intention, 'check', 'Check whether a call would be allowed: exit code 0 if allowed, else 1', context, async call => {
+  agentCommand(intention, 'check', 'Check whether a call would be allowed: exit code 0 if allowed, else 1', context, async given => {
+    const call = atDestination(given)
     const { source, destination, peer } = namesOf(call.args)
     if (peer !== undefined) {
       throw new CliError(
@@ -49,7 +53,8 @@ export function registerIntention(program: Command, context: CliContext): void {
     await warnOfDetached(call, [destination])
     throw new CliError('')
   }).arguments('[source] [destination]')
-  agentCommand(intention, 'delete', 'Delete an intention', context, async call => {
+  agentCommand(intention, 'delete', 'Delete an intention', context, async given => {
+    const call = atDestination(given)
     const { source, destination, peer } = namesOf(call.args)
     if (peer !== undefined) {
       throw new CliError(
@@ -74,7 +79,8 @@ function registerCreate(intention: Command, context: CliContext): void {
     file?: boolean
     meta?: Record<string, string>
   }
-  agentCommand<Flags>(intention, 'create', 'Create an intention', context, async call => {
+  agentCommand<Flags>(intention, 'create', 'Create an intention', context, async given => {
+    const call = given.flags.file ? given : atDestination(given)
     const { allow, deny, replace, meta, file } = call.flags
     if (allow && deny) throw new CliError('Only one of -allow or -deny may be specified.')
     const known = new KnownNames(call.client)
@@ -89,7 +95,15 @@ function registerCreate(intention: Command, context: CliContext): void {
       await doing(`replacing intention "${shown}"`, call.client.call('PUT', `${base}/exact`, { query: { source, destination }, body }))
       return printCreateNotes(call, names, Action, known)
     }
-    const body = { SourceName: source, DestinationName: destination, SourceType: 'consul', Action, ...(meta ? { Meta: meta } : {}) }
+    const { service, partition } = splitPartition(source)
+    const body = {
+      SourceName: service,
+      ...(partition && { SourcePartition: partition }),
+      DestinationName: destination,
+      SourceType: 'consul',
+      Action,
+      ...(meta ? { Meta: meta } : {}),
+    }
     await doing(`creating intention "${shown}"`, call.client.call('POST', base, { body }))
     say(context, `Created: ${shown}`)
     await printCreateNotes(call, names, Action, known)
@@ -104,6 +118,11 @@ function registerCreate(intention: Command, context: CliContext): void {
 
 /** Tells which callers a new intention does not apply to, although that may have been meant. */
 async function printCreateNotes(call: AgentCall, { source, destination }: Names, action: string, known: KnownNames): Promise<void> {
+  if (splitPartition(source).partition) {
+    if (action === 'deny') await warnOfDetached(call, [destination])
+    else if (action === 'allow' && destination !== '*') await noteMissingExport(call, source, destination)
+    return
+  }
   if (await known.hasServices()) printNotes(call.context, await known.serviceNotes([source, destination]))
   if (action === 'deny') {
     await warnAboutPeerNamesakes(call, source, destination)
@@ -113,7 +132,7 @@ async function printCreateNotes(call: AgentCall, { source, destination }: Names,
 
 /** Reads and checks all files before writing any intention. */
 async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: KnownNames): Promise<void> {
-  const { client, args, flags, context } = call
+  const { args, flags, context } = call
   if (args.length === 0) throw new CliError('Error: command requires at least one file with -file')
   const all: Record<string, unknown>[] = []
   for (const name of args) all.push(parseDocument(await readText(name, context), name))
@@ -125,16 +144,17 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
     await refusePeer(call, names, action === 'deny' ? 'deny' : 'allow')
   }
   for (const each of all) {
-    const [source, destination, action = 'permissions'] = ['SourceName', 'DestinationName', 'Action'].map(key =>
-      field(each, key),
-    ) as string[]
+    const keys = ['SourceName', 'DestinationName', 'Action', 'SourcePartition', 'DestinationPartition']
+    const [name, destination, action = 'permissions', from, to] = keys.map(key => field(each, key)) as (string | undefined)[]
+    const client = to ? call.client.inPartition(to.toLowerCase()) : call.client
+    const source = from && from !== to ? `${from}/default/${name}` : name
     const shown = `${source} => ${destination} (${action})`
     const written = flags.replace
       ? client.call('PUT', `${base}/exact`, { query: { source, destination }, body: each })
       : client.call('POST', base, { body: { SourceType: 'consul', ...each } })
     await doing(`creating intention "${shown}"`, written)
     say(context, `Created: ${shown}`)
-    await printCreateNotes(call, namesOf([source!, destination!]), action, known)
+    await printCreateNotes({ ...call, client }, namesOf([source!, destination!]), action, known)
   }
 }
 
@@ -153,7 +173,8 @@ function registerReaders(intention: Command, context: CliContext): void {
     await noteMissingPeerings(call, all)
     return printDefaultPolicy(call, { found: all })
   })
-  agentCommand(intention, 'get', 'Show an intention', context, async call => {
+  agentCommand(intention, 'get', 'Show an intention', context, async given => {
+    const call = atDestination(given)
     const { source: name, destination, peer } = namesOf(call.args)
     const source = peer === undefined ? name : `peer:${peer}/${name}`
     const answer = await doing('reading the intention', call.client.call('GET', `${base}/exact`, { query: { source, destination } }, [404]))
@@ -162,9 +183,12 @@ function registerReaders(intention: Command, context: CliContext): void {
     }
     say(context, describe(call.client.parse(answer.body) as IntentionView))
   }).arguments('[source] [destination]')
-  agentCommand<{ source?: boolean }>(intention, 'match', 'Show the intentions that apply to a service', context, async call => {
-    const [name, ...more] = call.args
-    if (name === undefined || more.length > 0) throw new CliError('Error: command requires exactly one argument: src or dst')
+  agentCommand<{ source?: boolean }>(intention, 'match', 'Show the intentions that apply to a service', context, async given => {
+    const [asked, ...more] = given.args
+    if (asked === undefined || more.length > 0) throw new CliError('Error: command requires exactly one argument: src or dst')
+    const { service, partition } = splitPartition(asked)
+    const isThere = partition !== undefined && !given.flags.source
+    const [name, call] = isThere ? [service, { ...given, client: given.client.inPartition(partition) }] : [asked, given]
     if (sourceNames(name)[1] !== undefined)
       throw new CliError(`${name} is a service of a peer; use isthmus intention list to see its intentions`)
     const query = { by: call.flags.source ? 'source' : 'destination', name }
@@ -178,6 +202,7 @@ function registerReaders(intention: Command, context: CliContext): void {
       (found[name] ?? []).map(each => each.DestinationName),
     )
     await noteMissingPeerings(call, found[name] ?? [])
+    if (partition !== undefined && !isThere) return
     if (!call.flags.source) await warnOfExposedPaths(call, name)
     await warnOfDetached(call, [name])
     printNotes(context, await new KnownNames(call.client).serviceNotes([name], { onlyTypos: true }))
@@ -211,7 +236,7 @@ function namesOf(args: string[]): Names {
 /** Consul's commands take NAMESPACE/SERVICE. Here `default` is the only one. */
 function withoutNamespace(name: string): string {
   const [namespace, ...rest] = name.split('/')
-  if (rest.length === 0) return name
+  if (rest.length === 0 || splitPartition(name).partition) return name
   const service = rest.join('/')
   if (namespace === 'default') return service
   throw new CliError(
@@ -239,6 +264,8 @@ function sourceNames(source: string): [service: string, peer?: string] {
 }
 
 function sourceOf(intention: IntentionView): string {
+  const { SourcePartition: partition } = intention
+  if (partition && partition !== intention.DestinationPartition) return `${partition}/default/${intention.SourceName}`
   return intention.SourcePeer ? `peer:${intention.SourcePeer}/${intention.SourceName}` : intention.SourceName
 }
 

@@ -9,17 +9,23 @@ import { agentEntries, entryOf, gatewayEntries, registeredServices } from './age
 import { agentCommand, checkFormat, readText, say, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
+import { isObject } from '../lib/shape.ts'
+import { partitionOfEntry } from '../mesh/config/entry-partition.ts'
 
 const maxPrinted = 100
 
 export function registerWhatif(program: Command, context: CliContext): void {
   const what = 'Show which calls would get a different result if config entries were written or deleted'
-  const command = agentCommand<{ format: string }>(program, 'whatif', what, context, async ({ args, client, flags }) => {
+  const command = agentCommand<{ format: string }>(program, 'whatif', what, context, async ({ args, client: given, flags }) => {
     const format = checkFormat(flags.format)
     const [name, ...more] = args
     if (name === undefined || more.length > 0) throw new CliError('Missing the file with the change: isthmus whatif FILE')
-    const { write, remove } = changeOf(parseDocument(await readText(name, context), name), name)
-    const { entries, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
+    const document = parseDocument(await readText(name, context), name)
+    const partition = partitionIn(document, given.partition, name)
+    const client = partition === undefined ? given : given.inPartition(partition)
+    const { write, remove } = changeOf(document, name, partition)
+    const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
+    const entries = stored.inPartition(partition)
     const after = entries.changed(write, remove)
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
     const found = whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined })
@@ -29,8 +35,21 @@ export function registerWhatif(program: Command, context: CliContext): void {
   withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')
 }
 
-function changeOf(document: Record<string, unknown>, name: string): { write: ConfigEntry[]; remove: EntryName[] } {
-  if (field(document, 'kind') !== undefined) return { write: [entryOf(document, name)], remove: [] }
+/** The partition that the entries or the flag name. */
+function partitionIn(document: Record<string, unknown>, flag: string | undefined, name: string): string | undefined {
+  const entries = [document, document['write'], document['delete']].flat()
+  const [only, other] = new Set([flag, ...entries.map(partitionOfEntry)].filter(Boolean))
+  if (other !== undefined) throw new CliError(`${name}: the change names the partitions ${only} and ${other}; preview one at a time`)
+  return only
+}
+
+function changeOf(
+  document: Record<string, unknown>,
+  name: string,
+  partition: string | undefined,
+): { write: ConfigEntry[]; remove: EntryName[] } {
+  const read = (entry: unknown, where: string) => entryOf(partition && isObject(entry) ? { ...entry, partition } : entry, where)
+  if (field(document, 'kind') !== undefined) return { write: [read(document, name)], remove: [] }
   const unknown = Object.keys(document).find(key => key !== 'write' && key !== 'delete')
   if (unknown !== undefined)
     throw new CliError(`${name}: unknown key ${unknown}; the file must contain a config entry, or write: and delete:`)
@@ -39,7 +58,7 @@ function changeOf(document: Record<string, unknown>, name: string): { write: Con
     if (!Array.isArray(value)) throw new CliError(`${name}: ${key} must be a list`)
     return value
   }
-  const write = list('write').map((each, i) => entryOf(each, `${name}: write[${i}]`))
+  const write = list('write').map((each, i) => read(each, `${name}: write[${i}]`))
   const remove = list('delete').map((each, i) => nameIn(each, `${name}: delete[${i}]`))
   if (write.length + remove.length === 0) throw new CliError(`${name} contains no change: add entries under write: or delete:`)
   return { write, remove }

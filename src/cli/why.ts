@@ -38,7 +38,10 @@ export function registerWhy(program: Command, context: CliContext): void {
   })
   // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
   withFormat(command.allowUnknownOption())
-    .argument('[call...]', 'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; or GATEWAY [METHOD] URL')
+    .argument(
+      '[call...]',
+      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or GATEWAY [METHOD] URL',
+    )
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
     .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")

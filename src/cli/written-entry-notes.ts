@@ -6,11 +6,11 @@ import type { KnownNames } from './known-names.ts'
 
 interface EntryView {
   Name: string
-  Sources?: { Name: string; Peer?: string; Action?: string }[] | null
-  Services?: { Name: string; Consumers?: { Peer?: string }[] | null }[] | null
+  Sources?: { Name: string; Peer?: string; Partition?: string; Action?: string }[] | null
+  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string }[] | null }[] | null
 }
 
-/** An intention, or the export of a service to one peer. */
+/** An intention, or the export of a service to one peer or partition. */
 interface Rule {
   /** The same for a rule and the one that replaces it. */
   key: string
@@ -50,18 +50,18 @@ function without(rules: Rule[], others: Rule[]): Rule[] {
 }
 
 function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
-  return (Sources ?? []).map(({ Name, Peer, Action }) => {
-    const source = Peer ? `${Name}@${Peer}` : Name
+  return (Sources ?? []).map(({ Name, Peer, Partition, Action }) => {
+    const source = Peer ? `${Name}@${Peer}` : Partition ? `${Partition}/default/${Name}` : Name
     const text = `${source} => ${destination} (${Action || 'permissions'})`
-    return { key: nameKey(source), text, services: Peer ? [destination] : [Name, destination], peer: Peer || undefined }
+    return { key: nameKey(source), text, services: Peer || Partition ? [destination] : [Name, destination], peer: Peer || undefined }
   })
 }
 
 function exportsOf({ Services }: EntryView): Rule[] {
   return (Services ?? []).flatMap(({ Name, Consumers }) =>
-    (Consumers ?? []).flatMap(({ Peer }) => {
-      const text = `${Name} to ${Peer}`
-      return Peer ? [{ key: nameKey(text), text, services: [Name], peer: Peer }] : []
+    (Consumers ?? []).flatMap(({ Peer, Partition }) => {
+      const text = `${Name} to ${Peer || `the partition ${Partition}`}`
+      return Peer || Partition ? [{ key: nameKey(text), text, services: [Name], peer: Peer || undefined }] : []
     }),
   )
 }

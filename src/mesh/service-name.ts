@@ -39,6 +39,7 @@ export function decidingSource<T extends NamedSource>(caller: string, sources: r
 }
 
 /** `api`, `api@west`. */
-export function shown({ service, peer }: { service: string; peer: string }): string {
+export function shown({ service, peer, partition }: { service: string; peer: string; partition?: string | undefined }): string {
+  if (partition) return `${partition}/default/${service}`
   return peer === '' ? service : `${service}@${peer}`
 }

@@ -3,7 +3,7 @@ import { gatewaySettingsOf, ifAny, sidecarSettingsOf, upstreamSettingsOf } from 
 import { leadsToService, listenAddress, type CheckServiceNode } from '../../mesh/service.ts'
 import { names, type Self } from '../../mesh/snapshot.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
-import { overrideFor } from './traffic.ts'
+import { overrideFor, upstreamIn } from './traffic.ts'
 
 export function envoySettingsOf(instance: CheckServiceNode, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'envoy'> {
   const { kind, proxy, taggedAddresses } = instance.service
@@ -12,10 +12,14 @@ export function envoySettingsOf(instance: CheckServiceNode, builder: SnapshotBui
     return withSettings(gatewaySettingsOf({ ...global, ...proxy.config }, taggedAddresses, listenAddress(instance)))
   const defaults = builder.read(tables.configEntry('service-defaults', proxy.destinationServiceName ?? ''))
   const balance = defaults?.balanceInboundConnections && { balance_inbound_connections: defaults.balanceInboundConnections }
-  const upstreams = (proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams).flatMap(upstream => {
-    const { destinationName, destinationPeer = '', config } = upstream
+  const upstreams = (proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams).flatMap(given => {
+    const upstream = upstreamIn(given, tables.partitionName)
+    const { destinationName, destinationPeer = '', destinationPartition, config } = upstream
     const settings = upstreamSettingsOf(config, [overrideFor(upstream, defaults), defaults?.upstreamConfig?.defaults])
-    const name = leadsToService(upstream) ? names.upstream(destinationName, destinationPeer) : names.queried(destinationName)
+    const service = destinationPartition
+      ? names.inPartition(destinationName, destinationPartition)
+      : names.upstream(destinationName, destinationPeer)
+    const name = leadsToService(upstream) ? service : names.queried(destinationName)
     return settings ? [[name, settings] as const] : []
   })
   return withSettings({ ...sidecarSettingsOf({ ...global, ...balance, ...proxy.config }), upstreams: ifAny(Object.fromEntries(upstreams)) })

@@ -9,7 +9,8 @@ import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { Resource, Self, SnapshotLine } from '../../mesh/snapshot.ts'
-import type { Question, WhyScene } from '../../mesh/explain/why.ts'
+import type { WhyScene } from '../../mesh/explain/why-scene.ts'
+import type { Question } from '../../mesh/explain/why.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { snapshotDigest } from '../../wire/snapshot-digest.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -21,7 +22,7 @@ import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addSidecar } from './sidecar.ts'
 import { addTerminatingGateway, linkedBy } from './terminating-gateway.ts'
 import { tokenTables, type TokenView } from './token-tables.ts'
-import { asRegistered, whyScene, type PeeringFacts } from './why.ts'
+import { asRegistered, whyScene, type Entering, type PeeringFacts } from './why.ts'
 
 /** Changes within this time are sent as one set, so that a flapping check costs a proxy little. */
 export const coalesceMs = 20
@@ -91,8 +92,8 @@ export class Snapshots {
   }
 
   /** Collects the data with which `why` explains a call. */
-  why(question: Question, peerings: PeeringFacts): WhyScene {
-    return whyScene(question, this.#context, peerings)
+  why(question: Question, peerings: PeeringFacts, enter?: Entering): WhyScene {
+    return whyScene(question, this.#context, peerings, enter)
   }
 
   /**

@@ -13,6 +13,7 @@ import type { ServiceResolver } from '../../mesh/config/routing-entry.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import type { Upstream } from '../../mesh/service.ts'
 import type { UpstreamResource } from '../../mesh/snapshot.ts'
+import { otherPartition } from '../../mesh/partition-name.ts'
 
 export interface TrafficSources {
   upstream: Upstream
@@ -46,6 +47,12 @@ export function trafficOf({ upstream, client, resolver, peered, locality }: Traf
     defaults?.passiveHealthCheck
   if (check) traffic.passiveHealthCheck = outlierOf(check, peered)
   return traffic
+}
+
+/** The upstream of a registration, with `destinationPartition` only if that is not `own`. */
+export function upstreamIn(upstream: Upstream, own: string): Upstream {
+  const given = upstream.destinationPartition
+  return given === undefined ? upstream : { ...upstream, destinationPartition: otherPartition(given, own) }
 }
 
 /** The caller's service-defaults for this upstream by name. Both name a partition only if it is another one. */

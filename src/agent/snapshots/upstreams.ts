@@ -13,15 +13,14 @@ import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
-import { overrideFor, trafficOf } from './traffic.ts'
-import { otherPartition } from '../../mesh/partition-name.ts'
+import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
   const locality = localityOf(instance)
   const client = builder.read(context.tables.configEntry('service-defaults', proxy.proxy.destinationServiceName ?? ''))
   for (const given of (proxy.proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams)) {
-    const upstream = { ...given, destinationPartition: otherPartition(given.destinationPartition, context.tables.partitionName) }
+    const upstream = upstreamIn(given, context.tables.partitionName)
     // The peerings and the prepared queries of another partition cannot be used.
     if (upstream.destinationPartition && (upstream.destinationPeer || !leadsToService(upstream))) continue
     if (upstream.datacenter && upstream.datacenter !== context.datacenter) continue

@@ -9,28 +9,37 @@ import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan.ts'
-import { consumersIn } from '../../mesh/routing/exported.ts'
+import { consumersIn, partitionConsumersIn } from '../../mesh/routing/exported.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { isSameName } from '../../mesh/service-name.ts'
-import { type CheckServiceNode, leadsToService, type Upstream } from '../../mesh/service.ts'
+import { type CheckServiceNode, leadsToService, NodeService, type Upstream } from '../../mesh/service.ts'
 import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot.ts'
 import type { CalledSidecar } from '../../mesh/explain/why-intentions.ts'
 import type { LinkFacts } from '../../mesh/explain/why-linked.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ImportedFacts } from '../../mesh/explain/why-target.ts'
-import type { CallerFacts, PeerFacts, Question, WhyScene } from '../../mesh/explain/why.ts'
+import type { CallerFacts, PartitionFacts, PeerFacts, WhyScene } from '../../mesh/explain/why-scene.ts'
+import type { Question } from '../../mesh/explain/why.ts'
 import { Tokens } from '../../wire/tokens.ts'
 import { readChain } from '../catalog/chains.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
-import { isDown, servingStatus } from './endpoints.ts'
+import { isDown, servingStatus, wanEndpoints } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
-import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
 import { addSidecar } from './sidecar.ts'
 import { addTerminatingGateway } from './terminating-gateway.ts'
 import { certificatesOf, edgeFacts } from './why-edge.ts'
+import { relativeTo } from '../../mesh/config/entry-partition.ts'
+import { Node } from '../../mesh/node.ts'
+import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
+import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
+import { exportedChain } from '../catalog/partition-exports.ts'
+import { addChain } from './chains.ts'
+import { clusterOf } from './place.ts'
+import { upstreamIn } from './traffic.ts'
 
 /** Data that only the peerings have. */
 export interface PeeringFacts {
@@ -38,17 +47,32 @@ export interface PeeringFacts {
   freshness(peer: string, service: string): Freshness
 }
 
-export function whyScene({ source, destination, origin }: Question, context: SnapshotContext, peerings: PeeringFacts): WhyScene {
+/** The tables of another partition, if the reader may see all of it that a report shows. */
+export type Entering = (partition: string) => SnapshotTables | undefined
+
+export function whyScene(
+  { source, destination, origin }: Question,
+  context: SnapshotContext,
+  peerings: PeeringFacts,
+  enter?: Entering,
+): WhyScene {
+  const isLocal = source.peer === '' && !source.partition
+  const caller = !isLocal ? undefined : origin ? gatewayOf(source.service, context) : callerOf(source.service, destination, context)
+  return { ...sceneOf(context, peerings, enter), caller }
+}
+
+function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Entering): WhyScene {
   const { tables, datacenter, ca } = context
   const { trustDomain } = ca
   return {
     nowMs: Date.now(),
     datacenter,
     trustDomain,
+    partition: tables.partitionName,
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
     chain: service => readChain(tables, { service, datacenter, trustDomain }).value,
-    caller: source.peer !== '' ? undefined : origin ? gatewayOf(source.service, context) : callerOf(source.service, destination, context),
+    caller: undefined,
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
@@ -56,6 +80,12 @@ export function whyScene({ source, destination, origin }: Question, context: Sna
       consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).filter(
         peer => tables.peering(peer).value === undefined,
       ),
+    partitionConsumers: service => partitionConsumersIn(tables.configEntry('exported-services', tables.partitionName).value, service),
+    exportedPlan: service => exportedPlan(service, context),
+    foreign(partition) {
+      const inside = enter?.(partition)
+      return { ...partitionFacts(partition, context), inside: inside && sceneOf({ ...context, tables: inside }, noPeerings) }
+    },
     calledSidecar: service => judgeOf(service, context),
     links: service => linksOf(service, context),
     gateways: () => gatewaysOf(context),
@@ -64,15 +94,65 @@ export function whyScene({ source, destination, origin }: Question, context: Sna
   }
 }
 
-/** The question with names in their registered spelling, which identities and resources use. */
+/** Callers of one partition never reach the peers of another. */
+const noPeerings: PeeringFacts = {
+  read: () => ({ value: undefined }),
+  freshness(peer) {
+    throw new Error(`the peering ${peer} belongs to another partition`)
+  },
+}
+
+function partitionFacts(partition: string, context: SnapshotContext): Omit<PartitionFacts, 'inside'> {
+  const foreign = context.tables.foreign(partition)
+  const isExported = (service: string) => foreign.exports(service).value
+  return {
+    isExported,
+    chain: service =>
+      chainOrProblem(
+        service,
+        isExported(service) ? foreign.read(each => exportedChain(each, service, clusterOf(context))).value : undefined,
+      ),
+    hasGateway: () => wanEndpoints(foreign.gateways().value).endpoints.some(each => each.healthy),
+  }
+}
+
+function chainOrProblem(service: string, chain: DiscoveryChain | undefined): CompiledChain {
+  return chain ? { ok: true, chain } : { ok: false, problem: `the config entries of ${service} make no valid discovery chain` }
+}
+
+/** The plan of a sidecar that has nothing but the chain that other partitions get. */
+function exportedPlan(service: string, context: SnapshotContext): ReturnType<WhyScene['exportedPlan']> {
+  const chain = exportedChain(context.tables, service, clusterOf(context)).value
+  const proxy = NodeService.parse({ id: 'caller', service: 'caller' })
+  const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
+  const gather: typeof addSidecar = (instance, builder) => {
+    addSidecar(instance, builder, context)
+    if (chain) addChain(chain, undefined, { upstream, proxy, client: undefined, locality: undefined }, builder, context)
+  }
+  const { plan } = compiled({ node: Node.parse({ node: context.node }), service: proxy, checks: [] }, gather, context)
+  return { chain: chainOrProblem(service, chain), plan: plan as SidecarPlan }
+}
+
+/**
+ * The question with names in their registered spelling, which identities and resources use. A destination without a partition is that of the
+ * caller's upstream, if its only one of this name leads to another partition.
+ */
 export function asRegistered(question: Question, context: SnapshotContext): Question {
   if (question.origin) return question
-  const { source, destination, request } = question
+  const { source, request } = question
+  const isLocal = source.peer === '' && !source.partition
+  const upstreams = isLocal ? sidecarsOf(source.service, context).flatMap(each => upstreamsOf(each, context)) : []
+  const { destination: asked } = question
+  const namesakes = upstreams.filter(each => isUpstreamTo({ ...each, destinationPartition: undefined }, asked))
+  const [only, ...more] = new Set(namesakes.map(each => each.destinationPartition))
+  const destination = relativeTo(
+    only && more.length === 0 && !asked.partition ? { ...asked, partition: only } : asked,
+    context.tables.partitionName,
+  )
   const registered = (name: string) => nameOwner(context.tables.connectInstances(name).value).spelling ?? name
-  const caller = source.peer === '' ? { ...source, service: registered(source.service) } : source
-  const upstreams = source.peer === '' ? sidecarsOf(source.service, context).flatMap(({ service }) => service.proxy.upstreams ?? []) : []
+  const caller = isLocal ? { ...source, service: registered(source.service) } : source
   const dialled = upstreams.find(each => isUpstreamTo(each, destination))?.destinationName
-  const service = dialled ?? (destination.peer === '' ? registered(destination.service) : destination.service)
+  const service = dialled ?? (destination.peer === '' && !destination.partition ? registered(destination.service) : destination.service)
   return { source: caller, destination: { ...destination, service }, request }
 }
 
@@ -107,7 +187,7 @@ function callerOf(service: string, destination: Question['destination'], context
   const instances = tables.instances(service).value.length
   const sidecars = sidecarsOf(service, context)
   const proxies = sidecars.length > 0 ? sidecars : edgeGatewaysOf(service, context)
-  const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination)
+  const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination, context)
   // Prefer a sidecar that has the upstream.
   const isUp = (each: CheckServiceNode) => !isDown(servingStatus(each))
   const withIt = proxies.filter(each => at(each) !== undefined)
@@ -123,9 +203,9 @@ function callerOf(service: string, destination: Question['destination'], context
     isDown: !isUp(proxy),
     index: modifyIndex,
     upstream,
-    dialled: (proxy.service.proxy.upstreams ?? [])
+    dialled: upstreamsOf(proxy, context)
       .filter(leadsToService)
-      .map(each => ({ service: each.destinationName, peer: each.destinationPeer ?? '' })),
+      .map(each => ({ service: each.destinationName, peer: each.destinationPeer ?? '', partition: each.destinationPartition })),
   }
   if (sidecars.length > 0) return { ...facts, plan: plan as SidecarPlan }
   return { ...facts, plan: plan as SidecarPlan, edge: edgeFacts(compiled(proxy, addEdgeGateway, context).plan as SidecarPlan, context) }
@@ -159,21 +239,31 @@ function edgeGatewaysOf(name: string, { tables }: SnapshotContext): CheckService
   }))
 }
 
-function upstreamAt({ service }: CheckServiceNode, destination: Question['destination']): number | undefined {
-  const at = (service.proxy.upstreams ?? []).findIndex(each => isUpstreamTo(each, destination))
+function upstreamsOf({ service }: CheckServiceNode, { tables }: SnapshotContext): Upstream[] {
+  return (service.proxy.upstreams ?? []).map(each => upstreamIn(each, tables.partitionName))
+}
+
+function upstreamAt(proxy: CheckServiceNode, destination: Question['destination'], context: SnapshotContext): number | undefined {
+  const at = upstreamsOf(proxy, context).findIndex(each => isUpstreamTo(each, destination))
   return at === -1 ? undefined : at
 }
 
-function isUpstreamTo(upstream: Upstream, { service, peer }: ServiceName): boolean {
-  return leadsToService(upstream) && isSameName(upstream.destinationName, service) && (upstream.destinationPeer ?? '') === peer
+function isUpstreamTo(upstream: Upstream, { service, peer, partition }: ServiceName): boolean {
+  return (
+    leadsToService(upstream) &&
+    isSameName(upstream.destinationName, service) &&
+    (upstream.destinationPeer ?? '') === peer &&
+    upstream.destinationPartition === partition
+  )
 }
 
 /** The instance as if it were registered with the upstream. */
-function withUpstream(instance: CheckServiceNode, { service, peer }: Question['destination']): CheckServiceNode {
+function withUpstream(instance: CheckServiceNode, { service, peer, partition }: Question['destination']): CheckServiceNode {
   const { proxy } = instance.service
   const upstream: Upstream = {
     destinationType: 'service',
     destinationName: service,
+    destinationPartition: partition,
     meshGateway: {},
     ...(peer === '' ? {} : { destinationPeer: peer }),
   }

@@ -62,7 +62,7 @@ export function boundaryCases(sets: readonly EntrySet[], services: readonly stri
     const requests = requestsOf(rulesOf(sets, service), unsampled)
     cut ||= requests.length > boundaryLimits.requestsPerName
     for (const source of sources) {
-      if (source.service === service && source.peer === '') continue
+      if (source.service === service && source.peer === '' && !source.partition) continue
       for (const request of requests.slice(0, boundaryLimits.requestsPerName)) {
         if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
         cases.push({ source, destination: { service, peer: '' }, ...request })
@@ -90,20 +90,20 @@ function destinationsOf(sets: readonly EntrySet[], services: readonly string[]):
 /** With `destinations`, only their intentions count. */
 function sourcesOf(sets: readonly EntrySet[], services: readonly string[], destinations?: readonly string[]): ServiceName[] {
   const found = new Map<string, ServiceName>()
-  const add = (service: string, peer: string) => {
-    const name = { service: service === '*' ? otherService : service, peer }
+  const add = (service: string, peer: string, partition?: string) => {
+    const name = { service: service === '*' ? otherService : service, peer, ...(partition && { partition }) }
     found.set(shown(name), name)
   }
   add('*', '')
   for (const service of services) add(service, '')
   for (const set of sets) {
     const entries = destinations?.flatMap(name => set.get('service-intentions', name) ?? []) ?? set.all('service-intentions')
-    for (const { sources } of entries) for (const { name, peer = '' } of sources) add(name, peer)
+    for (const { sources } of entries) for (const { name, peer = '', partition } of sources) add(name, peer, partition)
     for (const { services: rows } of set.all('exported-services')) {
-      for (const { consumers } of rows) for (const { peer = '' } of consumers) if (peer !== '') add('*', peer)
+      for (const { consumers } of rows) for (const { peer = '', partition } of consumers) if (peer || partition) add('*', peer, partition)
     }
   }
-  for (const { peer } of found.values()) if (peer !== '') add('*', peer)
+  for (const { peer, partition } of found.values()) if (peer || partition) add('*', peer, partition)
   return [...found.values()]
 }
 

@@ -3,6 +3,8 @@ import { parseConfigEntry, type ConfigEntry, type ConfigEntryKind, type EntryOf 
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../config/config-entry-check.ts'
 import type { ChainEntries } from '../routing/discovery-chain-compiler.ts'
 import { nameKey } from '../service-name.ts'
+import { partitionOfEntry } from '../config/entry-partition.ts'
+import { defaultPartition, otherPartition, partitionOf } from '../partition-name.ts'
 
 export interface EntryName {
   kind: ConfigEntryKind
@@ -10,11 +12,22 @@ export interface EntryName {
 }
 
 export class EntrySet implements ChainEntries {
+  readonly partition: string
   readonly #entries: ReadonlyMap<string, ConfigEntry>
   readonly #byKind = new Map<ConfigEntryKind, ConfigEntry[]>()
 
-  constructor(entries: Iterable<ConfigEntry>) {
+  /** Without `partition`, it is the one whose exports are among the entries, or `default`. */
+  constructor(entries: Iterable<ConfigEntry>, partition?: string) {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
+    this.partition = partition ?? this.exports?.name ?? defaultPartition
+  }
+
+  get exports(): EntryOf<'exported-services'> | undefined {
+    return this.all('exported-services')[0]
+  }
+
+  inPartition(partition: string | undefined): EntrySet {
+    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition)
   }
 
   /** Deletes first, then writes. As in the store, a new entry is the youngest: of routes that match alike, the oldest counts. */
@@ -26,7 +39,7 @@ export class EntrySet implements ChainEntries {
       const createIndex = kept.get(keyOf(entry.kind, configEntryName(entry)))?.createIndex ?? youngest + 1 + i
       return { ...entry, createIndex }
     })
-    return new EntrySet([...kept.values(), ...written])
+    return new EntrySet([...kept.values(), ...written], this.partition)
   }
 
   get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
@@ -54,11 +67,16 @@ function keyOf(kind: ConfigEntryKind, name: string): string {
   return `${kind}/${nameKey(name)}`
 }
 
-/** Parses and checks an entry and returns its stored form, or the problem. */
-export function readEntry(input: unknown): { ok: true; entry: ConfigEntry } | { ok: false; problem: string } {
+/** Parses and checks an entry and returns its stored form, or the problem. Without `own`, it is in the partition that it names. */
+export function readEntry(
+  input: unknown,
+  own = partitionOfEntry(input),
+): { ok: true; entry: ConfigEntry } | { ok: false; problem: string } {
   const parsed = parseConfigEntry(input)
   if (!parsed.ok) return { ok: false, problem: parsed.text }
-  const entry = normaliseConfigEntry(parsed.value)
-  const problem = checkConfigEntry(entry)
+  const named = otherPartition(partitionOfEntry(input), partitionOf(own))
+  if (named !== undefined) return { ok: false, problem: `the entry is of the partition ${named}, and the request is for ${own}` }
+  const entry = normaliseConfigEntry(parsed.value, own)
+  const problem = checkConfigEntry(entry, own)
   return problem === undefined ? { ok: true, entry } : { ok: false, problem }
 }

@@ -11,16 +11,18 @@ export interface IntentionsEntry {
 export interface IntentionsSource {
   Name?: string
   Peer?: string
+  Partition?: string
   [member: string]: unknown
 }
 
 /** Members that the agent sets. */
 const ofEntry = new Set(['CreateIndex', 'ModifyIndex', 'Hash', 'Partition', 'Namespace'])
-const ofSource = new Set(['Precedence', 'Type', 'Partition', 'Namespace', 'LegacyID', 'LegacyCreateTime', 'LegacyUpdateTime', 'LegacyMeta'])
+const ofSource = new Set(['Precedence', 'Type', 'Namespace', 'LegacyID', 'LegacyCreateTime', 'LegacyUpdateTime', 'LegacyMeta'])
 
 /** Replaces the source if the entry has it already. */
 export function entryWithSource(entry: IntentionsEntry | undefined, destination: string, source: IntentionsSource): string {
-  const isOther = (each: IntentionsSource) => each.Name !== source.Name || (each.Peer ?? '') !== (source.Peer ?? '')
+  const isOther = (each: IntentionsSource) =>
+    each.Name !== source.Name || (each.Peer ?? '') !== (source.Peer ?? '') || each.Partition !== source.Partition
   const others = (entry?.Sources ?? []).filter(isOther).map(each => without(each, ofSource))
   return JSON.stringify({
     Kind: 'service-intentions',

@@ -9,6 +9,7 @@ import type { Outcome, OutcomeCall, TargetOutcome } from './outcome.ts'
 import { byteString } from '../match/path.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
 import { parseServiceName, type ServiceName } from './why-report.ts'
+import { shown } from '../service-name.ts'
 
 export const caseLimits = { cases: 10_000 } as const
 
@@ -44,6 +45,8 @@ export type IntentionCase = z.infer<typeof Case>
 
 const CaseFile = z.strictObject({
   datacenter: z.string().default('dc1'),
+  /** Of `entries`. */
+  partition: z.string().optional(),
   default: z.enum(['allow', 'deny']).optional(),
   /** Config entries to test. If given, no agent is asked. */
   entries: z.array(z.record(z.string(), z.unknown())).optional(),
@@ -58,8 +61,7 @@ export function parseCases(document: unknown): { ok: true; file: CaseFile } | { 
 }
 
 export function titleOf({ name: given, source, destination, method, path }: IntentionCase): string {
-  const at = ({ service, peer }: ServiceName) => (peer === '' ? service : `${service}@${peer}`)
-  return given ?? `${at(source)} -> ${at(destination)} ${method} ${path}`
+  return given ?? `${shown(source)} -> ${shown(destination)} ${method} ${path}`
 }
 
 /** `tokens` reads real tokens. Claims of the case take precedence. */

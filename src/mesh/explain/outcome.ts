@@ -8,7 +8,7 @@ import { isHttpLike, protocolOf } from '../protocol.ts'
 import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from './entry-set.ts'
-import { consumersIn, leadsTo, withinCluster } from '../routing/exported.ts'
+import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
 import { forwarded } from '../routing/forwarded.ts'
 import { compileSources } from '../intention-sources.ts'
 import type { TokenReader } from '../jwt.ts'
@@ -17,6 +17,9 @@ import type { RouteFacts } from '../routing/route-table.ts'
 import { serviceId } from '../spiffe.ts'
 import type { ServiceName, Verdict } from './why-report.ts'
 import { targetName } from './why-route.ts'
+import { relativeTo } from '../config/entry-partition.ts'
+import { otherPartition } from '../partition-name.ts'
+import { shown } from '../service-name.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {
@@ -55,6 +58,8 @@ export interface Outcome {
 const ownDomain = 'this.cluster'
 const peerDomain = (peer: string) => `${peer}.peer`
 
+const chainFor = { own: (chain: DiscoveryChain) => chain, peer: withinCluster, partition: withinPartition }
+
 type ChainRouting = { chain: DiscoveryChain; routing: RoutingPlan } | { problem: string }
 
 export class Outcomes {
@@ -68,14 +73,19 @@ export class Outcomes {
     this.#context = context
   }
 
-  of(call: OutcomeCall): Outcome {
+  of(asked: OutcomeCall): Outcome {
+    const own = this.#entries.partition
+    const call = { ...asked, source: relativeTo(asked.source, own), destination: relativeTo(asked.destination, own) }
     const { source, destination, request } = call
-    if (destination.peer !== '') return settled('', [this.#decidedByPeer(destination)])
+    if (destination.peer !== '' || destination.partition) return settled('', [this.#decidedElsewhere(destination)])
+    if (source.partition && !isExportedToPartition(this.#entries.exports, destination.service, source.partition)) {
+      return unreachable(`${destination.service} is not exported to the partition ${source.partition}`)
+    }
     const exported = this.#exported(destination.service)
     if (source.peer !== '' && !exported.includes(source.peer)) {
       return unreachable(`${destination.service} is not exported to ${source.peer}`)
     }
-    const chainRouting = this.#routing(destination.service, source.peer !== '')
+    const chainRouting = this.#routing(destination.service, source.peer !== '' ? 'peer' : source.partition ? 'partition' : 'own')
     if ('problem' in chainRouting) return unreachable(chainRouting.problem)
     const taken = route(chainRouting.routing, request)
     if (taken === undefined) return unreachable('no route matches the request')
@@ -88,16 +98,16 @@ export class Outcomes {
   }
 
   #exported(service: string): string[] {
-    return consumersIn(this.#entries.get('exported-services', 'default'), service)
+    return consumersIn(this.#entries.exports, service)
   }
 
-  #routing(service: string, fromPeer: boolean): ChainRouting {
-    const key = `${fromPeer ? 'peer' : 'own'}/${service}`
+  #routing(service: string, caller: keyof typeof chainFor): ChainRouting {
+    const key = `${caller}/${service}`
     let chainRouting = this.#routings.get(key)
     if (chainRouting === undefined) {
       const compiled = compileChain({ service, datacenter: this.#context.datacenter, trustDomain: ownDomain }, this.#entries)
       if (compiled.ok) {
-        const chain = fromPeer ? withinCluster(compiled.chain) : compiled.chain
+        const chain = chainFor[caller](compiled.chain)
         chainRouting = { chain, routing: compileRouting(chain, []) }
       } else chainRouting = { problem: compiled.problem }
       this.#routings.set(key, chainRouting)
@@ -108,30 +118,37 @@ export class Outcomes {
   #target(id: string, chain: DiscoveryChain, call: OutcomeCall): TargetOutcome {
     const target = chain.targets[id]
     const name = targetName(chain, id)
-    if (target === undefined)
-      return { target: name, verdict: 'unreachable', rule: '', text: 'callers from a peer cannot be routed to another cluster' }
+    if (target === undefined) {
+      const text = call.source.partition
+        ? 'callers from another partition cannot be routed out of this one'
+        : 'callers from a peer cannot be routed to another cluster'
+      return { target: name, verdict: 'unreachable', rule: '', text }
+    }
     const { service, peer = '' } = target
-    if (peer !== '') return this.#decidedByPeer({ service, peer })
+    const partition = otherPartition(target.partition, chain.partition)
+    if (peer !== '' || partition) return this.#decidedElsewhere({ service, peer, partition })
     if (target.datacenter !== chain.datacenter) return { target: name, verdict: 'unreachable', rule: '', text: 'in another datacenter' }
     if (this.#context.isUnlinked?.(service))
       return { target: name, verdict: 'unreachable', rule: '', text: 'it has no sidecar, and no terminating gateway links it' }
     const { authorizer, httpLike } = this.#sidecar(service)
     const { source, request, tokens } = call
     const domain = source.peer === '' ? ownDomain : peerDomain(source.peer)
-    const principal = authorizer.identify(serviceId(domain, 'dc', source.service))
+    const principal = authorizer.identify(
+      serviceId(domain, 'dc', source.service, source.peer === '' ? (source.partition ?? chain.partition) : undefined),
+    )
     const decision = principal && authorizer.authorize(principal, httpLike ? request : undefined, tokens)
     if (decision === undefined)
-      return { target: name, verdict: 'deny', rule: '', text: `${service} does not accept callers from ${source.peer}` }
-    return { target: name, ...outcomeOf(decision) }
+      return { target: name, verdict: 'deny', rule: '', text: `${service} does not accept callers from ${source.partition ?? source.peer}` }
+    return { target: name, ...outcomeOf(decision, source) }
   }
 
-  /** A peer decides by its own entries. */
-  #decidedByPeer({ service, peer }: ServiceName): TargetOutcome {
+  /** A peer or another partition decides by its own entries. */
+  #decidedElsewhere(name: ServiceName): TargetOutcome {
     return {
-      target: `${service}@${peer}`,
+      target: shown(name),
       verdict: 'unknown',
       rule: '',
-      text: `${peer} decides by its own intentions, which are not known here`,
+      text: `${name.partition ? `the partition ${name.partition}` : name.peer} decides by its own intentions, which are not known here`,
     }
   }
 
@@ -140,28 +157,39 @@ export class Outcomes {
     if (sidecar === undefined) {
       const httpLike = isHttpLike(protocolOf(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()))
       const { sources } = compileSources(name => this.#entries.get('service-intentions', name), service)
-      const peers = new Map(this.#callers(service).map(peer => [peer, { trustDomain: peerDomain(peer), exportedPartition: '' }]))
+      const peers = new Map(this.#callers(service, 'peer').map(peer => [peer, { trustDomain: peerDomain(peer), exportedPartition: '' }]))
       const { defaultAction } = this.#context
-      const authorizer = compileIntentions(sources, { localTrustDomain: ownDomain, peers, defaultAction, httpLike })
+      const partitions = this.#callers(service, 'partition')
+      const authorizer = compileIntentions(sources, {
+        localTrustDomain: ownDomain,
+        localPartition: this.#entries.partition,
+        partitions,
+        peers,
+        defaultAction,
+        httpLike,
+      })
       this.#sidecars.set(service, (sidecar = { authorizer, httpLike }))
     }
     return sidecar
   }
 
-  /** Peers whose callers may reach a service: under its own name, or under a name whose chain leads to it. */
-  #callers(service: string): string[] {
-    const peers = new Set(this.#exported(service))
+  /** Peers or partitions whose callers may reach a service: under its own name, or under a name whose chain leads to it. */
+  #callers(service: string, caller: 'peer' | 'partition'): string[] {
+    const consumersOf = (name: string) => (caller === 'peer' ? consumersIn : partitionConsumersIn)(this.#entries.exports, name)
+    const found = new Set(consumersOf(service))
     for (const kind of ['service-router', 'service-splitter', 'service-resolver'] as const) {
       for (const { name } of this.#entries.all(kind)) {
-        const chainRouting = this.#routing(name, true)
-        if ('chain' in chainRouting && leadsTo(chainRouting.chain, service)) for (const peer of this.#exported(name)) peers.add(peer)
+        const consumers = consumersOf(name)
+        if (consumers.length === 0) continue
+        const chainRouting = this.#routing(name, caller)
+        if ('chain' in chainRouting && leadsTo(chainRouting.chain, service)) for (const each of consumers) found.add(each)
       }
     }
-    return [...peers]
+    return [...found]
   }
 }
 
-function outcomeOf(decision: Decision): Omit<TargetOutcome, 'target'> {
+function outcomeOf(decision: Decision, caller: ServiceName): Omit<TargetOutcome, 'target'> {
   const { allow, rule, permission, reason, malformed, unproven, audited } = decision
   const at = permission === undefined ? '' : `, permission ${permission}`
   const why = malformed
@@ -169,7 +197,7 @@ function outcomeOf(decision: Decision): Omit<TargetOutcome, 'target'> {
     : reason === 'default'
       ? 'no intention matches; the default applies'
       : reason === 'peer-default'
-        ? 'callers from a peer are denied by default'
+        ? `callers from ${caller.partition ? 'another partition' : 'a peer'} are denied by default`
         : unproven
           ? `${rule} requires a valid token`
           : `${rule}${at}${audited ? ', in audit mode, which is not enforced' : ''}`

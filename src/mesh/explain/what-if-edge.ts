@@ -12,6 +12,7 @@ import { listenersIn, servicesBehind, sourcesIn, type EdgeEntry } from './edge-g
 import { listenerText, tokensText } from './edge-text.ts'
 import type { EntrySet } from './entry-set.ts'
 import { settled, unreachable, type Outcome, type OutcomeCall, type Outcomes, type TargetOutcome } from './outcome.ts'
+import { backendNamed } from '../edge/sources.ts'
 
 /** Its destination is the text of `origin`. */
 export type EdgeCase = BoundaryCase & { origin: Origin }
@@ -63,6 +64,8 @@ export class EdgeOutcomes {
   #targets({ service, request }: AdmittedTarget, listener: EdgeListener, call: OutcomeCall): TargetOutcome[] {
     const fails = (text: string): TargetOutcome[] => [{ target: service, verdict: 'unreachable', rule: '', text }]
     if (request === undefined) return fails('the rewritten path is malformed')
+    const { name, partition } = backendNamed(service)
+    if (partition) return this.#outcomes.of({ ...call, destination: { service: name, peer: '', partition }, request }).targets
     const protocol = sourcesIn(this.entries).protocolOf(service)
     if (isHttpLike(protocol) !== (listener.protocol === 'http')) return fails(`its protocol ${protocol} does not fit the listener`)
     const { targets, text } = this.#outcomes.of({ ...call, destination: { service, peer: '' }, request })

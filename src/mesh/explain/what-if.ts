@@ -97,8 +97,7 @@ export const edgeEntryKinds = [
 
 /** The services whose calls these entries decide about, by `nameKey`; undefined if that may be any. */
 export function affectedNames(before: EntrySet, after: EntrySet, changed: readonly EntryName[]): Set<string> | undefined {
-  const rowsOf = (set: EntrySet) =>
-    new Map((set.get('exported-services', 'default')?.services ?? []).map(row => [JSON.stringify(row), row.name]))
+  const rowsOf = (set: EntrySet) => new Map((set.exports?.services ?? []).map(row => [JSON.stringify(row), row.name]))
   const [then, now] = [rowsOf(before), rowsOf(after)]
   const exported = [...then, ...now].flatMap(([row, name]) => (then.has(row) && now.has(row) ? [] : name))
   const names = changed.flatMap(({ kind, name }) => {

@@ -5,6 +5,7 @@ import type { RouteFacts } from '../routing/route-table.ts'
 import { isSameName, shown } from '../service-name.ts'
 import type { PassTokens } from './edge-admission.ts'
 import type { ServiceName, WhyCertificate, WhyStep } from './why-report.ts'
+import { dialledName } from '../edge/sources.ts'
 
 export interface EdgeFacts {
   /** Its config entry, as in `api-gateway/edge`. */
@@ -27,10 +28,11 @@ export interface CertificateFit {
 const maxShown = 10
 
 export function explainEdge({ entry, listeners }: EdgeFacts, destination: ServiceName): WhyStep {
+  const dialled = dialledName({ name: destination.service, partition: destination.partition })
   const ways = listeners.flatMap(({ port, hosts }) =>
     hosts.flatMap(({ name, rules }) =>
       rules
-        .filter(({ targets }) => destination.peer === '' && targets.some(({ service }) => isSameName(service, destination.service)))
+        .filter(({ targets }) => destination.peer === '' && targets.some(({ service }) => isSameName(service, dialled)))
         .map(({ entry: rule, match: { path } }) => `port ${port}, host ${name}${path.value && `, ${path.match} ${path.value}`} [${rule}]`),
     ),
   )

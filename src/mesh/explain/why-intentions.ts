@@ -9,10 +9,12 @@ import type { TokenExplainer, TokenReader } from '../jwt.ts'
 import type { PermissionMatch } from '../permission.ts'
 import type { SidecarPlan } from '../plan.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
-import type { Intentions } from '../snapshot.ts'
+import { names, type Intentions } from '../snapshot.ts'
 import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
 import { shown } from '../service-name.ts'
 import { decisionCode } from './decision-facts.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { partitionOf } from '../partition-name.ts'
 
 /** The sidecar of the called service. */
 export interface CalledSidecar {
@@ -108,7 +110,12 @@ function ruleView(source: Source, { caller, decision, view, facts, entries }: Ru
 /** Why a source does not apply. */
 function whyNotApplied(source: Source, caller: ServiceName): string {
   const peer = source.peer ?? ''
-  if (peer !== caller.peer) return peer === '' ? 'applies to callers in this cluster' : `applies to callers from peer ${peer}`
+  if (peer !== (caller.partition ? names.partitionSource(caller.partition) : caller.peer)) {
+    const prefix = names.partitionSource('')
+    if (peer.startsWith(prefix)) return `applies to callers from the partition ${peer.slice(prefix.length)}`
+    if (peer !== '') return `applies to callers from peer ${peer}`
+    return caller.partition ? 'applies to callers in its own partition' : 'applies to callers in this cluster'
+  }
   if (source.name !== '*' && source.name !== caller.service) return `applies to ${source.name}`
   return 'a more specific intention applies'
 }
@@ -144,7 +151,10 @@ function describeDecision(
   const callerText = shown(caller)
   // The whole entry, because writing it replaces the previous one: callers that have access now must keep it.
   const source = { Name: caller.service, ...(caller.peer === '' ? {} : { Peer: caller.peer }), Action: 'allow' }
-  const allowIt = `allow it in service-intentions/${service}: ${entryWithSource(entry, service, source)}`
+  const called = shown({ service, peer: '', partition: partitionOf(plan.self.partition) })
+  const allowIt = caller.partition
+    ? `allow it: isthmus intention create --replace ${shellWord(callerText)} ${shellWord(called)}`
+    : `allow it in service-intentions/${service}: ${entryWithSource(entry, service, source)}`
   if (decision.malformed)
     return {
       text: 'the path is malformed: the sidecar answers with 400',
@@ -166,6 +176,7 @@ function describeDecision(
   }
   if (decision.reason === 'identity') {
     const text = `${service} does not accept the certificate of ${callerText}`
+    if (caller.partition) return { text, next: `export ${service} to the partition ${caller.partition}` }
     const next =
       caller.peer === ''
         ? 'the certificate must be issued by the CA of this cluster'
@@ -181,7 +192,7 @@ function describeDecision(
   }
   const fallback =
     decision.reason === 'peer-default'
-      ? 'callers from a peer are denied by default'
+      ? `callers from ${caller.partition ? 'another partition' : 'a peer'} are denied by default`
       : `the default ${outcome} it (default_intention_policy ${plan.self.defaultAction})`
   const text =
     decides === undefined

@@ -185,10 +185,14 @@ export type WhyReport = z.infer<typeof WhyReport>
 export interface ServiceName {
   service: string
   peer: string
+  /** Set for one in another admin partition. */
+  partition?: string | undefined
 }
 
-/** Parses `api` or `api@west`; undefined if the text is neither. */
+/** Parses `api`, `api@west` or `team-b/default/api`; undefined if the text is none of them. The partition may be the own one: see `relativeTo`. */
 export function parseServiceName(text: string): ServiceName | undefined {
+  const [, partition, name] = /^([^/@]+)\/default\/([^/]+)$/.exec(text) ?? []
+  if (name !== undefined) return name.includes('@') ? undefined : { service: name, peer: '', partition: partition!.toLowerCase() }
   const parts = text.split('@')
   const [service = '', peer = ''] = parts
   if (service === '' || parts.length > 2 || (parts.length === 2 && peer === '')) return undefined

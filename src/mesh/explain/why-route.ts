@@ -11,6 +11,7 @@ import type { ChainPlan, UpstreamPlan } from '../plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
 import type { Provenance, WhyStep } from './why-report.ts'
+import { shown } from '../service-name.ts'
 
 export interface RoutePlans {
   chains: ReadonlyMap<string, ChainPlan>
@@ -161,8 +162,9 @@ function targetNames(chain: DiscoveryChain): string[] {
   return Object.keys(chain.targets).map(id => targetName(chain, id))
 }
 
-/** `api`, `api (v2)`, `api@west`. */
+/** `api`, `api (v2)`, `api@west`, `team-b/default/api`. */
 export function targetName(chain: DiscoveryChain, id: string): string {
-  const { service = id, serviceSubset = '', peer = '' } = chain.targets[id] ?? {}
+  const { service = id, serviceSubset = '', peer = '', partition = chain.partition } = chain.targets[id] ?? {}
+  if (partition !== chain.partition) return shown({ service, peer, partition })
   return `${service}${serviceSubset === '' ? '' : ` (${serviceSubset})`}${peer === '' ? '' : `@${peer}`}`
 }

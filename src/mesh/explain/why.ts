@@ -4,34 +4,26 @@
  */
 import { nearName } from '../../lib/near-name.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import type { ConfigEntryKind } from '../config/config-entry.ts'
-import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
-import { describeFreshness, type Freshness } from '../freshness.ts'
-import type { Peering, PeeringState } from '../peering.ts'
-import type { GatewayPlan, SidecarPlan, UpstreamPlan } from '../plan.ts'
+import { backendNamed, dialledName } from '../edge/sources.ts'
+import { describeFreshness } from '../freshness.ts'
+import type { PeeringState } from '../peering.ts'
+import type { SidecarPlan, UpstreamPlan } from '../plan.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
 import { isSameName, shown } from '../service-name.ts'
 import { externalSni } from '../sni.ts'
 import { names, type Endpoint } from '../snapshot.ts'
 import { serviceId } from '../spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
-import type { IntentionsEntry } from './entry-with-source.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
-import { explainLink, type LinkFacts } from './why-linked.ts'
-import {
-  parseServiceName,
-  settle,
-  type Provenance,
-  type ServiceName,
-  type WhyCertificate,
-  type WhyProbe,
-  type WhyReport,
-  type WhyStep,
-} from './why-report.ts'
+import { explainLink } from './why-linked.ts'
+import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
 import { explainRequest } from './why-request.ts'
 import { explainRoute, type ReachedTarget } from './why-route.ts'
-import { endpointViews, explainTarget, trustStep, type ImportedFacts } from './why-target.ts'
+import { endpointViews, explainTarget, trustStep } from './why-target.ts'
+import { explainForeignTarget, explainWay, exportStep, protocolAt } from './why-partitions.ts'
+import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from './why-scene.ts'
+import { partitionOf } from '../partition-name.ts'
 
 export interface Question {
   source: ServiceName
@@ -40,37 +32,6 @@ export interface Question {
   request: RouteFacts
   /** Set for a client's request to the gateway `source`. Its rules choose the service, and `destination` is not used. */
   origin?: Origin
-}
-
-/** The sidecar of a local caller. */
-export interface CallerFacts {
-  /** Number of plain instances. */
-  instances: number
-  proxies: readonly string[]
-  /** The proxy with this plan. */
-  proxyId: string
-  /** Its checks are critical, and so are those of the others. */
-  isDown: boolean
-  index: number
-  /** Index of the upstream in the registration; undefined if the registration lacks it. */
-  upstream: number | undefined
-  /** The services to which the registration has upstreams. */
-  dialled: readonly ServiceName[]
-  plan: SidecarPlan
-  /** Set if the caller is an ingress or API gateway. For a question without `origin`, `plan` is then that of a sidecar in its place. */
-  edge?: EdgeFacts
-}
-
-export interface PeerFacts {
-  state: PeeringState
-  index: number
-  datacenter: string
-  ways?: Peering['ways']
-  freshness: Freshness
-  /** Names that the peer says it exports to us, with or without instances. */
-  exports: readonly string[]
-  /** Undefined until the peer has sent one. */
-  bundle: { trustDomain: string; exportedPartition: string; pems: readonly string[] } | undefined
 }
 
 const outgoingWays = {
@@ -82,35 +43,12 @@ const incomingWays = {
   reverse: 'it cannot dial the gateways of this cluster, so its calls come over the sessions that they dial',
 } as const
 
-export interface WhyScene {
-  nowMs: number
-  datacenter: string
-  trustDomain: string
-  /** Index of an entry's last change; undefined if it does not exist. */
-  indexOf(kind: ConfigEntryKind, name: string): number | undefined
-  /** The service-intentions entry of a service; undefined if there is none. */
-  intentionsEntry(service: string): IntentionsEntry | undefined
-  chain(service: string): CompiledChain
-  caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
-  peer(name: string): PeerFacts | undefined
-  imported(service: string, peer: string): ImportedFacts | undefined
-  /** Peers to which a name is exported. */
-  consumers(service: string): readonly string[]
-  /** Peers that the exports name for a service, but with which there is no peering. */
-  unknownConsumers(service: string): readonly string[]
-  /** Without a sidecar: a terminating gateway, as far as it serves the service. */
-  calledSidecar(service: string): CalledSidecar | undefined
-  links(service: string): readonly LinkFacts[]
-  gateways(): readonly { proxyId: string; plan: GatewayPlan }[]
-  health(service: string, peer: string, endpoint: Endpoint): string
-  certificates(pems: readonly string[]): WhyCertificate[]
-}
-
 export function explain(question: Question, scene: WhyScene): WhyReport {
   const { source, destination, request, origin } = question
   const asked = { source: shown(source), destination: shown(destination), request: requestView(request) }
   const walk = new Explanation(question, scene)
-  if (source.peer === '') walk.explainLocalCaller()
+  if (source.partition) walk.explainPartitionCaller(source.partition)
+  else if (source.peer === '') walk.explainLocalCaller()
   else walk.explainPeerCaller()
   if (origin === undefined) return settle(asked, walk.steps, walk.probe)
   const [only, ...more] = walk.services
@@ -129,6 +67,15 @@ function probablyMeant({ service }: ServiceName, dialled: readonly ServiceName[]
     dialled.map(each => each.service),
   )
   return dialled.find(each => isSameName(each.service, service)) ?? dialled.find(each => each.service === near)
+}
+
+function resourceName({ service, peer, partition }: ServiceName): string {
+  return partition ? dialledName({ name: service, partition }) : names.upstream(service, peer)
+}
+
+function backendAt(dialled: string): ServiceName {
+  const { name, partition } = backendNamed(dialled)
+  return { service: name, peer: '', partition }
 }
 
 const flowing = new Set<PeeringState>(['ACTIVE'])
@@ -165,12 +112,23 @@ class Explanation {
     if (edge && origin) return this.#fromClient(edge, origin, plan)
     if (edge) this.#add(explainEdge(edge, destination))
     else this.#upstream(caller)
-    const { service, peer } = destination
-    if (peer !== '') return this.#toPeer(plan)
-    const { steps, targets } = explainRoute(service, this.#scene.chain(service), plan, this.#question.request, entry => this.#from(entry))
+    if (destination.peer !== '') return this.#toPeer(plan)
+    const { steps, targets } = explainWay(destination, plan, this.#question.request, this.#scene)
     this.steps.push(...steps)
-    this.#probeAt(service, plan, targets)
-    this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service))
+    this.#probeAt(resourceName(destination), plan, targets)
+    this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service, this.#scene.partition))
+  }
+
+  /** Explains a call from another partition, which is decided in this one. Nothing of that partition is read. */
+  explainPartitionCaller(partition: string): void {
+    const { source, destination, request } = this.#question
+    const step = exportStep(destination.service, partition, this.#scene)
+    this.#add(step)
+    if (step.state === 'failed') return
+    const { chain, plan } = this.#scene.exportedPlan(destination.service)
+    const { steps, targets } = explainRoute(destination.service, chain, plan, request, entry => this.#from(entry))
+    this.steps.push(...steps)
+    this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service, partition))
   }
 
   /** Explains a call of a peer's caller, which is decided in this cluster. */
@@ -178,14 +136,15 @@ class Explanation {
     const { source, destination } = this.#question
     const peer = this.#peer(source.peer)
     const consumers = this.#scene.consumers(destination.service)
-    const from = this.#from('exported-services/default')
+    const exports = `exported-services/${this.#scene.partition}`
+    const from = this.#from(exports)
     if (!consumers.includes(source.peer)) {
       const row = { Name: destination.service, Consumers: [{ Peer: source.peer }] }
       const text =
         consumers.length === 0
           ? `${destination.service} is not exported to any peer`
           : `${destination.service} is exported to ${consumers.join(', ')}, not to ${source.peer}`
-      const next = `add ${JSON.stringify(row)} to the Services of exported-services/default`
+      const next = `add ${JSON.stringify(row)} to the Services of ${exports}`
       const unknown = this.#scene.unknownConsumers(destination.service)
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
       this.#add({ step: 'export', state: 'failed', code: 'not-exported', text: `${text}${also}`, from, next })
@@ -207,21 +166,17 @@ class Explanation {
       origin,
       request: this.#question.request,
       from: entry => this.#from(entry),
-      protocolOf: service => {
-        const compiled = this.#scene.chain(service)
-        return compiled.ok ? compiled.chain.protocol : undefined
-      },
-      follow: (service, request) => new Explanation({ source, destination: { service, peer: '' }, request }, this.#scene).#pastRule(plan),
+      protocolOf: service => protocolAt(backendAt(service), this.#scene),
+      follow: (service, request) => new Explanation({ source, destination: backendAt(service), request }, this.#scene).#pastRule(plan),
     })
     this.steps.push(...steps)
-    this.services = services
+    this.services = services.map(each => shown(backendAt(each)))
   }
 
   /** A gateway reaches a peer only by a chain. The steps about that peer come before a target that cannot be reached, because they have the cause. */
   #pastRule(plan: SidecarPlan): WhyStep[] {
     const { destination, request } = this.#question
-    const { service } = destination
-    const { steps, targets } = explainRoute(service, this.#scene.chain(service), plan, request, entry => this.#from(entry))
+    const { steps, targets } = explainWay(destination, plan, request, this.#scene)
     const isLost = ({ code }: WhyStep) => code === 'unreachable-target'
     this.steps.push(...steps.filter(each => !isLost(each)))
     for (const { name, plan: upstream } of targets) {
@@ -252,14 +207,14 @@ class Explanation {
     const { destination, source } = this.#question
     const queried = plan.upstreams.get(names.queried(destination.service))?.resource
     if (upstream === undefined && queried !== undefined) {
-      const found = { service: queried.service, peer: queried.peer }
+      const found = { service: queried.service, peer: queried.peer, partition: queried.partition }
       const text = `${destination.service} is a prepared query, to which the app has an upstream; the query leads to ${shown(found)} now`
       const next = `ask about that one: isthmus why ${shellWord(source.service)} ${shellWord(shown(found))}`
       return this.#add({ step: 'upstream', state: 'failed', code: 'upstream-missing', text, next })
     }
     const by = names.queried('')
     const via = [...plan.upstreams].find(
-      ([name, { resource }]) => name.startsWith(by) && resource.service === destination.service && resource.peer === destination.peer,
+      ([name, { resource }]) => name.startsWith(by) && resourceName(resource) === resourceName(destination),
     )
     if (upstream === undefined && via !== undefined) {
       const text = `the app dials the prepared query ${via[0].slice(by.length)}, which leads to ${shown(destination)} now`
@@ -269,17 +224,19 @@ class Explanation {
       const row = {
         DestinationName: destination.service,
         ...(destination.peer ? { DestinationPeer: destination.peer } : {}),
+        ...(destination.partition && { DestinationPartition: destination.partition }),
         LocalBindPort: 0,
       }
       const text = `${proxyId} has no upstream ${shown(destination)}: the app has no port to connect to; the following steps assume one`
       const peer = destination.peer ? `destination_peer = ${JSON.stringify(destination.peer)}, ` : ''
-      const block = `upstreams { destination_name = ${JSON.stringify(destination.service)}, ${peer}local_bind_port = PORT }`
+      const partition = destination.partition ? `destination_partition = ${JSON.stringify(destination.partition)}, ` : ''
+      const block = `upstreams { destination_name = ${JSON.stringify(destination.service)}, ${peer}${partition}local_bind_port = PORT }`
       const add = `add ${JSON.stringify(row)}, with a port, to Proxy.Upstreams in the registration of ${source.service}'s sidecar; in HCL: ${block}`
       const meant = probablyMeant(destination, dialled)
       const next = meant ? `${source.service} has the upstream ${shown(meant)}: if you meant it, ask with that name; otherwise ${add}` : add
       return this.#add({ step: 'upstream', state: 'failed', code: 'upstream-missing', text, next })
     }
-    const name = names.upstream(destination.service, destination.peer)
+    const name = resourceName(destination)
     const listen = plan.upstreams.get(name)?.resource.listen ?? plan.chains.get(name)?.resource.listen
     const at =
       listen === undefined ? 'without a listener' : listen.socketPath ? `at ${listen.socketPath}` : `at ${listen.address}:${listen.port}`
@@ -319,7 +276,7 @@ class Explanation {
     this.#target(
       { name: '', plan: upstream, request: this.#question.request },
       undefined,
-      serviceId(plan.self.trustDomain, plan.self.datacenter, source.service),
+      serviceId(plan.self.trustDomain, plan.self.datacenter, source.service, this.#scene.partition),
     )
   }
 
@@ -350,7 +307,7 @@ class Explanation {
       this.#add({ step: 'import', state: 'failed', code: 'no-endpoint', text, next })
     } else {
       const text = `${peer} does not export ${service} to us`
-      const next = `the operator of ${peer} must add ${service} to exported-services/default there, with our peering as the consumer`
+      const next = `the operator of ${peer} must add ${service} to exported-services/${partitionOf(bundle?.exportedPartition)} there, with our peering as the consumer`
       this.#add({ step: 'import', state: 'failed', code: 'not-exported', text, next })
     }
     return false
@@ -359,7 +316,7 @@ class Explanation {
   /** Where the local gateways route a caller of a peer. */
   #atGateway(): ReachedTarget[] {
     const { source, destination, request } = this.#question
-    const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain)
+    const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
     const gateways = this.#scene.gateways()
     const next =
       'start one with isthmus gateway, on an address that the peer can reach; any address will do if the peering was established here'
@@ -413,6 +370,10 @@ class Explanation {
   }
 
   #target({ name, plan, request }: ReachedTarget, target: string | undefined, uri: string): void {
+    if (plan?.resource.partition) {
+      const steps = explainForeignTarget(plan, { caller: this.#question.source, uri, request }, this.#scene)
+      return void this.steps.push(...steps.map(step => (target === undefined ? step : { ...step, target })))
+    }
     const { service, peer } = plan?.resource ?? { service: name.split(' ')[0]!, peer: '' }
     const called = peer === '' ? this.#scene.calledSidecar(service) : undefined
     const links = peer === '' ? this.#linkSteps(service, plan, called, target) : []
@@ -435,7 +396,7 @@ class Explanation {
     const { source, destination } = this.#question
     if (plan === undefined && source.peer === '') return []
     const links = this.#scene.links(service)
-    const serverName = plan?.resource.sni ?? externalSni(destination.service, source.peer, this.#scene.trustDomain)
+    const serverName = plan?.resource.sni ?? externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
     const health = (each: Endpoint) => this.#scene.health(service, '', each)
     const hasSidecar = called?.plan.self.kind === 'sidecar'
     const works = links.some(link => explainLink(link, { service, serverName, health, hasOthers: false }).state === 'ok')
@@ -474,19 +435,15 @@ class Explanation {
   }
 
   #probed(target: string, { resource, trustDomain, rootPems, spiffeIds, endpoints }: UpstreamPlan): WhyProbe['targets'][number] {
-    const { sni, service, peer } = resource
-    const views = endpointViews(endpoints, each => this.#scene.health(service, peer, each))
+    const { sni, service, peer, partition } = resource
+    const views = endpointViews(endpoints, each => (partition ? '' : this.#scene.health(service, peer, each)))
     const at = { target, peer, sni, spiffeIds: [...spiffeIds], trustDomain, rootPems: [...rootPems], endpoints: views }
-    const app = peer === '' && endpoints.length === 1 ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
+    const app = peer === '' && !partition && endpoints.length === 1 ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
     return app === undefined ? at : { ...at, app: app.socketPath ?? `${app.address}:${app.port}` }
   }
 
-  /** Turns `service-router/api[0]` into its provenance, with the index of service-router/api. */
   #from(entry: string): Provenance[] {
-    const match = /^([a-z-]+)\/([^[]+)/.exec(entry)
-    if (match === null) return []
-    const index = this.#scene.indexOf(match[1] as ConfigEntryKind, match[2]!)
-    return index === undefined ? [] : [{ entry, index }]
+    return provenanceOf(entry, this.#scene)
   }
 
   #add(step: WhyStep): void {

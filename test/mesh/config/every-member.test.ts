@@ -26,34 +26,34 @@ const parents = under('parents', 'kind name sectionName')
 /** Members that take effect. One that is kept as it was written, such as `config`, counts as one member. */
 const served: Record<ConfigEntryKind, string> = {
   'service-defaults': `${proxy} protocol externalSni maxInboundConnections localConnectTimeoutMs localRequestTimeoutMs
-    ${under('upstreamConfig.overrides', 'name peer')}
+    ${under('upstreamConfig.overrides', 'name peer partition')}
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
   'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
   mesh: `allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways`,
-  'exported-services': 'services.name services.consumers.peer',
-  'service-intentions': `${jwt} ${under('sources', `name peer action ${under('permissions', `action ${jwt} ${under('http', httpMatch)}`)}`)}`,
-  'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset
-    ${under('redirect failover.targets', 'service serviceSubset peer')}
+  'exported-services': 'services.name services.consumers.peer services.consumers.partition',
+  'service-intentions': `${jwt} ${under('sources', `name peer partition action ${under('permissions', `action ${jwt} ${under('http', httpMatch)}`)}`)}`,
+  'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset failover.partition
+    ${under('redirect failover.targets', 'service serviceSubset peer partition')}
     ${under('loadBalancer', 'policy ringHashConfig.minimumRingSize ringHashConfig.maximumRingSize leastRequestConfig.choiceCount')}
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
   'service-router': `${under('routes.match.http', `${httpMatch} ${under('queryParam', 'name present exact regex')}`)}
-    ${under('routes.destination', `service serviceSubset peer prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
+    ${under('routes.destination', `service serviceSubset peer partition prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
     ${under('routes.destination', retries)}`,
-  'service-splitter': under('splits', `weight service serviceSubset peer ${headerEdits}`),
+  'service-splitter': under('splits', `weight service serviceSubset peer partition ${headerEdits}`),
   'jwt-provider': `issuer audiences clockSkewSeconds forwarding.headerName forwarding.padForwardPayloadHeader ${under('jsonWebKeySet.local', 'jwks filename')}
     ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously retryPolicy jwksCluster')}
     ${under('locations', 'header.name header.valuePrefix header.forward queryParam.name cookie.name')}`,
   'ingress-gateway': `${under('tls listeners.tls', `enabled sds.certResource ${tls}`)} listeners.port listeners.protocol
-    ${under('listeners.services', `name hosts tls.sds.certResource ${headerEdits}`)} ${under('defaults listeners.services', `${limits} passiveHealthCheck`)}`,
+    ${under('listeners.services', `name partition hosts tls.sds.certResource ${headerEdits}`)} ${under('defaults listeners.services', `${limits} passiveHealthCheck`)}`,
   'terminating-gateway': under('services', 'name caFile certFile keyFile sni'),
   'api-gateway': under(
     'listeners',
     `name hostname port protocol ${under('default override', jwt)} ${under('tls', 'certificates.kind certificates.name minVersion maxVersion cipherSuites')}`,
   ),
-  'http-route': `${parents} hostnames rules.services.name rules.services.weight ${under('rules.filters rules.services.filters', filters)}
+  'http-route': `${parents} hostnames rules.services.name rules.services.partition rules.services.weight ${under('rules.filters rules.services.filters', filters)}
     ${under('rules.filters', jwt)} rules.responseFilters.headers rules.services.responseFilters.headers
     ${under('rules.matches', 'headers method path.match path.value query')}`,
-  'tcp-route': `${parents} services.name`,
+  'tcp-route': `${parents} services.name services.partition`,
   'inline-certificate': 'certificate privateKey',
   'file-system-certificate': 'certificate privateKey',
 }
@@ -95,7 +95,6 @@ const settings: Record<string, Record<string, unknown>> = {
   destination: { addresses: ['a.example'], port: 1 },
   envoyExtensions: { name: 'builtin/lua' },
   verifyClaims: { path: ['a'], value: 'b' },
-  'consumers.partition': { peer: '' },
   'consumers.samenessGroup': { peer: '' },
 }
 

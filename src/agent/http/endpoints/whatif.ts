@@ -30,9 +30,9 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
   const change = decodeBody(body, Change, { prefix: 'Request decoding failed' })
   const count = change.write.length + change.delete.length
   if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
-  const [write, remove] = [change.write.map(entryOf), change.delete.map(nameOf)]
+  const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
   caller.demandAll([...write, ...remove].flatMap(writePermissions))
-  const before = new EntrySet(agent.tables.configEntries().value)
+  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
   const after = before.changed(write, remove)
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
@@ -68,8 +68,8 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
   } satisfies WhatIfAnswer)
 }
 
-function entryOf(input: unknown): ConfigEntry {
-  const read = readEntry(input)
+function entryOf(input: unknown, partition: string): ConfigEntry {
+  const read = readEntry(input, partition)
   if (!read.ok) throw badRequest(read.problem.trim())
   return read.entry
 }

@@ -15,6 +15,8 @@ import { json, type Reply } from '../reply.ts'
 import type { Call, Route } from '../route.ts'
 import { permissions } from '../needs.ts'
 import { whatifRoutes } from './whatif.ts'
+import { relativeTo } from '../../../mesh/config/entry-partition.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
@@ -22,11 +24,12 @@ function why(call: Call): Reply {
   return json(encode(WhyReport, whyReport(call)))
 }
 
-export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller'>): WhyReport {
+export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'>): WhyReport {
   const { agent, caller, query } = call
-  const source = nameOf(call, 'source')
+  const source = relativeTo(nameOf(call, 'source'), call.unfiltered.partitionName)
   // The report has the routes of such a gateway.
-  if (source.peer === '' && agent.tables.configEntry('api-gateway', source.service).value) caller.demand('mesh', 'read')
+  if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
+    caller.demand('mesh', 'read')
   const question = agent.snapshots.asRegistered(query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source))
   return explain(question, agent.snapshots.why(question, agent.peerings))
 }
@@ -35,12 +38,13 @@ function urlQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question {
   if (['destination', 'peer', 'path'].some(name => call.query.get(name) !== ''))
     throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
   if (source.peer !== '') throw badRequest('Only the cluster of a gateway knows its rules: ask there, without @PEER')
+  if (source.partition) throw badRequest(`Only the partition of a gateway knows its rules: ask in ${source.partition}`)
   const url = parseUrl(call.query.get('url'))
   if (url === undefined) throw badRequest('url is not valid: write http://HOST[:PORT]/PATH, https://HOST[:PORT]/PATH or tcp://HOST:PORT')
   return { source, destination: { service: '', peer: '' }, request: requestOf(call, url.target), origin: url.origin }
 }
 
-function callQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question {
+function callQuestion(call: Pick<Call, 'query' | 'unfiltered'>, source: ServiceName): Question {
   const destination = nameOf(call, 'destination')
   const peer = call.query.get('peer').toLowerCase()
   if (peer !== '' && destination.peer !== '' && destination.peer !== peer)
@@ -48,6 +52,11 @@ function callQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question 
   const asked = { source, destination: { ...destination, peer: destination.peer || peer }, request: requestOf(call) }
   if (source.peer !== '' && asked.destination.peer !== '') {
     throw badRequest('A call from one peer to another does not pass through this cluster: name one side without @PEER')
+  }
+  const isOther = otherPartition(destination.partition, call.unfiltered.partitionName) !== undefined
+  if (isOther && asked.destination.peer !== '') throw badRequest('A destination is in a peer or in a partition: name only one of them')
+  if ((source.partition || source.peer) && (isOther || asked.destination.peer)) {
+    throw badRequest(`Neither side of this call is in the partition ${call.unfiltered.partitionName}: ask in the partition of one of them`)
   }
   return asked
 }
@@ -92,7 +101,7 @@ export const whyRoutes: Route[] = [
     // It knows how fresh the data of peers is.
     atLeader: true,
     needs: permissions(everythingRead),
-    what: 'explains a call step by step: source to destination (SERVICE or SERVICE@PEER), or gateway to url',
+    what: 'explains a call step by step: source to destination (SERVICE, SERVICE@PEER or PARTITION/default/SERVICE), or gateway to url',
     handler: why,
     takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url'],
   },

@@ -11,7 +11,8 @@ interface ExportsView {
 
 /** After an intention that allows a caller which this cluster does not have: warns if the destination is exported to peers. */
 export async function warnAboutPeerCallers({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
-  const entry = await client.json<ExportsView>('GET', '/v1/config/exported-services/default').catch(() => undefined)
+  // A partition has one such entry, with its own name.
+  const [entry] = await client.json<ExportsView[]>('GET', '/v1/config/exported-services').catch(() => [])
   const rows = (entry?.Services ?? []).filter(({ Name }) => Name === '*' || isSameName(Name, destination))
   const peers = new Set(rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer }) => Peer || [])))
   if (peers.size === 0) return

@@ -281,7 +281,7 @@ function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, cha
   const from = new Date(leaf.validFrom)
   if (from.getTime() > now)
     return [`is ${uri}, whose certificate is not valid before ${from.toISOString()}: ${clocks}`, 'certificate-not-yet-valid']
-  const made = authenticate(chain, domain => (domain === trustDomain ? roots : undefined), now)
+  const made = authenticate(chain, (_realm, domain) => (domain === trustDomain ? roots : undefined), now)
   const fault = made.ok ? undefined : dateFault(chain, roots, now)
   if (fault) return [`is ${uri}, and ${fault.text}: ${clocks}`, fault.early ? 'certificate-not-yet-valid' : 'certificate-expired']
   if (!made.ok) return [`is ${uri}, whose certificate is not signed by a root of ${trustDomain} (${made.reason})`, 'wrong-identity']

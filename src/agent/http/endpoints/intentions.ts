@@ -22,7 +22,7 @@ import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../needs.ts'
-import { otherPartition } from '../../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { callingPartitions } from '../../catalog/partition-exports.ts'
 
 const kind = 'service-intentions'
@@ -58,7 +58,21 @@ function nameParam(call: Call, param: 'source' | 'destination', peerAllowed = fa
   if (text === '') throw new MeshError('invalid', `required query parameter '${param}' not set`)
   const name = parseIntentionName(param, text, call.unfiltered.partitionName, peerAllowed)
   if (param === 'destination') refuseOtherDestination(call, name.partition)
-  return name
+  return param === 'source' && name.peer === '' && !hasPartition(text) ? { ...name, partition: partitionOfCaller(call) } : name
+}
+
+function hasPartition(name: string): boolean {
+  return name.split('/').length === 3
+}
+
+/** A destination with a partition moves the request there. A source without one stays in the partition that was asked for. */
+function partitionOfCaller(call: Call): string | undefined {
+  const { query } = call
+  const { partitionName } = call.unfiltered
+  if (!hasPartition(query.get('destination'))) return undefined
+  const asked = query.get('partition') || call.header('x-consul-partition')
+  if (asked || partitionName === defaultPartition) return otherPartition(asked, partitionName)
+  throw badRequest('the destination names its partition, and the source does not; write the source as PARTITION/default/NAME')
 }
 
 /** An intention is stored in the partition of its destination. */
@@ -118,7 +132,7 @@ async function exactPut(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
   if (request.sourcePeer) throw new MeshError('invalid', 'SourcePeer field is not supported on this endpoint. Use config entries instead')
   refuseOtherDestination(call, request.destinationPartition)
-  const isNamed = call.query.get('source').split('/').length === 3
+  const isNamed = hasPartition(call.query.get('source')) || !request.sourcePartition
   const source = isNamed ? named : { ...named, partition: otherPartition(request.sourcePartition, call.unfiltered.partitionName) }
   await edit(call, destination.name, sources => {
     const made = sourceOf(request, source.name, source.partition)
@@ -240,7 +254,7 @@ function destinationOfId(asked: Asked): string | undefined {
 function matched({ query, unfiltered }: Asked): Permission[] {
   // For a source in another partition, the answer is filtered by its destinations.
   const isOwn = (text: string) => parseIntentionName('name', text, unfiltered.partitionName).partition === undefined
-  const names = query.all('name').filter(text => text.split('/').length !== 3 || query.get('by') !== 'source' || isOwn(text))
+  const names = query.all('name').filter(text => !hasPartition(text) || query.get('by') !== 'source' || isOwn(text))
   return names.map(text => ({ resource: 'intention', access: 'read', name: text.split('/').at(-1)! }))
 }
 

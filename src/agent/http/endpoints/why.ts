@@ -2,7 +2,7 @@
  * GET /v1/isthmus/why: explains step by step what would happen to a call. It only reads tables. The response repeats the names of the given
  * headers, not their values.
  */
-import type { Permission } from '../../../mesh/acl/permission.ts'
+import { isGranted, type Permission } from '../../../mesh/acl/permission.ts'
 import { encode } from '../../../lib/shape.ts'
 import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../mesh/match/path.ts'
@@ -17,6 +17,9 @@ import { permissions } from '../needs.ts'
 import { whatifRoutes } from './whatif.ts'
 import { relativeTo } from '../../../mesh/config/entry-partition.ts'
 import { otherPartition } from '../../../mesh/partition-name.ts'
+import { MeshError } from '../../../lib/errors.ts'
+import type { Tables } from '../../catalog/tables.ts'
+import { mayEnter } from '../partition-choice.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
@@ -24,14 +27,23 @@ function why(call: Call): Reply {
   return json(encode(WhyReport, whyReport(call)))
 }
 
-export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'>): WhyReport {
+export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered' | 'token'>): WhyReport {
   const { agent, caller, query } = call
   const source = relativeTo(nameOf(call, 'source'), call.unfiltered.partitionName)
   // The report has the routes of such a gateway.
   if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
     caller.demand('mesh', 'read')
   const question = agent.snapshots.asRegistered(query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source))
-  return explain(question, agent.snapshots.why(question, agent.peerings))
+  return explain(question, agent.snapshots.why(question, agent.peerings, name => tablesShown(call, name)))
+}
+
+/** The tables of another partition, if the token could ask `why` there, too. */
+function tablesShown(call: Pick<Call, 'agent' | 'token'>, partition: string): Tables | undefined {
+  const there = mayEnter(call, partition) ? call.agent.partitions?.get(partition) : undefined
+  if (there === undefined) return undefined
+  const resolved = there.resolver.mode === 'enforce' ? there.resolver.resolve(call.token) : undefined
+  if (resolved instanceof MeshError) return undefined
+  return resolved === undefined || everythingRead().every(each => isGranted(resolved.authorizer, each)) ? there.tables : undefined
 }
 
 function urlQuestion(call: Pick<Call, 'query'>, source: ServiceName): Question {

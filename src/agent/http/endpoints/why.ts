@@ -27,14 +27,18 @@ function why(call: Call): Reply {
   return json(encode(WhyReport, whyReport(call)))
 }
 
-export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered' | 'token'>): WhyReport {
-  const { agent, caller, query } = call
+/** Without `token`, nothing is shown of other partitions but their exports. */
+export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'> & { token?: string }): WhyReport {
+  const { agent, caller, query, token } = call
   const source = relativeTo(nameOf(call, 'source'), call.unfiltered.partitionName)
   // The report has the routes of such a gateway.
   if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
     caller.demand('mesh', 'read')
   const question = agent.snapshots.asRegistered(query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source))
-  return explain(question, agent.snapshots.why(question, agent.peerings, name => tablesShown(call, name)))
+  return explain(
+    question,
+    agent.snapshots.why(question, agent.peerings, name => (token === undefined ? undefined : tablesShown({ agent, token }, name))),
+  )
 }
 
 /** The tables of another partition, if the token could ask `why` there, too. */

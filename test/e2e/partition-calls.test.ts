@@ -88,6 +88,12 @@ await t.test('why shows the intentions of the other partition only to a token th
   for (const name of ['team-a/default/api', 'by-local', 'by-remote', 'front']) {
     const query = `partition=team-b&source=web&destination=${name}`
     t.match(await why(rootToken, query), { Verdict: 'allow', Text: 'partition:team-b/web => api allows it' }, name)
+    const steps = (await why(rootToken, query))['Steps'] as { Step: string }[]
+    t.equal(
+      steps.some(({ Step }) => Step === 'gateway'),
+      name.startsWith('by-'),
+      name,
+    )
     const told = await why(b.token, query)
     t.match(told, { Verdict: 'unknown', Next: 'isthmus why --partition team-a team-b/default/web api GET /' }, name)
     t.notMatch(JSON.stringify(told), /service-intentions|exported-services/, name)

@@ -2,6 +2,7 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { silentLogger, startGateway, startSidecar } from '../../src/index.ts'
+import { startEdgeGateway } from '../../src/proxy/edge-gateway.ts'
 import { agentWithHttp } from './agent-parts.ts'
 import { freePorts } from './free-ports.ts'
 import { call, until } from './processes.ts'
@@ -58,6 +59,7 @@ export async function teamScene() {
         const app = createServer((_, outgoing) => outgoing.end(`${name} of ${partition}`))
         await new Promise<void>(resolve => app.listen(0, '127.0.0.1', resolve))
         closers.push(() => app.close().closeAllConnections())
+        await register({ Service: name })
         await registerSidecar(name, { LocalServicePort: (app.address() as AddressInfo).port, Upstreams })
         await keep(await startSidecar(options(`${name}-sidecar-proxy`)))
       },
@@ -68,7 +70,7 @@ export async function teamScene() {
       },
       async ingress() {
         await register({ Kind: 'ingress-gateway', Service: 'edge' })
-        await keep(await startSidecar(options('edge')))
+        await keep(await startEdgeGateway({ ...options('edge'), kind: 'ingress-gateway' }))
       },
     }
   }

@@ -81,7 +81,7 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
   const { config } = service.proxy
   const metrics = metricsSettings(config, builder.read(tables.configEntry('proxy-defaults', 'global'))?.config)
   const defaults = builder.read(tables.configEntry('service-defaults', service.service))
-  const dnsNames = ingressNames(listeners, datacenter)
+  const dnsNames = ingressNames(listeners, datacenter, tables.partitionName)
   return {
     proxyId: service.id,
     kind: service.kind as Self['kind'],

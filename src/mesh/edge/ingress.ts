@@ -4,6 +4,7 @@ import { isHttpLike } from '../protocol.ts'
 import { isSameName } from '../service-name.ts'
 import type { EdgeCertificate, EdgeHost, EdgeListener, EdgeTls } from './listener.ts'
 import { anyRequest, dialledName, type EdgeSources } from './sources.ts'
+import { defaultPartition } from '../partition-name.ts'
 
 type Listener = NonNullable<IngressGateway['listeners']>[number]
 export type IngressService = Listener['services'][number]
@@ -80,11 +81,14 @@ export function tlsSettingsOf(entry: IngressGateway, { tls: own }: Listener): Om
  * The names in the certificate that the cluster's CA signs for these listeners. Clients know agents and servers by certificates of the same CA, so
  * their names are left out: addresses, `localhost`, and all under `consul` but for those of ingress.
  */
-export function ingressNames(listeners: readonly EdgeListener[], datacenter: string): string[] {
+export function ingressNames(listeners: readonly EdgeListener[], datacenter: string, partition = defaultPartition): string[] {
   const own = listeners.filter(({ tls }) => tls?.certificates.some(({ source }) => source === 'mesh'))
   if (own.length === 0) return []
   const hosts = own.flatMap(({ hosts }) => hosts.map(({ name }) => name.replace(/:\d+$/, '')))
   const isPublic = (name: string) =>
     /^(?:\*\.)?(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*$/.test(name) && !/\.consul$|^(?:server|\*)\.[^.]+\.consul\b/.test(name)
-  return [...new Set(['*.ingress.consul', `*.ingress.${datacenter.toLowerCase()}.consul`, ...hosts.filter(isPublic)])]
+  const dc = datacenter.toLowerCase()
+  const inPartition =
+    partition === defaultPartition ? [] : [`*.ingress.${partition}.ap.consul`, `*.ingress.${partition}.ap.${dc}.dc.consul`]
+  return [...new Set(['*.ingress.consul', `*.ingress.${dc}.consul`, ...inPartition, ...hosts.filter(isPublic)])]
 }

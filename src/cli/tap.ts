@@ -24,8 +24,11 @@ const silentMs = 20_000
 
 export function registerTap(program: Command, context: CliContext): void {
   withFormat(agentCommand<Flags>(program, 'tap', 'Show the requests of a service as they pass', context, tap))
-    .argument('<source>', "SERVICE, SERVICE@PEER or '*'; alone, a service or gateway whose requests in both directions are shown")
-    .argument('[destination]', "SERVICE, SERVICE@PEER or '*'")
+    .argument(
+      '<source>',
+      "SERVICE, SERVICE@PEER, PARTITION/default/SERVICE or '*'; alone, a service or gateway whose requests in both directions are shown",
+    )
+    .argument('[destination]', "SERVICE, SERVICE@PEER, PARTITION/default/SERVICE or '*'")
     .option('--path <prefix>', 'only requests whose path begins so')
     .option('--failed', 'only requests that were denied or failed')
     .option('--count <n>', 'end after so many requests', wholeNumber)

@@ -131,7 +131,7 @@ export const Problem = z.object({
   /** The service of this cluster and the peer that it is about; either may be empty. */
   service: z.string(),
   peer: z.string(),
-  /** If it is about calls: both ends as `why` takes them, SERVICE or SERVICE@PEER. Else empty. */
+  /** If it is about calls: both ends as `why` takes them, SERVICE, SERVICE@PEER or PARTITION/default/SERVICE. Else empty. */
   source: z.string(),
   destination: z.string(),
   /** What is wrong, in one sentence. */
@@ -143,6 +143,8 @@ export type Problem = z.infer<typeof Problem>
 
 export const TrafficSummary = z.object({
   datacenter: z.string(),
+  /** Absent for `default`. */
+  partition: z.string().optional(),
   /** RFC 3339. */
   time: z.string(),
   windowSeconds: z.number(),
@@ -159,11 +161,6 @@ export const TrafficSummary = z.object({
   omitted: z.object({ problems: z.number(), services: z.number(), proxies: z.number() }),
 })
 export type TrafficSummary = z.infer<typeof TrafficSummary>
-
-/** SERVICE, or SERVICE@PEER. */
-export function qualifiedName({ service, peer }: { service: string; peer: string }): string {
-  return peer === '' ? service : `${service}@${peer}`
-}
 
 /** A time in one unit: `0.4ms`, `1.2s`, `5m`, `71h`, `30d`. */
 export function shortTime(ms: number): string {

@@ -36,8 +36,18 @@ const causes = new Map<string, Explained>([
   ['client-abort', { cause: 'the caller gives up before the response' }],
 ])
 
-/** `peer` has the called service; empty for this cluster. */
-export function explainFailures({ reason, detail }: Failures, peer = ''): Explained {
+/** The peer, or the other partition, that has the called service. */
+export interface Owner {
+  peer: string
+  partition?: string | undefined
+}
+
+export function explainFailures({ reason, detail }: Failures, { peer, partition }: Owner = { peer: '' }): Explained {
+  // The proxy cannot tell these apart, and neither may its operator.
+  if (reason === 'no-endpoint' && partition) {
+    const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh (${reason})`
+    return { cause, advice: 'Ask its operator to export it, or remove the upstream.' }
+  }
   // The gateway of a peer answers alike if it has no instance for a request.
   if (reason === 'app-unreachable' && peer !== '')
     return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }

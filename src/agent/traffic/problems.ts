@@ -1,9 +1,9 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
+import { shown } from '../../mesh/service-name.ts'
 import {
   problemKinds,
-  qualifiedName,
   shortTime,
   type PeerCondition,
   type Problem,
@@ -11,7 +11,7 @@ import {
   type ProxyCondition,
   type Rates,
 } from '../../mesh/traffic-summary.ts'
-import { explainClosed, explainFailures } from './failure-causes.ts'
+import { explainClosed, explainFailures, type Owner } from './failure-causes.ts'
 import type { Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 
@@ -157,7 +157,7 @@ function* ofApp({ traffic: all, failures, isEdge }: ServiceRows): Generator<Foun
 function* ofDenials({ traffic: { service: destination, deniedCallers }, withPermissions }: ServiceRows): Generator<Found> {
   for (const caller of deniedCallers) {
     const { reason, peer } = caller
-    const source = caller.service === '' ? '' : qualifiedName(caller)
+    const source = caller.service === '' ? '' : shown(caller)
     const calls = { source, destination, peer, advice: seeWhy(source || 'CALLER', destination) }
     const denied = `Calls from ${source || 'other services'} to ${destination} are denied`
     if (reason !== 'denied-by-default')
@@ -170,7 +170,7 @@ function* ofDenials({ traffic: { service: destination, deniedCallers }, withPerm
 
 function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Generator<Found> {
   for (const each of closed) {
-    const destination = qualifiedName(each)
+    const destination = shown(each)
     const { cause, advice } = explainClosed(each)
     const text = `${source} has no port for its upstream ${destination}: ${cause}.`
     yield { kind: 'upstream-closed', severity: 'critical', source, destination, peer: each.peer, text, advice }
@@ -179,9 +179,9 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
 
 function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows): Generator<Found> {
   for (const each of upstreams) {
-    const destination = qualifiedName(each)
-    const { requests, connections } = each
-    const peer = each.peer || (redirects.get(each.service) ?? '')
+    const destination = shown(each)
+    const { requests, connections, partition } = each
+    const peer = partition ? '' : each.peer || (redirects.get(each.service) ?? '')
     const known = failures.upstreams.get(destination)!
     const calls =
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
@@ -189,16 +189,17 @@ function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures,
     const share = failedShare(each, known, connections + known.rate)
     if (share > problemLimits.errorShare) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
-      yield { ...calls, kind: 'upstream-failing', severity: severityOf(share), ...withCause(text, each, known, peer) }
+      yield { ...calls, kind: 'upstream-failing', severity: severityOf(share), ...withCause(text, each, known, { peer, partition }) }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
-    // A service of this cluster reports these itself.
-    if (peer === '') continue
+    // A service of this partition reports these itself.
+    if (peer === '' && !partition) continue
+    const owner = partition ? `partition ${partition}` : 'the peer'
     if (isSlow(each)) yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow: ${slowness(each)}.` }
     if (requests > 0 && each.clientErrors === requests)
-      yield { ...calls, kind: 'upstream-refusing', text: `All calls ${between} get a 4xx status; the peer may lack an intention for them.` }
+      yield { ...calls, kind: 'upstream-refusing', text: `All calls ${between} get a 4xx status; ${owner} may lack an intention for them.` }
     if (known.unanswered > connections * problemLimits.unansweredShare) {
-      const text = `Connections ${between} are closed without a response; the peer may lack an intention for them, or its app is down.`
+      const text = `Connections ${between} are closed without a response; ${owner} may lack an intention for them, or its app is down.`
       yield { ...calls, kind: 'upstream-refusing', text }
     }
   }
@@ -210,9 +211,9 @@ function failedShare({ errors, requests }: Rates, { rate }: Failures, connection
 }
 
 /** Ends the sentence. The proxies know no cause if most errors are responses of the app. */
-function withCause(text: string, { errors }: Rates, failures: Failures, peer = ''): { text: string; advice?: string } {
+function withCause(text: string, { errors }: Rates, failures: Failures, owner?: Owner): { text: string; advice?: string } {
   if (failures.rate === 0 || failures.rate * 2 < errors) return { text: `${text}.` }
-  const { cause, ...advice } = explainFailures(failures, peer)
+  const { cause, ...advice } = explainFailures(failures, owner)
   return { text: `${text}: ${cause}.`, ...advice }
 }
 

@@ -12,14 +12,22 @@ export interface ServersHealth {
 
 export interface ServerFacts {
   ownNode: string
-  /** Or the message of a store that does not tell its members. */
-  health: ServersHealth | string
+  /** Or the message of a store that does not tell its members. Undefined if it was not asked for. */
+  health: ServersHealth | string | undefined
   /** Nodes of the living servers that did not answer. */
   silent: readonly string[]
   writeFailures: readonly { node: string; message: string }[]
 }
 
 const seeState = 'See isthmus operator autopilot state.'
+
+/** For other partitions than `default`: only the effects on their own work, without names or messages of servers. */
+export function* serverProblemsForTeams({ silent, writeFailures }: ServerFacts): Generator<Found> {
+  const advice = 'Tell the operator of the cluster.'
+  if (writeFailures.length > 0) yield { kind: 'store-failing', severity: 'critical', text: 'Writes fail at a server; calls go on.', advice }
+  if (silent.length > 0)
+    yield { kind: 'server-silent', text: 'A server does not tell the traffic of its proxies, so the rates may be too low.', advice }
+}
 
 export function* serverProblems({ ownNode, health, silent, writeFailures }: ServerFacts, by: Authorizer): Generator<Found> {
   const isOperator = by.allows('operator', 'read')
@@ -35,6 +43,7 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
     const text = `Server ${node} does not tell the traffic of its proxies, so the rates may be too low.`
     yield { kind: 'server-silent', text, advice: 'Check its state and version: isthmus members' }
   }
+  if (health === undefined) return
   if (typeof health === 'string') {
     if (sees(ownNode)) yield storeFailing('etcd does not answer', health)
     return

@@ -1,5 +1,5 @@
 /**
- * The open taps of the cluster, in memory only. The leading server has their readers and takes the reports of proxies. While a tap is open, it
+ * The open taps of one partition, in memory only. The leading server has their readers and takes the reports of proxies. While a tap is open, it
  * repeats the list to the other servers, which forget it when that stops. Each server names the taps of a service in the snapshot streams of its proxies.
  */
 import { randomUUID } from 'node:crypto'

@@ -1,16 +1,12 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
+import { otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { isExportedToPartition } from '../../mesh/routing/exported.ts'
+import { nameKey, shown } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import {
-  qualifiedName,
-  type DeniedCaller,
-  type PeerCondition,
-  type ProxyCondition,
-  type ServiceTraffic,
-} from '../../mesh/traffic-summary.ts'
+import { type DeniedCaller, type PeerCondition, type ProxyCondition, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
 import {
   proxyKey,
   reportLimits,
@@ -55,6 +51,8 @@ export interface TrafficRows {
   services: ServiceRows[]
   peers: PeerCondition[]
 }
+
+type OtherEnd = Pick<DeniedCaller, 'service' | 'peer' | 'partition'>
 
 /** What all servers know of one proxy. */
 interface Known {
@@ -148,16 +146,17 @@ function serviceRows(
 ): ServiceRows {
   const { service, kind } = proxies[0]!
   const inbound = new RateSum()
-  const upstreams = new Map<string, { service: string; peer: string; sum: RateSum }>()
+  const upstreams = new Map<string, OtherEnd & { sum: RateSum }>()
   const redirects = new Map<string, string>()
   for (const report of reports) {
     inbound.add(report.inbound, report)
     for (const each of report.upstreams) {
       if (isEdge) inbound.add(asReceived(each), report)
       if (!mayRead(by, each)) continue
-      entryOf(upstreams, qualifiedName(each), () => ({ service: each.service, peer: each.peer, sum: new RateSum() })).sum.add(each, report)
+      entryOf(upstreams, shown(each), () => ({ ...otherEnd(each), sum: new RateSum() })).sum.add(each, report)
       // A gateway passes on what a sidecar has counted.
-      const peer = kind === 'sidecar' ? each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables)) : ''
+      if (kind !== 'sidecar' || each.partition) continue
+      const peer = each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables))
       if (peer !== '') entryOf(toPeers, peer, () => new RateSum()).add(each, report)
     }
   }
@@ -170,7 +169,7 @@ function serviceRows(
     certificateSeconds: least(proxies.map(each => each.certificateSeconds)),
     ...inbound.rates,
     denied: rounded(reports.reduce((sum, { denied, windowMs }) => sum + (denied * 1000) / windowMs, 0)),
-    deniedCallers: by.allows('intention', 'read', service) ? deniedCallers(reports, by) : [],
+    deniedCallers: by.allows('intention', 'read', service) ? deniedCallers(reports, each => mayName(each, service, tables, by)) : [],
     upstreams: [...upstreams.values()]
       .map(({ sum, ...name }) => ({ ...name, ...sum.rates }))
       .sort((a, b) => b.requests - a.requests)
@@ -184,8 +183,8 @@ function serviceRows(
     traffic,
     proxies,
     failures: { inbound: failuresOf(inbound), upstreams: new Map([...upstreams].map(([name, { sum }]) => [name, failuresOf(sum)])) },
-    closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [qualifiedName(each), each])).values()],
-    withPermissions: new Set(traffic.deniedCallers.filter(each => hasPermissions(each, service, tables)).map(qualifiedName)),
+    closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [shown(each), each])).values()],
+    withPermissions: new Set(traffic.deniedCallers.filter(each => hasPermissions(each, service, tables)).map(shown)),
     isEdge,
     redirects,
   }
@@ -207,19 +206,31 @@ function hasPermissions(caller: DeniedCaller, service: string, tables: Tables): 
   return (
     caller.service !== '' &&
     sources.some(
-      ({ name, peer = '', permissions = [] }) =>
-        permissions.length > 0 && peer === caller.peer && (name === '*' || name === caller.service),
+      ({ name, peer = '', partition, permissions = [] }) =>
+        permissions.length > 0 &&
+        peer === caller.peer &&
+        otherPartition(partition, tables.partitionName) === caller.partition &&
+        (name === '*' || name === caller.service),
     )
   )
 }
 
-/** Callers that the token may not read are counted without a name. */
-function deniedCallers(reports: readonly TrafficReport[], by: Authorizer): DeniedCaller[] {
+/** A partition to which the service is not exported stays unknown. */
+function mayName(caller: OtherEnd, service: string, tables: Tables, by: Authorizer): boolean {
+  if (!mayRead(by, caller)) return false
+  return (
+    !caller.partition ||
+    isExportedToPartition(tables.configEntry('exported-services', tables.partitionName).value, service, caller.partition)
+  )
+}
+
+/** Callers that are not `isNamed` are counted without a name. */
+function deniedCallers(reports: readonly TrafficReport[], isNamed: (caller: OtherEnd) => boolean): DeniedCaller[] {
   const callers = new Map<string, DeniedCaller>()
   for (const report of reports) {
     for (const { count, reason, ...named } of report.deniedCallers) {
-      const name = mayRead(by, named) ? named : { service: '', peer: '' }
-      entryOf(callers, `${reason} ${qualifiedName(name)}`, () => ({ ...name, reason, rate: 0 })).rate += (count * 1000) / report.windowMs
+      const name = isNamed(named) ? otherEnd(named) : { service: '', peer: '' }
+      entryOf(callers, `${reason} ${shown(name)}`, () => ({ ...name, reason, rate: 0 })).rate += (count * 1000) / report.windowMs
     }
   }
   return [...callers.values()]
@@ -244,8 +255,13 @@ function peerRow({ id, name, state, streamStatus }: Peering, calls: RateSum | un
   }
 }
 
-function mayRead(by: Authorizer, { service, peer }: { service: string; peer: string }): boolean {
-  return peer === '' ? by.allows('service', 'read', service) : allowsImported(by, 'service')
+function otherEnd({ service, peer, partition }: OtherEnd): OtherEnd {
+  return { service, peer, ...(partition && { partition }) }
+}
+
+/** Rules cannot name the services of a peer or of another partition. */
+function mayRead(by: Authorizer, { service, peer, partition }: OtherEnd): boolean {
+  return peer === '' && !partition ? by.allows('service', 'read', service) : allowsImported(by, 'service')
 }
 
 function least(values: readonly (number | null)[]): number | null {

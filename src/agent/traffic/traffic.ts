@@ -1,10 +1,14 @@
-/** Makes the traffic summary on the leading server. All readers share one round of asking the other servers, and readers with equal permissions one result. */
+/**
+ * Makes the traffic summary of one partition on the leading server. All readers share one round of asking the other servers, and readers with equal
+ * permissions one result. Without a reader it has no timer and keeps no report.
+ */
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { compareText } from '../../lib/order.ts'
 import { encode } from '../../lib/shape.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
@@ -17,7 +21,7 @@ import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
 import { RefusedProxies } from './refused-proxies.ts'
 import { exportsSidecars } from './registered-proxies.ts'
-import { serverProblems, type ServerFacts, type ServersHealth } from './server-problems.ts'
+import { serverProblems, serverProblemsForTeams, type ServerFacts, type ServersHealth } from './server-problems.ts'
 import { trafficRows, type TrafficRows, type TrafficScene } from './traffic-rows.ts'
 import { Taps } from './taps.ts'
 import type { WriteFailures } from './write-failures.ts'
@@ -28,7 +32,7 @@ export interface TrafficOptions {
   others: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> } | undefined
   peerings: { list(): { value: Peering[] }; silentMs(id: string): number | undefined }
   writes: Pick<WriteFailures, 'message'>
-  /** May take a second, and fails if no member of the store answers. */
+  /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
   left: () => LeftNode[]
   datacenter: string
@@ -65,11 +69,14 @@ export class Traffic {
   readonly refusals: RefusedProxies
   readonly taps: Taps
   readonly #options: TrafficOptions
+  /** Undefined for `default`. */
+  readonly #partition: string | undefined
   #round: Promise<Round> | undefined
   #health: { value: ServerFacts['health']; atMs: number } | undefined
 
   constructor(options: TrafficOptions) {
     this.#options = options
+    this.#partition = otherPartition(options.tables.partitionName, defaultPartition)
     this.taps = new Taps(options)
     this.reports = new ProxyReports(options.clock)
     this.refusals = new RefusedProxies(options.clock)
@@ -91,6 +98,7 @@ export class Traffic {
     views.set(by.id, view)
     const summary: TrafficSummary = {
       datacenter: this.#options.datacenter,
+      partition: this.#partition,
       time: new Date(scene.nowMs).toISOString(),
       windowSeconds: trafficWindowMs / 1000,
       complete: scene.heard.every(each => each.complete),
@@ -104,7 +112,10 @@ export class Traffic {
   async #gather(): Promise<Round> {
     const { tables, servers, others, peerings, clock } = this.#options
     try {
-      const [answers, health] = await Promise.all([others?.ask(serverApi.traffic, HeardProxies), this.#serversHealth()])
+      const [answers, health] = await Promise.all([
+        others?.ask(serverApi.traffic, HeardProxies),
+        this.#partition === undefined ? this.#serversHealth() : undefined,
+      ])
       const told = answers ?? new Map<string, HeardProxies>()
       told.set(servers.own.id, this.heard())
       const living = servers.list().value
@@ -143,7 +154,8 @@ export class Traffic {
 
 function viewOf({ scene, servers, left }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
-  const problems = problemsOf(rows, clusterFacts(scene, by), [...serverProblems(servers, by), ...leftSidecarProblems(left, by)])
+  const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
+  const problems = problemsOf(rows, clusterFacts(scene, by), [...ofServers, ...leftSidecarProblems(left, by)])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>

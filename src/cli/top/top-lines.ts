@@ -1,7 +1,8 @@
 /** The lines of `isthmus top`. All text from the agent passes through `visible` here. */
 import { compareText } from '../../lib/order.ts'
 import { visible } from '../../lib/escaped-text.ts'
-import { qualifiedName, shortTime, type Rates, type ServiceTraffic, type TrafficSummary } from '../../mesh/traffic-summary.ts'
+import { shown } from '../../mesh/service-name.ts'
+import { shortTime, type Rates, type ServiceTraffic, type TrafficSummary } from '../../mesh/traffic-summary.ts'
 
 export interface Line {
   text: string
@@ -27,23 +28,23 @@ const measures = {
 const leastNameWidth = 14
 
 export function topLines(summary: TrafficSummary, layout: Layout): Line[] {
-  const { datacenter, time, windowSeconds, complete } = summary
-  const title = `${datacenter} at ${time.slice(11, 19)} UTC, last ${windowSeconds}s${complete ? '' : ' (waiting for the proxies)'}`
+  const { datacenter, partition, time, windowSeconds, complete } = summary
+  const title = `${datacenter}${partition ? `, partition ${partition},` : ''} at ${time.slice(11, 19)} UTC, last ${windowSeconds}s${complete ? '' : ' (waiting for the proxies)'}`
   const parts = [problemLines, peerLines, serviceLines, proxyLines].map(part => part(summary, layout))
   return [{ text: visible(title) }, ...parts.flatMap(lines => (lines.length === 0 ? [] : [{ text: '' }, ...lines]))]
 }
 
 function problemLines({ problems, omitted, complete }: TrafficSummary, { width, maxProblems }: Layout): Line[] {
   if (problems.length === 0) return [{ text: complete ? 'No problems.' : 'No problems so far.' }]
-  const shown = problems.slice(0, maxProblems)
-  const lines = shown.flatMap(({ severity, text, advice }) =>
+  const listed = problems.slice(0, maxProblems)
+  const lines = listed.flatMap(({ severity, text, advice }) =>
     wrapped(`${text} ${advice}`, width - 10).map((part, i) => ({
       text: (i === 0 ? severity.toUpperCase() : '').padEnd(10) + part,
       style: severity,
     })),
   )
-  const more = problems.length - shown.length + omitted.problems
-  return more === 0 ? lines : [...lines, { text: `and ${more} more: ${shown.length < problems.length ? 'press p' : 'raise --limit'}` }]
+  const more = problems.length - listed.length + omitted.problems
+  return more === 0 ? lines : [...lines, { text: `and ${more} more: ${listed.length < problems.length ? 'press p' : 'raise --limit'}` }]
 }
 
 function peerLines({ peers }: TrafficSummary, { width }: Layout): Line[] {
@@ -76,7 +77,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
       ...cells(each, rate(each.denied)).map(cell => (each.proxiesReporting === 0 ? '-' : cell)),
       certificate(each.certificateSeconds),
     ],
-    ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).map(to => [` -> ${qualifiedName(to)}`, '', ...cells(to, '')]),
+    ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).map(to => [` -> ${shown(to)}`, '', ...cells(to, '')]),
   ])
   const lines = columns(['SERVICE', 'UP', 'REQ/S', 'ERR', 'DENY/S', 'CONN/S', 'P50', 'P90', 'P99', 'CERT'], rows, width)
   if (omitted.services > 0) lines.push({ text: `and ${omitted.services} more: name services, or raise --limit` })

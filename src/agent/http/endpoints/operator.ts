@@ -1,6 +1,9 @@
 /** /v1/operator: the servers and their use. There is no Raft: its endpoints tell about the servers that share a store, or about the only one. */
 import { multiError, MeshError } from '../../../lib/errors.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { isTypical } from '../../../mesh/service.ts'
+import { readTogether, type ReadSet } from '../../catalog/read-set.ts'
+import type { Tables } from '../../catalog/tables.ts'
 import { serversTopic } from '../../servers/server-table.ts'
 import { noLeader } from '../other-servers.ts'
 import { readHeaders } from '../catalog-reads.ts'
@@ -78,15 +81,26 @@ function keyring(call: Call): Reply {
 
 const gatewayKinds = ['api-gateway', 'connect-native', 'connect-proxy', 'ingress-gateway', 'mesh-gateway', 'terminating-gateway'] as const
 
+/** The tables of all partitions. Adds their nodes and services to `reads`. */
+function allPartitions(ofDefault: Tables, reads: ReadSet): Tables[] {
+  reads.read(ofDefault.nodes())
+  reads.read(ofDefault.services())
+  const others = reads.read(ofDefault.partitions()).flatMap(({ name }) => {
+    if (name === defaultPartition) return []
+    reads.read(ofDefault.foreign(name).read(tables => tables.nodes()))
+    reads.read(ofDefault.foreign(name).services())
+    return ofDefault.partition(name) ?? []
+  })
+  return [ofDefault, ...others]
+}
+
 async function usage(call: Call): Promise<Reply> {
   const { config } = call.agent
-  const tables = call.unfiltered
-  const reading = await blockingRead(call, () => {
-    const nodes = tables.nodes()
-    const services = tables.services()
-    return { value: undefined, index: Math.max(nodes.index, services.index), topics: [...nodes.topics, ...services.topics] }
-  })
-  const instances = [...tables.services().value.keys()].flatMap(name => tables.instances(name).value.map(each => each.service))
+  const reading = await blockingRead(call, () => readTogether(reads => allPartitions(call.unfiltered, reads)))
+  const all = reading.value
+  const instances = all.flatMap(tables =>
+    [...tables.services().value.keys()].flatMap(name => tables.instances(name).value.map(each => each.service)),
+  )
   const kinds = Object.fromEntries(
     gatewayKinds.map(kind => [
       kind,
@@ -94,11 +108,11 @@ async function usage(call: Call): Promise<Reply> {
     ]),
   )
   const own = {
-    Services: tables.services().value.size,
+    Services: all.reduce((sum, tables) => sum + tables.services().value.size, 0),
     ServiceInstances: instances.length,
     ConnectServiceInstances: kinds,
     BillableServiceInstances: instances.filter(({ kind, service }) => isTypical(kind) && service !== 'consul').length,
-    Nodes: tables.nodes().value.length,
+    Nodes: all.reduce((sum, tables) => sum + tables.nodes().value.length, 0),
   }
   return json({ Usage: { [config.datacenter]: own }, ...queryMeta(call.read.consistency, reading.index) }, readHeaders(call, reading))
 }
@@ -141,7 +155,7 @@ export const operatorRoutes: Route[] = [
     path: '/v1/operator/usage',
     needs: permission('operator', 'read'),
     takes: ['index', 'wait'],
-    what: 'counts services, instances and nodes',
+    what: 'counts the services, instances and nodes of all partitions',
     handler: usage,
   },
 ]

@@ -6,6 +6,7 @@ import type { ServerResponse } from 'node:http'
 import { MeshError } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/escaped-text.ts'
 import { encode } from '../../../lib/shape.ts'
+import { relativeTo } from '../../../mesh/config/entry-partition.ts'
 import { parseServiceName, type ServiceName } from '../../../mesh/explain/why-report.ts'
 import { byteString } from '../../../mesh/match/path.ts'
 import { tapLimits, TapLine, type Tap } from '../../../mesh/records/tap.ts'
@@ -20,22 +21,26 @@ import type { Call, Route } from '../route.ts'
 const behindBytes = 256 * 1024
 
 /** Undefined stands for all. */
-function nameOf({ query }: Asked, parameter: 'source' | 'destination'): ServiceName | undefined {
+function nameOf({ query, unfiltered }: Asked, parameter: 'source' | 'destination'): ServiceName | undefined {
   const text = query.get(parameter)
   if (text === '' || text === '*') return undefined
   const name = text.length > tapLimits.textLength ? undefined : parseServiceName(text)
   if (name === undefined || name.service === '*') throw badRequest(`The ${parameter} is not valid: write SERVICE, SERVICE@PEER or *`)
-  return name
+  return relativeTo(name, unfiltered.partitionName)
 }
 
-/** The caller's proxies report if it is a service of this cluster, else those of the destination. */
+const isLocal = (name: ServiceName | undefined): name is ServiceName & { peer: '' } => name?.peer === '' && !name.partition
+
+/** The caller's proxies report if it is a service of this partition, else those of the destination. */
 function tapped(asked: Asked): Pick<Tap, 'door' | 'caller' | 'destination'> & { service: string } {
   const [source, destination] = [nameOf(asked, 'source'), nameOf(asked, 'destination')]
-  if (source?.peer === '') {
+  if (isLocal(source)) {
     const door = asked.query.get('destination') === '' ? '' : 'outbound'
     return { service: source.service, door, caller: '', destination: destination ? shown(destination) : '' }
   }
-  if (destination?.peer !== '') throw badRequest('A tap needs a service of this cluster: name one as source or destination, without @PEER')
+  if (!isLocal(destination) && (source?.partition ?? destination?.partition))
+    throw badRequest('A tap needs a service of this partition: name one as source or destination, or choose the other with --partition')
+  if (!isLocal(destination)) throw badRequest('A tap needs a service of this cluster: name one as source or destination, without @PEER')
   return { service: destination.service, door: 'inbound', caller: source ? shown(source) : '', destination: '' }
 }
 
@@ -100,7 +105,7 @@ export const tapRoutes: Route[] = [
       caller.demandAll([])
       return [{ resource: 'service', access: 'write', name: tapped(asked).service }]
     }),
-    what: 'a stream of lines with the requests from source to destination, each SERVICE, SERVICE@PEER or *',
+    what: 'a stream of lines with the requests from source to destination, each SERVICE, SERVICE@PEER, PARTITION/default/SERVICE or *',
     handler: tap,
     takes: ['source', 'destination', 'path-prefix', 'failed'],
     plain: true,

@@ -36,9 +36,19 @@ export interface HttpFlags {
 }
 
 /** The flags that lead to the agent at this address. */
-export function flagsFor({ url, token, tokenFile, tls = {} }: AgentAddress): HttpFlags {
+export function flagsFor({ url, token, tokenFile, partition, tls = {} }: AgentAddress): HttpFlags {
   const { caFile, caPath, certFile, keyFile, serverName } = tls
-  const flags = { httpAddr: url, token, tokenFile, caFile, caPath, clientCert: certFile, clientKey: keyFile, tlsServerName: serverName }
+  const flags = {
+    httpAddr: url,
+    token,
+    tokenFile,
+    partition,
+    caFile,
+    caPath,
+    clientCert: certFile,
+    clientKey: keyFile,
+    tlsServerName: serverName,
+  }
   return Object.fromEntries(Object.entries(flags).filter(([, value]) => value !== undefined))
 }
 

@@ -10,7 +10,7 @@ import { warnOfDetached } from './detached-proxies.ts'
 import { withNextStep } from './next-steps.ts'
 import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 import { parseConfigEntry } from '../mesh/config/config-entry.ts'
-import { partitionOf } from '../mesh/partition-name.ts'
+import { partitionOfEntry } from '../mesh/config/entry-partition.ts'
 
 interface CasFlags {
   cas?: boolean
@@ -71,9 +71,8 @@ function registerWrite(config: Command, context: CliContext): void {
 
 /** The `Partition` of an entry. It wins over the environment, but must not contradict the flag. */
 function partitionOfFile(entry: Record<string, unknown>, flags: Pick<CasFlags, 'partition'>): string | undefined {
-  const named = field(entry, 'partition')
-  if (typeof named !== 'string' || named === '') return undefined
-  if (!flags.partition || flags.partition === partitionOf(named)) return partitionOf(named)
+  const named = partitionOfEntry(entry)
+  if (named === undefined || !flags.partition || flags.partition === named) return named
   throw new CliError(`the entry has Partition ${JSON.stringify(named)}, and --partition is ${flags.partition}; leave out one of them`)
 }
 
@@ -82,8 +81,7 @@ function inPartition(call: AgentCall, partition: string | undefined): AgentCall 
 }
 
 function checkForm(entry: Record<string, unknown>, isOneOfSeveral: boolean): void {
-  // The agent takes the partition out of an entry before it reads the rest.
-  const parsed = parseConfigEntry(Object.fromEntries(Object.entries(entry).filter(([key]) => key.toLowerCase() !== 'partition')))
+  const parsed = parseConfigEntry(entry)
   if (parsed.ok || parsed.code !== 'bad-request') return
   const kind = field(entry, 'kind')
   const which = isOneOfSeveral && typeof kind === 'string' ? ` ${kind}/${entryName(entry, kind)}` : ''

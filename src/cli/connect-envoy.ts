@@ -11,6 +11,7 @@ import { agentCommand, doing, say } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { agentPlace, authorities, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
 import { gatewayKindOf, registerEnvoyGateway, withGatewayFlags, type EnvoyGatewayFlags } from './envoy-gateway.ts'
+import { ownPartition } from './own-partition.ts'
 import { proxyIdOf } from './sidecar.ts'
 
 interface EnvoyFlags extends GrpcFlags, EnvoyGatewayFlags {
@@ -34,6 +35,8 @@ interface EnvoyFlags extends GrpcFlags, EnvoyGatewayFlags {
 
 interface Registered {
   ID: string
+  /** Absent in `default`. */
+  Partition?: string
   Kind?: string
   Service: string
   Address: string
@@ -137,6 +140,7 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
     nodeName: flags.nodeName,
     service: registered.Proxy?.DestinationServiceName || registered.Service,
     datacenter,
+    partition: registered.Partition ?? (await ownPartition(client)),
     token: client.token ?? '',
     agent: agentPlace(flags, self, client, context),
     admin: { address: host === 'localhost' ? '127.0.0.1' : host, port },

@@ -1,5 +1,7 @@
 /** The members of config entries that the forms know, and short descriptions of them. Forms copy all other members unchanged. */
+import type { ServiceName } from '../mesh/explain/why-report.ts'
 import type { Entry } from '../wire/ui-views.ts'
+import { isSame } from './text.ts'
 
 export interface Jwt {
   Providers?: { Name: string; VerifyClaims?: { Path: string[]; Value: string }[] }[]
@@ -22,6 +24,7 @@ export interface Permission {
 export interface Source {
   Name: string
   Peer?: string
+  Partition?: string
   Action?: string
   Permissions?: Permission[]
   Description?: string
@@ -34,17 +37,31 @@ export interface Intentions extends Entry {
 }
 
 export interface Exports extends Entry {
-  Services?: { Name: string; Consumers?: { Peer?: string }[] }[]
+  Services?: { Name: string; Consumers?: Consumer[] }[]
+}
+
+/** Has one of the two. */
+export interface Consumer {
+  Peer?: string
+  Partition?: string
 }
 
 export interface Splitter extends Entry {
-  Splits?: { Weight: number; Service?: string; ServiceSubset?: string; Peer?: string }[]
+  Splits?: { Weight: number; Service?: string; ServiceSubset?: string; Peer?: string; Partition?: string }[]
 }
 
-export function exportsOf(entry: Exports | null | undefined): { service: string; peer: string }[] {
+/** `peer` and `partition` are those of the consumer. */
+export function exportsOf(entry: Exports | null | undefined): ServiceName[] {
   return (entry?.Services ?? []).flatMap(({ Name, Consumers = [] }) =>
-    Consumers.flatMap(({ Peer }) => (Peer ? { service: Name, peer: Peer } : [])),
+    Consumers.flatMap(({ Peer = '', Partition }) =>
+      Peer || Partition ? { service: Name, peer: Peer, partition: Partition || undefined } : [],
+    ),
   )
+}
+
+/** A source may name its own partition, too. */
+export function callerOf({ Name, Peer = '', Partition }: Source, own: string): ServiceName {
+  return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition }
 }
 
 /** `GET /items*, x-user = a`; empty if every request matches. */

@@ -2,7 +2,7 @@
 import { render, type ComponentChildren, type FunctionComponent } from 'preact'
 import { useErrorBoundary, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { signIn } from './forms/sign-in.tsx'
-import { theme, token, useValue } from './live/state.ts'
+import { partition, theme, token, useValue } from './live/state.ts'
 import { outage, useView } from './live/views.ts'
 import { AccessPage } from './pages/access.tsx'
 import { ConfigPage } from './pages/config.tsx'
@@ -18,6 +18,7 @@ import { WhyPage } from './pages/why.tsx'
 import { Overlays } from './parts/dialog.tsx'
 import { Icon, type IconName } from './parts/icon.tsx'
 import { Page } from './parts/page.tsx'
+import { PartitionChooser } from './parts/partition-chooser.tsx'
 import { Notice, Status } from './parts/status.tsx'
 import { href, route, type Route } from './route.ts'
 import { messageOf, showInvisibleCharacters } from './text.ts'
@@ -40,7 +41,7 @@ function App() {
   const current = useValue(route)
   const section = sections.find(each => Object.hasOwn(each.pages, current.page))
   const Content = section?.pages[current.page] ?? MissingPage
-  const place = JSON.stringify([current.page, ...['name', 'peer', 'prefix'].map(current.get)])
+  const place = JSON.stringify([current.page, ...['partition', 'name', 'peer', 'prefix'].map(current.get)])
   const main = useRef<HTMLElement>(null)
   const lastPlace = useRef(place)
   useLayoutEffect(() => {
@@ -51,7 +52,7 @@ function App() {
   }, [place])
   return (
     <>
-      <Sidebar current={section?.title} skip={() => main.current!.focus()} />
+      <Sidebar current={section?.title} sectionPage={Object.keys(section?.pages ?? {})[0] ?? ''} skip={() => main.current!.focus()} />
       <main ref={main} tabIndex={-1}>
         <Banner />
         <Boundary key={place}>
@@ -63,7 +64,7 @@ function App() {
   )
 }
 
-function Sidebar({ current, skip }: { current: string | undefined; skip: () => void }) {
+function Sidebar({ current, sectionPage, skip }: { current: string | undefined; sectionPage: string; skip: () => void }) {
   const cluster = useView('cluster').value
   const [secret, colours, failure] = [useValue(token), useValue(theme), useValue(outage)]
   const [isOpen, setOpen] = useState(false)
@@ -75,7 +76,7 @@ function Sidebar({ current, skip }: { current: string | undefined; skip: () => v
         Skip to the content
       </button>
       <div class="brand">
-        <span class="mark" style={{ '--hue': String(hueOf(name)) }}>
+        <span class="mark" style={{ '--hue': String(hueOf(name + (cluster?.partition ?? ''))) }}>
           <Icon name="peers" />
         </span>
         <p>
@@ -86,6 +87,7 @@ function Sidebar({ current, skip }: { current: string | undefined; skip: () => v
           <Icon name={isOpen ? 'close' : 'menu'} />
         </button>
       </div>
+      <PartitionChooser page={sectionPage} />
       <nav aria-label="Main">
         {sections.map(({ title, icon, pages }) => (
           <a href={href(Object.keys(pages)[0]!)} aria-current={title === current ? 'page' : undefined} onClick={() => setOpen(false)}>
@@ -118,7 +120,7 @@ function Sidebar({ current, skip }: { current: string | undefined; skip: () => v
   )
 }
 
-/** Each cluster has a colour of its own, so that the tabs of two clusters are told apart. */
+/** Each cluster and partition has a colour of its own, so that their tabs are told apart. */
 function hueOf(name: string): number {
   return name.split('').reduce((hue, char) => ((hue + char.charCodeAt(0)) * 109) % 360, 200)
 }
@@ -130,6 +132,14 @@ function Banner() {
       Use {secret ? 'another' : 'a'} token
     </button>
   )
+  const named = useValue(partition)
+  if (named && failure && failure.status >= 400 && failure.status < 500)
+    return (
+      <Notice tone="bad">
+        <strong>Cannot show the partition {named}:</strong> {failure.text} {cluster?.aclMode !== 'off' && button}{' '}
+        <a href={href('', { partition: '' })}>Go to your own partition</a>
+      </Notice>
+    )
   if (failure?.status === 403)
     return (
       <Notice tone="bad">

@@ -1,6 +1,6 @@
-/** The address of a page: `#/PAGE?PARAMETERS`. Names are parameters, so they may hold any character. */
+/** The address of a page: `#/PAGE?PARAMETERS`. Names are parameters, so they may hold any character. Links keep the parameter `partition`. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
-import { State } from './live/state.ts'
+import { partition, State } from './live/state.ts'
 import { withQuery, type Parameters } from './live/views.ts'
 
 export interface Route {
@@ -18,8 +18,10 @@ function parse(): Route {
 export const route = new State(parse())
 addEventListener('hashchange', () => route.set(parse()))
 
-export const href = (page: string, parameters?: Parameters) => `#/${withQuery(page, parameters)}`
-export const serviceHref = ({ service, peer }: ServiceName, tab?: string) => href('service', { name: service, peer, tab })
+export const href = (page: string, parameters?: Parameters) =>
+  `#/${withQuery(page, { ...parameters, partition: parameters?.['partition'] ?? partition.value })}`
+export const serviceHref = (name: ServiceName, tab?: string) =>
+  href('service', { name: name.service, peer: name.peer, tab, partition: name.partition })
 
 export function go(page: string, parameters?: Parameters): void {
   location.hash = href(page, parameters)

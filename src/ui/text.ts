@@ -21,9 +21,13 @@ export function showInvisibleCharacters(): void {
   }
 }
 
-export const nameText = ({ service, peer }: ServiceName) => (peer ? `${service}@${peer}` : service)
+/** As `why` takes it. */
+export const nameText = ({ service, peer, partition }: ServiceName) =>
+  peer ? `${service}@${peer}` : partition ? `${partition}/default/${service}` : service
 
 export function parseName(text: string): ServiceName {
+  const [, partition, service] = /^([a-z0-9-]+)\/default\/([^@]+)$/i.exec(text) ?? []
+  if (partition && service) return { service, peer: '', partition: partition.toLowerCase() }
   const at = text.lastIndexOf('@')
   return at < 1 ? { service: text, peer: '' } : { service: text.slice(0, at), peer: text.slice(at + 1) }
 }

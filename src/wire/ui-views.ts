@@ -96,6 +96,8 @@ export interface ViewsAnswer {
 
 export interface ClusterView {
   datacenter: string
+  /** That of all views of this request; undefined for `default`. */
+  partition: string | undefined
   version: string
   aclMode: AclMode
   defaultIntention: 'allow' | 'deny'
@@ -237,7 +239,7 @@ export interface RuleRow {
   tokens: string
   /** A request to ask `why` about. */
   example: { method: string; path: string }
-  targets: { service: string; percent: number; rewrite: string }[]
+  targets: (ServiceName & { percent: number; rewrite: string })[]
 }
 
 /** A status condition of the entry with this kind and name. */
@@ -284,6 +286,8 @@ export interface Entry {
 /** Without its secret. */
 export interface TokenJson {
   AccessorID: string
+  /** Only in the public API, and not for `default`. */
+  Partition?: string
   Description: string
   Policies?: { ID: string; Name: string }[]
   Roles?: { ID: string; Name: string }[]

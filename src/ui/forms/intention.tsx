@@ -1,31 +1,39 @@
 /** Creates, edits and deletes one intention: one source of a service-intentions entry. The other sources stay as they are stored. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { Intentions, Jwt, Source } from '../entries.ts'
+import { callerOf, type Intentions, type Jwt, type Source } from '../entries.ts'
 import { conflict, readEntry } from '../live/api.ts'
+import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
-import { Choice, Field, PeerField, ServiceField } from '../parts/fields.tsx'
+import { Choice, Field, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
 import { isSame } from '../text.ts'
 import { ChangeForm, toHttp, type Change } from './change.tsx'
 import { blankPermission, JwtField, PermissionsField, ProtocolCheck } from './permissions.tsx'
-import { demandLocal, typedService } from './typed-names.ts'
+import { demandLocal, isForeign, typedService } from './typed-names.ts'
 
 const kind = 'service-intentions'
 const isEqual = (a: unknown, b: unknown) => JSON.stringify(a) === JSON.stringify(b)
-const sourceIn = (entry: Intentions | null, { Name, Peer }: Source) =>
-  entry?.Sources?.find(each => isSame(each.Name, Name) && isSame(each.Peer, Peer))
+
+function sourceIn(entry: Intentions | null, wanted: Source, own: string): Source | undefined {
+  const { service, peer, partition } = callerOf(wanted, own)
+  return entry?.Sources?.find(each => {
+    const caller = callerOf(each, own)
+    return isSame(caller.service, service) && isSame(caller.peer, peer) && isSame(caller.partition, partition)
+  })
+}
 
 /** Opens the intention of this pair, or a new one. Names may be empty. */
-export function editIntention({ service, peer }: ServiceName, destination: string): void {
+export function editIntention({ service, peer, partition }: ServiceName, destination: string): void {
   openLoaded(async () => {
     const entry = destination ? await readEntry<Intentions>(kind, destination) : null
-    return <IntentionForm entry={entry} named={{ Name: service, Peer: peer || undefined }} to={destination} />
+    return <IntentionForm entry={entry} named={{ Name: service, Peer: peer || undefined, Partition: partition }} to={destination} />
   })
 }
 
 function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: Source; to: string }) {
-  const stored = sourceIn(entry, named)
+  const own = useOwnPartition()
+  const stored = sourceIn(entry, named, own)
   const [source, setSource] = useState(stored ?? named)
   const [destination, setDestination] = useState(to)
   const [action, setAction] = useState(stored?.Permissions?.length ? 'permissions' : (stored?.Action ?? 'allow'))
@@ -39,7 +47,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
 
   const replaceBy = async (next: Source[]): Promise<Change<Intentions>> => {
     const before = await readEntry<Intentions>(kind, destination)
-    const present = sourceIn(before, next[0] ?? source)
+    const present = sourceIn(before, next[0] ?? source, own)
     if (present && !stored) throw new Error('This caller has an intention for this service already. Edit that one.')
     if (!isEqual(present, stored)) throw conflict('This intention')
     const changesJwt = next.length > 0 && !isEqual(jwt, entry?.JWT)
@@ -55,17 +63,15 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
   const plan = async () => {
     if (to === '') demandLocal(destination, 'Its own cluster decides who may call it: write the intention there.')
     // A name that the form was opened with is that of a stored or registered service, whatever characters it has.
-    const { service, peer } =
-      source.Name === named.Name || stored
-        ? { service: source.Name, peer: source.Peer }
-        : typedService(source.Name, source.Peer ?? '', peers)
+    const chosen = { service: source.Name, peer: source.Peer ?? '', partition: source.Partition }
+    const { service, peer, partition } = source.Name === named.Name || stored ? chosen : typedService(chosen, peers)
     const decision = isPerRequest ? { Action: undefined, Permissions: permissions } : { Action: action, Permissions: undefined }
     return [
       ...(needsHttp && becomesHttp === destination ? [await toHttp(destination)] : []),
-      await replaceBy([{ ...source, Name: service, Peer: peer || undefined, ...decision }]),
+      await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }]),
     ]
   }
-  const typedLocal = [source.Peer || stored || /@|^peer:/.test(source.Name) ? '*' : source.Name, to ? '*' : destination]
+  const typedLocal = [source.Peer || source.Partition || stored || isForeign(source.Name) ? '*' : source.Name, to ? '*' : destination]
   const notes = [...new Set(typedLocal)]
     .filter(name => name !== '*' && cluster?.readsAll && services?.every(each => each.peer !== '' || !isSame(each.service, name)))
     .map(name => `No service "${name}" is registered in this cluster. Check the name.`)
@@ -92,8 +98,16 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
           label="Cluster of the caller"
           disabled={!!stored}
           value={source.Peer}
-          onChange={peer => setSource({ ...source, Peer: peer || undefined })}
+          onChange={peer => setSource({ ...source, Peer: peer || undefined, Partition: undefined })}
         />
+        {!source.Peer && (
+          <PartitionField
+            label="Partition of the caller"
+            disabled={!!stored}
+            value={source.Partition}
+            onChange={text => setSource({ ...source, Partition: text || undefined })}
+          />
+        )}
         <ServiceField
           label="Called service"
           required

@@ -2,10 +2,11 @@
 import { useState } from 'preact/hooks'
 import type { TokenJson } from '../../wire/ui-views.ts'
 import { api } from '../live/api.ts'
-import { token } from '../live/state.ts'
+import { partition, token } from '../live/state.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
 import { Field } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
+import { go } from '../route.ts'
 
 export const signIn = () => openDialog(<SignInForm />)
 
@@ -14,7 +15,9 @@ function SignInForm() {
   const run = async () => {
     const secret = typed.trim()
     if (!/^[ -~]+$/.test(secret)) throw new Error('This is not the secret of a token. Paste its SecretID.')
-    const self = await api<TokenJson>('GET', '/v1/acl/token/self', undefined, secret)
+    const self = await api<TokenJson>('GET', '/v1/acl/token/self', undefined, { token: secret, partition: '' })
+    // A token of a partition has no rights in any other.
+    if (self.Partition && partition.value && partition.value !== self.Partition) go('', { partition: self.Partition })
     token.set(secret)
     finish(`Signed in: ${self.Description || self.AccessorID}`)
   }

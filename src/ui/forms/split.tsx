@@ -4,7 +4,7 @@ import type { Splitter } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
-import { Field, ListField, PeerField, ServiceField } from '../parts/fields.tsx'
+import { Field, ListField, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
 import { ChangeForm, toHttp } from './change.tsx'
 import { ProtocolCheck } from './permissions.tsx'
 import { typedService } from './typed-names.ts'
@@ -26,8 +26,8 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
   const peers = useView('peers').value
   const withPeer = (share: (typeof Splits)[number]) => {
     if (!share.Service || before?.Splits?.some(each => each.Service === share.Service)) return share
-    const typed = typedService(share.Service, share.Peer ?? '', peers)
-    return { ...share, Service: typed.service, Peer: typed.peer || undefined }
+    const typed = typedService({ service: share.Service, peer: share.Peer ?? '', partition: share.Partition }, peers)
+    return { ...share, Service: typed.service, Peer: typed.peer || undefined, Partition: typed.partition }
   }
   const plan = async () => {
     if (total !== 100) throw new Error('The shares must be numbers that add up to 100.')
@@ -42,15 +42,18 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
         Applies to callers whose upstream is <bdi>{service}</bdi> without a peer. The shares add up to {total || 0} %.
       </p>
       <div class="shares" aria-hidden="true">
-        {Splits.map(({ Weight, Peer }) => (
-          <span class={Peer ? 'remote' : ''} style={{ width: `${Weight || 0}%` }} />
+        {Splits.map(({ Weight, Peer, Partition }) => (
+          <span class={Peer || Partition ? 'remote' : ''} style={{ width: `${Weight || 0}%` }} />
         ))}
       </div>
       <ListField name="share" items={shares} onChange={setShares} blank={{ Weight: '0' }}>
         {(share, change) => (
           <div class="fields">
             <Field label="Percent" required value={share.Weight} onChange={Weight => change({ Weight })} />
-            <PeerField label="Cluster" value={share.Peer} onChange={text => change({ Peer: text || undefined })} />
+            <PeerField label="Cluster" value={share.Peer} onChange={text => change({ Peer: text || undefined, Partition: undefined })} />
+            {!share.Peer && (
+              <PartitionField label="Partition" value={share.Partition} onChange={text => change({ Partition: text || undefined })} />
+            )}
             <ServiceField
               label="Service"
               peer={share.Peer ?? ''}

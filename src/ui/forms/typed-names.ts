@@ -4,13 +4,20 @@ import type { PeerRow } from '../../wire/ui-views.ts'
 import { isSame, parseName } from '../text.ts'
 
 /**
- * Takes `SERVICE`, `SERVICE@PEER`, and `peer:PEER/SERVICE` as `isthmus intention list` prints it. `chosen` is the peer of the form's own field.
+ * Takes `SERVICE`, `SERVICE@PEER`, `PARTITION/default/SERVICE`, and `peer:PEER/SERVICE` as `isthmus intention list` prints it. `fields` has the text,
+ * and the peer and partition of the form's own fields.
  * `peers` is undefined if the token may not list them.
  */
-export function typedService(text: string, chosen: string, peers: readonly PeerRow[] | undefined): ServiceName {
+export function typedService(fields: ServiceName, peers: readonly PeerRow[] | undefined): ServiceName {
+  const { service: text, peer: chosen } = fields
+  if (!isForeign(text)) return fields
   const named = text.replace(/^peer:([^/]*)\/(.*)$/, '$2@$1')
-  if (!named.includes('@')) return { service: text, peer: chosen }
   const parsed = parseName(named)
+  if (parsed.partition ? chosen !== '' : fields.partition)
+    throw new Error(`${text} cannot be of a peer and of a partition. Clear one of the two.`)
+  if (parsed.partition && fields.partition && fields.partition !== parsed.partition)
+    throw new Error(`${text} names another partition than ${fields.partition}. Correct one of the two.`)
+  if (parsed.partition) return parsed
   const [service, peer] = [parsed.service.trim(), parsed.peer.trim().toLowerCase()]
   if (peer === '') throw new Error(`"${text}" is incomplete. Write SERVICE or SERVICE@PEER.`)
   if (chosen !== '' && !isSame(chosen, peer)) throw new Error(`${text} names another cluster than ${chosen}. Correct one of the two.`)
@@ -18,7 +25,11 @@ export function typedService(text: string, chosen: string, peers: readonly PeerR
   return { service, peer }
 }
 
-/** Throws for a peer's service. `instead` is the sentence with the next step. */
+export function isForeign(text: string): boolean {
+  return /@|^peer:/.test(text) || parseName(text).partition !== undefined
+}
+
+/** Throws for a service of a peer or of another partition. `instead` is the sentence with the next step. */
 export function demandLocal(text: string, instead: string): void {
-  if (/@|^peer:/.test(text)) throw new Error(`${text} is a service of a peer. ${instead}`)
+  if (isForeign(text)) throw new Error(`${text} is a service of ${parseName(text).partition ? 'another partition' : 'a peer'}. ${instead}`)
 }

@@ -1,16 +1,16 @@
 /** Single requests to the agent. All writes use the public API. */
 import { viewsPath, type Entry, type ViewName, type Views, type ViewsAnswer } from '../../wire/ui-views.ts'
-import { applyUpdate, foreignAnswer } from './feed.ts'
-import { agentUrl, token } from './state.ts'
+import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
+import { agentUrl, presentScope } from './state.ts'
 import { announce, withQuery, type Parameters } from './views.ts'
 
 const timeoutMs = 60_000
 
 /** Sends a text as it is, and any other body as JSON. Throws the agent's text unless the status is 2xx. */
-export async function api<Answer = unknown>(method: string, path: string, body?: unknown, secret = token.value): Promise<Answer> {
+export async function api<Answer = unknown>(method: string, path: string, body?: unknown, scope = presentScope()): Promise<Answer> {
   const response = await fetch(agentUrl + path, {
     method,
-    headers: secret ? { 'X-Consul-Token': secret } : {},
+    headers: scopeHeaders(scope),
     cache: 'no-store',
     signal: AbortSignal.timeout(timeoutMs),
     ...(body !== undefined && { body: typeof body === 'string' ? body : JSON.stringify(body) }),

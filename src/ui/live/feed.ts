@@ -1,4 +1,4 @@
-/** Keeps the views of one token up to date with a single blocking query. It runs in the shared worker, or in a tab where there is none. */
+/** Keeps the views of one token and partition up to date with a single blocking query. It runs in the shared worker, or in a tab where there is none. */
 import { maxViews, viewsPath, type Row, type ViewError, type ViewsAnswer, type ViewUpdate } from '../../wire/ui-views.ts'
 
 /** Below the 60 s after which reverse proxies commonly give up. */
@@ -8,6 +8,19 @@ const retryMs = { first: 500, most: 4000 } as const
 /** The agent takes 64 KiB of request line and headers. */
 const maxQueryLength = 48_000
 const tooMany: ViewError = { status: 429, text: 'The tabs of this browser show too much for one request. Close some of them, and reload.' }
+
+/** All that an answer depends on, besides the request. Either member may be empty. */
+export interface Scope {
+  token: string
+  partition: string
+}
+
+export const scopeKey = ({ token, partition }: Scope) => JSON.stringify([token, partition])
+
+export function scopeHeaders({ token, partition }: Scope): Record<string, string> {
+  // The partition comes from the address, and `fetch` throws for characters that a header cannot have.
+  return { ...(token && { 'X-Consul-Token': token }), ...(partition && { 'X-Consul-Partition': encodeURIComponent(partition) }) }
+}
 
 /** Neither member while it loads. */
 export interface Loaded<Value = unknown> {
@@ -39,15 +52,15 @@ export interface FeedNews {
 
 export class Feed {
   readonly #agentUrl: string
-  readonly #token: string
+  readonly #scope: Scope
   readonly #tell: (news: FeedNews) => void
   readonly #views = new Map<string, Loaded & { version: string }>()
   #failure: ViewError | undefined
   #running: AbortController | undefined
 
-  constructor(agentUrl: string, token: string, tell: (news: FeedNews) => void) {
+  constructor(agentUrl: string, scope: Scope, tell: (news: FeedNews) => void) {
     this.#agentUrl = agentUrl
-    this.#token = token
+    this.#scope = scope
     this.#tell = tell
   }
 
@@ -108,7 +121,7 @@ export class Feed {
     if (Object.keys(left).length > 0) return { views: left, pauseMs: 0 }
     try {
       const response = await fetch(`${this.#agentUrl}${viewsPath}?${query}`, {
-        headers: this.#token ? { 'X-Consul-Token': this.#token } : {},
+        headers: scopeHeaders(this.#scope),
         cache: 'no-store',
         signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]),
       })

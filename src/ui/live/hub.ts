@@ -1,5 +1,5 @@
-/** Joins what the tabs of a browser show into one feed for each token, because a browser opens only six connections to a host. */
-import { Feed, type FeedNews } from './feed.ts'
+/** Joins what the tabs of a browser show into one feed for each token and partition, because a browser opens only six connections to a host. */
+import { Feed, scopeKey, type FeedNews, type Scope } from './feed.ts'
 
 /** A tab repeats its message at this interval. Browsers slow the timers of hidden tabs to one a minute. */
 export const renewMs = 30_000
@@ -7,17 +7,18 @@ export const renewMs = 30_000
 const leaseMs = 150_000
 
 export interface TabMessage {
-  token: string
+  scope: Scope
   /** All views that the tab shows. */
   keys: string[]
   /** The user has just written something. */
   atOnce: boolean
 }
 
-export type HubMessage = FeedNews & { token: string }
+export type HubMessage = FeedNews & { scope: Scope }
 
 export class Hub {
   readonly #tabs = new Map<MessagePort, TabMessage & { lease: ReturnType<typeof setTimeout> }>()
+  /** By `scopeKey`. */
   readonly #feeds = new Map<string, Feed>()
   readonly #agentUrl: string
 
@@ -31,25 +32,26 @@ export class Hub {
   }
 
   #receive(port: MessagePort, message: TabMessage): void {
-    const { token, keys, atOnce } = message
+    const { scope, keys, atOnce } = message
+    const id = scopeKey(scope)
     const before = this.#tabs.get(port)
     clearTimeout(before?.lease)
     if (keys.length === 0) this.#tabs.delete(port)
-    else this.#tabs.set(port, { ...message, lease: setTimeout(() => this.#receive(port, { token, keys: [], atOnce: false }), leaseMs) })
-    if (!this.#feeds.has(token)) this.#feeds.set(token, new Feed(this.#agentUrl, token, news => this.#tell(token, news)))
-    const added = keys.filter(key => before?.token !== token || !before.keys.includes(key))
-    if (added.length > 0) send(port, { ...this.#feeds.get(token)!.known(added), token })
+    else this.#tabs.set(port, { ...message, lease: setTimeout(() => this.#receive(port, { scope, keys: [], atOnce: false }), leaseMs) })
+    if (!this.#feeds.has(id)) this.#feeds.set(id, new Feed(this.#agentUrl, scope, news => this.#tell(scope, news)))
+    const added = keys.filter(key => !before || scopeKey(before.scope) !== id || !before.keys.includes(key))
+    if (added.length > 0) send(port, { ...this.#feeds.get(id)!.known(added), scope })
     for (const [each, feed] of this.#feeds) {
-      const wanted = new Set([...this.#tabs.values()].flatMap(tab => (tab.token === each ? tab.keys : [])))
+      const wanted = new Set([...this.#tabs.values()].flatMap(tab => (scopeKey(tab.scope) === each ? tab.keys : [])))
       feed.follow(wanted, atOnce)
       if (wanted.size === 0) this.#feeds.delete(each)
     }
   }
 
-  #tell(token: string, { views, failure }: FeedNews): void {
+  #tell(scope: Scope, { views, failure }: FeedNews): void {
     for (const [port, tab] of this.#tabs) {
-      if (tab.token !== token) continue
-      send(port, { token, failure, views: Object.fromEntries(Object.entries(views).filter(([key]) => tab.keys.includes(key))) })
+      if (scopeKey(tab.scope) !== scopeKey(scope)) continue
+      send(port, { scope, failure, views: Object.fromEntries(Object.entries(views).filter(([key]) => tab.keys.includes(key))) })
     }
   }
 }

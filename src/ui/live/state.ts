@@ -1,5 +1,6 @@
 /** Values that outlive a component, and settings that the tabs of a browser share. */
 import { useLayoutEffect, useReducer } from 'preact/hooks'
+import type { Scope } from './feed.ts'
 
 export class State<Value> {
   readonly listeners = new Set<() => void>()
@@ -52,5 +53,10 @@ function stored(key: string): State<string> {
 
 /** The secret of the ACL token; empty without one. Two prefixes of one host may lead to different clusters. */
 export const token = stored(`isthmus.token${prefix}`)
+const partitionInAddress = () => new URLSearchParams(location.hash.replace(/^[^?]*/, '')).get('partition')?.toLowerCase() ?? ''
+/** The admin partition that the address of this tab names. Without one, the agent takes that of the token, or its own. */
+export const partition = new State(partitionInAddress())
+addEventListener('hashchange', () => partition.set(partitionInAddress()))
+export const presentScope = (): Scope => ({ token: token.value, partition: partition.value })
 /** `light`, `dark`, or empty for the setting of the system. */
 export const theme = stored('isthmus.theme')

@@ -1,9 +1,9 @@
 /** A tab's side of the live data: `useView` gives a component the present value of a view, and tells the hub what this tab shows. */
 import { useLayoutEffect } from 'preact/hooks'
 import type { ViewError, ViewName, Views } from '../../wire/ui-views.ts'
-import { applyUpdate, type Loaded } from './feed.ts'
+import { applyUpdate, scopeKey, type Loaded } from './feed.ts'
 import { Hub, renewMs, send, type HubMessage } from './hub.ts'
-import { agentUrl, State, token, useValue } from './state.ts'
+import { agentUrl, partition, presentScope, State, token, useValue } from './state.ts'
 
 export type Parameters = Record<string, string | readonly string[] | undefined>
 
@@ -58,11 +58,11 @@ function changeTo(next: MessagePort): void {
 }
 
 function leave(): void {
-  send(port, { token: token.value, keys: [], atOnce: false })
+  send(port, { scope: presentScope(), keys: [], atOnce: false })
 }
 
-function receive({ token: secret, views, failure }: HubMessage): void {
-  if (secret !== token.value) return
+function receive({ scope, views, failure }: HubMessage): void {
+  if (scopeKey(scope) !== scopeKey(presentScope())) return
   if (failure?.status === 0) {
     // A certificate that the user has accepted after the browser's warning counts for the tab, but not for new connections of a shared worker.
     if (port === workerPort && location.protocol === 'https:' && !document.hidden) return changeTo(ownPort)
@@ -80,8 +80,12 @@ function receive({ token: secret, views, failure }: HubMessage): void {
 export function announce(atOnce = false): void {
   isQueued = false
   for (const [key, { users }] of shown) if (users === 0) shown.delete(key)
-  // Without a shared worker, hidden tabs give up their connection.
-  send(port, { token: token.value, keys: port === workerPort || !document.hidden ? [...shown.keys()] : [], atOnce })
+  send(port, { scope: presentScope(), keys: sharesConnection() || !document.hidden ? [...shown.keys()] : [], atOnce })
+}
+
+/** Other tabs give up their connection while they are hidden: each partition needs one of its own. */
+function sharesConnection(): boolean {
+  return port === workerPort && partition.value === ''
 }
 
 /** Once for all components of a rendering. */
@@ -94,13 +98,15 @@ setInterval(announceSoon, renewMs)
 addEventListener('pageshow', announceSoon)
 document.addEventListener('visibilitychange', () => {
   // A tab that closes becomes hidden after `pagehide`, and must not announce itself to the worker again.
-  if (port === ownPort || !document.hidden) announce(outage.value !== undefined)
+  if (!sharesConnection() || !document.hidden) announce(outage.value !== undefined)
 })
 addEventListener('pagehide', leave)
-token.listeners.add(() => {
-  for (const { state } of shown.values()) state.set({})
-  announceSoon()
-})
+for (const { listeners } of [token, partition]) {
+  listeners.add(() => {
+    for (const { state } of shown.values()) state.set({})
+    announceSoon()
+  })
+}
 
 /** `name?a=1`, without empty parameters. */
 export function withQuery(name: string, parameters: Parameters = {}): string {

@@ -2,6 +2,7 @@
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { exportsOf } from '../entries.ts'
 import { addExport, exportsEntry, removeExport } from '../forms/export.tsx'
+import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { ServiceLink } from '../parts/status.tsx'
@@ -10,6 +11,8 @@ import { href } from '../route.ts'
 import { isSame, nameText } from '../text.ts'
 
 export function ExportsCard({ service, peer }: ServiceName) {
+  const [own, hasPartitions] = [useOwnPartition(), useHasPartitions()]
+  const consumer = hasPartitions && !peer ? 'Peer or partition' : 'Peer'
   const isShown = (row: ServiceName) => (peer ? row.peer === peer : row.service === '*' || isSame(row.service, service))
   return (
     <Card
@@ -20,16 +23,19 @@ export function ExportsCard({ service, peer }: ServiceName) {
         </button>
       }
     >
-      <Show view={useView('entry', exportsEntry)}>
+      <Show view={useView('entry', exportsEntry(own))}>
         {entry => (
           <Table
             name="exports"
             rows={exportsOf(entry).filter(isShown)}
             id={nameText}
-            empty={<Empty title={peer ? `Nothing is exported to ${peer}` : 'Not exported to any peer'} />}
+            empty={<Empty title={peer ? `Nothing is exported to ${peer}` : `Not exported to any ${consumer.toLowerCase()}`} />}
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.service} peer="" /> },
-              { title: 'Peer', cell: row => <a href={href('peer', { name: row.peer })}>{row.peer}</a> },
+              {
+                title: consumer,
+                cell: row => (row.peer ? <a href={href('peer', { name: row.peer })}>{row.peer}</a> : `Partition ${row.partition}`),
+              },
               {
                 title: 'Actions',
                 class: 'buttons',
@@ -37,8 +43,8 @@ export function ExportsCard({ service, peer }: ServiceName) {
                   <button
                     type="button"
                     class="small"
-                    aria-label={`Remove the export of ${row.service} to ${row.peer}`}
-                    onClick={() => removeExport(row)}
+                    aria-label={`Remove the export of ${row.service} to ${row.peer || row.partition}`}
+                    onClick={() => removeExport(row, own)}
                   >
                     Remove
                   </button>

@@ -114,10 +114,10 @@ function Listener({ gateway, hidesRoutes, ...listener }: ListenerView & { gatewa
               </div>
               <div>
                 {rule.targets.length === 0 && <span class="muted">No service</span>}
-                {rule.targets.map(({ service, percent, rewrite }) => (
+                {rule.targets.map(({ percent, rewrite, ...name }) => (
                   <span class="line">
                     <Icon name="arrow" />
-                    <ServiceLink service={service} peer="" />
+                    <ServiceLink {...name} />
                     {percent < 100 && <span class="tag">{Number(percent.toFixed(1))}%</span>}
                     {rewrite && (
                       <span class="hint">

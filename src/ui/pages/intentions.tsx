@@ -1,6 +1,7 @@
 /** Intentions, one row for each caller of a service. */
-import { jwtText, matchText, type Intentions, type Source } from '../entries.ts'
+import { callerOf, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
 import { editIntention } from '../forms/intention.tsx'
+import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
 import { Name, ServiceLink, Status, Tags } from '../parts/status.tsx'
@@ -9,11 +10,14 @@ import { nameText } from '../text.ts'
 
 export function IntentionsPage() {
   const fallback = useView('cluster').value?.defaultIntention
+  const hasPartitions = useHasPartitions()
   const about =
     fallback &&
     (fallback === 'deny'
       ? 'Calls that match no intention are denied.'
-      : 'Calls that match no intention are allowed within this cluster, and denied from peers.')
+      : hasPartitions
+        ? 'Calls that match no intention are allowed within this partition, and denied from other partitions and from peers.'
+        : 'Calls that match no intention are allowed within this cluster, and denied from peers.')
   return (
     <Page
       title="Intentions"
@@ -33,13 +37,14 @@ export function IntentionsPage() {
 }
 
 export function IntentionTable({ only }: { only?: (source: Source, destination: string) => boolean }) {
+  const own = useOwnPartition()
   const isPartial = useView('cluster').value?.unreadable.includes('intention')
   const rowsOf = (entries: Intentions[]) =>
     entries.flatMap(entry =>
       (entry.Sources ?? [])
         .filter(source => only?.(source, entry.Name) ?? true)
         .map(source => {
-          const caller = { service: source.Name, peer: source.Peer ?? '' }
+          const caller = callerOf(source, own)
           return { entry, source, caller, id: `${nameText(caller)} to ${entry.Name}` }
         }),
     )

@@ -5,7 +5,7 @@ import { Icon } from '../parts/icon.tsx'
 import { Card, Empty, Facts, Page, Show } from '../parts/page.tsx'
 import { ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { BadRate, callRate, hasTraffic, Problems } from '../parts/traffic.tsx'
+import { BadRate, callRate, hasTraffic, nameOf, Problems } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
 import { counted, duration, number } from '../text.ts'
 import { PeerTable } from './peers.tsx'
@@ -48,12 +48,12 @@ export function OverviewPage() {
 }
 
 function ProblemList({ Problems: problems, Omitted, Complete }: TrafficView) {
-  const readsAll = useView('cluster').value?.readsAll
+  const { readsAll, partition } = useView('cluster').value ?? {}
   const tone = Complete && readsAll ? 'good' : 'neutral'
   const calm = !Complete
     ? 'Waiting for the reports of the proxies…'
     : readsAll
-      ? 'No problems with servers, proxies, certificates, calls or peers.'
+      ? `No problems with ${partition ? '' : 'servers, '}proxies, certificates, calls or peers.`
       : 'No problems in what you may read.'
   return (
     <>
@@ -110,9 +110,9 @@ function FailingChecks({ failing, failingCount }: HealthView) {
 
 function Busiest({ Services, WindowSeconds }: TrafficView) {
   const rows = Services.flatMap(each => [
-    ...(each.Denied > 0 || hasTraffic(each) ? [{ ...each, Peer: '', from: '' }] : []),
-    // Calls to a peer are measured only at the caller.
-    ...each.Upstreams.filter(({ Peer }) => Peer !== '' && each.Kind === 'sidecar').map(upstream => ({
+    ...(each.Denied > 0 || hasTraffic(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
+    // Of calls to a peer or another partition, only the figures of the caller are known here.
+    ...each.Upstreams.filter(({ Peer, Partition }) => (Peer !== '' || Partition) && each.Kind === 'sidecar').map(upstream => ({
       ...upstream,
       Denied: undefined,
       from: each.Service,
@@ -124,7 +124,7 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
         name="traffic"
         rows={rows}
         sortBy="Service"
-        id={row => JSON.stringify([row.Service, row.Peer, row.from])}
+        id={row => JSON.stringify([nameOf(row), row.from])}
         empty={<Empty title="No calls">Calls through sidecars and gateways appear here within seconds.</Empty>}
         columns={[
           {
@@ -132,7 +132,7 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
             sort: row => row.Service,
             cell: row => (
               <>
-                <ServiceLink service={row.Service} peer={row.Peer} />
+                <ServiceLink {...nameOf(row)} />
                 {row.from && (
                   <span class="muted">
                     {' '}

@@ -1,4 +1,5 @@
 /** The compiled discovery chain of a service as a picture: routes, splits, targets and failover. */
+import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { matchText, type HttpMatch } from '../entries.ts'
 import { editEntry } from '../forms/entry.tsx'
@@ -135,19 +136,20 @@ class ChainPicture {
   }
 
   #target(id: string, target: string, note: string | undefined): Box {
-    const { service, peer = '', serviceSubset, subset, datacenter } = this.#chain.targets[target]!
+    const { serviceSubset, subset, datacenter } = this.#chain.targets[target]!
+    const name = this.#serviceOf(target)
     const notes = [
       serviceSubset && `Subset ${serviceSubset}`,
       subset.filter,
-      !peer && datacenter !== this.#chain.datacenter && `Datacenter ${datacenter}`,
+      !name.peer && datacenter !== this.#chain.datacenter && `Datacenter ${datacenter}`,
       note,
     ]
     return {
       id,
-      class: peer && 'remote',
+      class: name.peer || name.partition ? 'remote' : '',
       content: (
         <>
-          <ServiceLink service={service} peer={peer} tab="Instances" />
+          <ServiceLink {...name} tab="Instances" />
           {notes.map(each => each && <span class="hint">{each}</span>)}
         </>
       ),
@@ -156,9 +158,14 @@ class ChainPicture {
 
   #nameOf(key: string): string {
     const { resolver, name } = this.#chain.nodes[key]!
-    if (!resolver) return `the split of ${name.replace(/\.default\.default$/, '')}`
-    const { service, peer = '', serviceSubset } = this.#chain.targets[resolver.target]!
-    return nameText({ service, peer }) + (serviceSubset ? ` (${serviceSubset})` : '')
+    if (!resolver) return `the split of ${name.replace(/\.default\.[a-z0-9-]+$/, '')}`
+    const { serviceSubset } = this.#chain.targets[resolver.target]!
+    return nameText(this.#serviceOf(resolver.target)) + (serviceSubset ? ` (${serviceSubset})` : '')
+  }
+
+  #serviceOf(target: string): ServiceName {
+    const { service, peer = '', partition } = this.#chain.targets[target]!
+    return { service, peer, partition: peer || partition === this.#chain.partition ? undefined : partition }
   }
 }
 

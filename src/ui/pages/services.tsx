@@ -1,9 +1,11 @@
 /** The list of services, local and imported, and the frame of one service's page. */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ServiceRow } from '../../wire/ui-views.ts'
+import { callerOf } from '../entries.ts'
 import { editEntry } from '../forms/entry.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { editSplit } from '../forms/split.tsx'
+import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Page, Show, Tabs } from '../parts/page.tsx'
 import { healthRank, ServiceLink, Status, Tags } from '../parts/status.tsx'
@@ -22,7 +24,7 @@ const kindText = ({ kind, peer }: ServiceRow) =>
 
 export function ServicesPage() {
   return (
-    <Page title="Services" about="Of this cluster, and imported from peers.">
+    <Page title="Services" about={`Of this ${useHasPartitions() ? 'partition' : 'cluster'}, and imported from peers.`}>
       <div class="card">
         <Show view={useView('services')}>
           {rows => (
@@ -67,6 +69,7 @@ const gatewayTabs: Record<string, string[]> = {
 export function ServicePage({ get }: Route) {
   const self: ServiceName = { service: get('name'), peer: get('peer') }
   const { service, peer } = self
+  const own = useOwnPartition()
   const instances = useView('instances', { name: service, peer })
   const asGateway = useView('gateway', { name: service })
   const gateway = peer ? undefined : asGateway.value
@@ -146,7 +149,7 @@ export function ServicePage({ get }: Route) {
             </button>
           }
         >
-          <IntentionTable only={(from, to) => to === '*' || isSame(to, service) || (!from.Peer && isSame(from.Name, service))} />
+          <IntentionTable only={(from, to) => to === '*' || isSame(to, service) || isSame(nameText(callerOf(from, own)), service)} />
         </Card>
       )}
       {tab === 'Exports' && <ExportsCard service={service} peer="" />}

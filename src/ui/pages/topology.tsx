@@ -6,7 +6,17 @@ import { useView } from '../live/views.ts'
 import { Graph, type Edge } from '../parts/graph.tsx'
 import { Card, Facts, Show } from '../parts/page.tsx'
 import { Name, ServiceLink, Status, toneOf } from '../parts/status.tsx'
-import { BadRate, callRate, hasTraffic, Problems, RatesLine, type Rates, type ServiceTraffic } from '../parts/traffic.tsx'
+import {
+  BadRate,
+  callRate,
+  hasTraffic,
+  nameOf,
+  Problems,
+  RatesLine,
+  type OtherEnd,
+  type Rates,
+  type ServiceTraffic,
+} from '../parts/traffic.tsx'
 import { href } from '../route.ts'
 import { duration, gatewayLabel, isSame, nameText, rate } from '../text.ts'
 
@@ -18,7 +28,7 @@ interface Link {
   source: ServiceName
   destination: ServiceName
   /** Measured at the caller, for each target of the call. */
-  measured: (Rates & { Service: string; Peer: string })[]
+  measured: (Rates & OtherEnd)[]
   denied: number
 }
 
@@ -30,19 +40,19 @@ export function Topology({ isEdge, ...self }: ServiceName & { isEdge: boolean })
   )
 }
 
-const isOf = (row: { Service: string; Peer: string }, name: ServiceName) => isSame(row.Service, name.service) && row.Peer === name.peer
+const isLocal = ({ peer, partition }: ServiceName) => peer === '' && !partition
+const isOf = (row: OtherEnd, name: ServiceName) =>
+  isSame(row.Service, name.service) && row.Peer === name.peer && row.Partition === name.partition
 const verdictOf = ({ verdict, isPerRequest }: Neighbour) => (isPerRequest && verdict !== 'unreachable' ? 'depends' : verdict)
 
 function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyView & { self: ServiceName; isEdge: boolean }) {
-  const local = callers.filter(each => each.peer === '').slice(0, maxMeasured)
+  const local = callers.filter(isLocal).slice(0, maxMeasured)
   const traffic = useView('traffic', { name: [self, ...local].map(each => each.service) }).value
-  const trafficOf = ({ service, peer }: ServiceName) => traffic?.Services.find(each => peer === '' && isSame(each.Service, service))
+  const trafficOf = (name: ServiceName) => traffic?.Services.find(each => isLocal(name) && isSame(each.Service, name.service))
   const own = trafficOf(self)
   const link = (other: Neighbour, source: ServiceName, destination: ServiceName): Link => {
     const names = [nameText(destination), ...other.targets]
-    const measured = (trafficOf(source)?.Upstreams ?? []).filter(each =>
-      names.some(name => isSame(name, nameText({ service: each.Service, peer: each.Peer }))),
-    )
+    const measured = (trafficOf(source)?.Upstreams ?? []).filter(each => names.some(name => isSame(name, nameText(nameOf(each)))))
     return {
       other,
       source,
@@ -54,7 +64,7 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
   // A caller from a peer that no intention names is known only by its denied calls.
   const unnamed = (own?.DeniedCallers ?? [])
     .filter(each => each.Service !== '' && !callers.some(caller => isOf(each, caller)))
-    .map((each): Neighbour => ({ service: each.Service, peer: each.Peer, verdict: 'deny', isPerRequest: false, targets: [] }))
+    .map((each): Neighbour => ({ ...nameOf(each), verdict: 'deny', isPerRequest: false, targets: [] }))
   const [inbound, outbound] = [
     [...unnamed, ...callers].map(each => link(each, each, each.calls ? { service: each.calls, peer: '' } : self)),
     upstreams.map(each => link(each, self, each)),
@@ -62,7 +72,11 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
   const boxes = (side: string, links: Link[], none: string) =>
     links.length === 0
       ? [{ id: side, class: 'absent', content: none }]
-      : links.map(each => ({ id: side + nameText(each.other), class: each.other.peer && 'remote', content: <NeighbourBox {...each} /> }))
+      : links.map(each => ({
+          id: side + nameText(each.other),
+          class: isLocal(each.other) ? '' : 'remote',
+          content: <NeighbourBox {...each} />,
+        }))
   const edge = ({ other, measured }: Link, from: string, to: string): Edge => {
     const tone = toneOf(verdictOf(other))
     return { from, to, tone, isDashed: tone === 'bad', share: measured.some(hasTraffic) ? 0.4 : 0 }
@@ -133,7 +147,13 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
     <>
       <span class="line apart">
         {other === source && other.peer ? <Name {...other} /> : <ServiceLink {...other} />}
-        <Status of={verdict}>{other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}</Status>
+        <Status of={verdict}>
+          {other.isPerRequest && verdict === 'depends'
+            ? 'Per request'
+            : other.partition && verdict === 'unknown'
+              ? 'Partition decides'
+              : undefined}
+        </Status>
       </span>
       {other.gateway && (
         <span class="hint">
@@ -145,7 +165,7 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
       {other.targets.length > 0 && <span class="hint">Routed to {other.targets.join(', ')}</span>}
       {measured.map(each => (
         <span class="line">
-          {other.targets.length > 0 && <span class="hint">All calls to {nameText({ service: each.Service, peer: each.Peer })}</span>}
+          {other.targets.length > 0 && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
           <RatesLine rates={each} />
         </span>
       ))}
@@ -156,7 +176,7 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
             Why
           </a>
         )}
-        {destination.peer === '' && !other.calls && (
+        {isLocal(destination) && !other.calls && (
           <button
             type="button"
             class="link"

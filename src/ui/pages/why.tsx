@@ -3,6 +3,7 @@ import { useState } from 'preact/hooks'
 import type { WhyReport, WhyStep, WhyStepName } from '../../mesh/explain/why-report.ts'
 import { addExport } from '../forms/export.tsx'
 import { editIntention } from '../forms/intention.tsx'
+import { useHasPartitions } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Field, ServiceField } from '../parts/fields.tsx'
 import { Graph, type Edge, type GraphColumn } from '../parts/graph.tsx'
@@ -21,6 +22,7 @@ export function WhyPage({ get }: Route) {
   const question = { source: get('source'), destination: get('destination'), method: get('method'), path: get('path') }
   // Headers may hold secrets, so they stay out of the address and the history.
   const [headers, setHeaders] = useState('')
+  const hasPartitions = useHasPartitions()
   const ask = (next: Question, lines: string) => {
     setHeaders(lines)
     go('why', next)
@@ -37,6 +39,12 @@ export function WhyPage({ get }: Route) {
         <Empty title="Name a caller and a service">
           Either may be of a peer: <code>web@east</code>, <code>api@west</code>. For an API or ingress gateway, a URL may stand for the
           service.
+          {hasPartitions && (
+            <>
+              {' '}
+              One of another partition is written as <code>team-a/default/api</code>.
+            </>
+          )}
         </Empty>
       )}
     </Page>
@@ -47,7 +55,7 @@ export function WhyPage({ get }: Route) {
 function PresentProblems({ source, destination }: Question) {
   const isRequest = isUrl(destination)
   const ends = (isRequest ? [source] : [source, destination]).map(parseName)
-  const name = ends.flatMap(({ service, peer }) => (peer === '' ? [service] : []))
+  const name = ends.flatMap(({ service, peer, partition }) => (peer === '' && !partition ? [service] : []))
   const problems = (useView('traffic', { name }).value?.Problems ?? []).filter(({ Service, Peer, Source, Destination }) => {
     if (Destination) return isSame(Source, source) && (isRequest || isSame(Destination, destination))
     return Service ? name.some(each => isSame(each, Service)) : Peer !== '' && ends.some(({ peer }) => isSame(peer, Peer))
@@ -122,7 +130,11 @@ function Answer({ question, headers }: { question: Question; headers: string }) 
               <Icon name={toneOf(report.verdict)} />
               <div>
                 <h2 aria-live="polite">
-                  {report.code === 'token-needed' && report.verdict === 'unknown' ? 'The signature decides' : verdicts[report.verdict]}
+                  {report.code === 'token-needed' && report.verdict === 'unknown'
+                    ? 'The signature decides'
+                    : report.verdict === 'unknown' && parseName(report.destination).partition
+                      ? 'The other partition decides'
+                      : verdicts[report.verdict]}
                 </h2>
                 <p>{report.text}</p>
               </div>
@@ -149,12 +161,12 @@ function Answer({ question, headers }: { question: Question; headers: string }) 
 }
 
 function Remedy({ code, verdict, ...report }: WhyReport) {
-  const [source, { service, peer }] = [parseName(report.source), parseName(report.destination)]
-  if (peer !== '' || report.destination === report.origin) return null
+  const [source, { service, peer, partition }] = [parseName(report.source), parseName(report.destination)]
+  if (peer !== '' || partition || report.destination === report.origin) return null
   if (report.steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
-  if (code === 'not-exported' && source.peer)
+  if (code === 'not-exported' && (source.peer || source.partition))
     return (
-      <button type="button" onClick={() => addExport({ service, peer: source.peer })}>
+      <button type="button" onClick={() => addExport({ ...source, service })}>
         Export it
       </button>
     )

@@ -1,6 +1,8 @@
 /** Labelled fields of forms. */
 import type { ComponentChildren } from 'preact'
 import { useId, useRef, useState } from 'preact/hooks'
+import { partitions, useOwnPartition } from '../live/partitions.ts'
+import { useValue } from '../live/state.ts'
 import { useView } from '../live/views.ts'
 import { isEdgeKind, nameText, visible } from '../text.ts'
 import { Icon } from './icon.tsx'
@@ -105,6 +107,14 @@ export function PeerField(props: Props) {
   return (
     <Select {...props} options={[['', props.required ? 'Choose a peer' : 'This cluster'], ...peers.map(({ id }) => [id, id] as const)]} />
   )
+}
+
+/** Another partition of this cluster; nothing in a cluster without any. It is typed, because a token of one partition cannot list the others. */
+export function PartitionField(props: Props) {
+  const [own, all] = [useOwnPartition(), useValue(partitions)]
+  const others = all.filter(each => each !== own)
+  if (own === 'default' && others.length === 0 && !props.value) return null
+  return <Field placeholder="This partition" {...props} trims suggestions={others} onChange={text => props.onChange(text.toLowerCase())} />
 }
 
 export function Choice({ label, value, onChange, options }: Props & { options: Options }) {

@@ -16,10 +16,10 @@ interface Section {
 }
 
 export function Page({ title, about, actions, above = [], children }: Section & { above?: [text: string, href: string][] }) {
-  const datacenter = useView('cluster').value?.datacenter
+  const { datacenter, partition } = useView('cluster').value ?? {}
   useLayoutEffect(() => {
-    document.title = [visible(title), datacenter, 'isthmus'].filter(Boolean).join(' · ')
-  }, [title, datacenter])
+    document.title = [visible(title), partition, datacenter, 'isthmus'].filter(Boolean).join(' · ')
+  }, [title, partition, datacenter])
   return (
     <>
       <div class="page-head">

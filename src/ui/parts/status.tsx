@@ -1,6 +1,8 @@
 /** States and names as all pages show them. A state has a colour, a shape and a word. */
 import type { ComponentChildren } from 'preact'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import { partitions } from '../live/partitions.ts'
+import { useValue } from '../live/state.ts'
 import { serviceHref } from '../route.ts'
 import { label } from '../text.ts'
 import { Icon } from './icon.tsx'
@@ -29,18 +31,22 @@ export function Status({ of, children }: { of: string; children?: ComponentChild
 }
 
 /** Quotes a name that would look like another one: like that of a peer's service, or like the same without blanks. */
-export function Name({ service, peer }: ServiceName) {
+export function Name({ service, peer, partition }: ServiceName) {
   return (
     <span class="name">
+      {partition && <span class="peer">{partition}/default/</span>}
       {service === '*' ? <em>any service</em> : <bdi>{/@|^\s|\s$/.test(service) ? `"${service}"` : service}</bdi>}
       {peer && <span class="peer">@{peer}</span>}
     </span>
   )
 }
 
-export function ServiceLink({ service, peer, tab }: ServiceName & { tab?: string }) {
-  const name = <Name service={service} peer={peer} />
-  return service === '*' ? name : <a href={serviceHref({ service, peer }, tab)}>{name}</a>
+/** A service of another partition is a link only if the token may open that partition. */
+export function ServiceLink({ tab, ...of }: ServiceName & { tab?: string }) {
+  const name = <Name {...of} />
+  const open = useValue(partitions)
+  const isClosed = of.partition && !open.includes(of.partition)
+  return of.service === '*' || isClosed ? name : <a href={serviceHref(of, tab)}>{name}</a>
 }
 
 export function Tags({ tags }: { tags: readonly string[] }) {

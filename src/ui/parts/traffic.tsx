@@ -1,4 +1,5 @@
 /** Figures and problems of the agent's traffic summary. The agent decides what is a problem. */
+import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { TrafficView } from '../../wire/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { href, serviceHref } from '../route.ts'
@@ -7,7 +8,10 @@ import { Icon } from './icon.tsx'
 import { toneOf } from './status.tsx'
 
 export type ServiceTraffic = TrafficView['Services'][number]
-export type Rates = Omit<ServiceTraffic['Upstreams'][number], 'Service' | 'Peer'>
+export type Rates = Omit<ServiceTraffic['Upstreams'][number], 'Service' | 'Peer' | 'Partition'>
+export type OtherEnd = Pick<ServiceTraffic['Upstreams'][number], 'Service' | 'Peer' | 'Partition'>
+
+export const nameOf = ({ Service, Peer, Partition }: OtherEnd): ServiceName => ({ service: Service, peer: Peer, partition: Partition })
 
 export const hasTraffic = (rates: Rates | undefined): rates is Rates =>
   !!rates && rates.Requests + rates.Connections + rates.FailedConnections > 0

@@ -5,6 +5,7 @@
 import { compareText } from '../../../lib/order.ts'
 import { aggregateStatus } from '../../../mesh/check.ts'
 import { decidingIntention } from '../../../mesh/config/intention.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { leadsToService, type NodeService } from '../../../mesh/service.ts'
 import { entriesTo } from '../../catalog/intention-entries.ts'
@@ -20,6 +21,7 @@ interface Context {
   unfiltered: ReadTables
   sees: (service: string) => boolean
   datacenter: string
+  partition: string
   defaultAllow: boolean
 }
 
@@ -28,9 +30,9 @@ export function topology(service: string, context: Context, reads: ReadSet): Rec
   const proxies = [...reads.read(unfiltered.services()).keys()]
     .flatMap(name => reads.read(unfiltered.instances(name)).map(each => each.service))
     .filter(each => each.kind === 'connect-proxy')
-  const upstreams = new Set(proxies.filter(each => isOf(each, service)).flatMap(each => localUpstreams(each, context.datacenter)))
+  const upstreams = new Set(proxies.filter(each => isOf(each, service)).flatMap(each => localUpstreams(each, context)))
   const downstreams = new Set(
-    proxies.filter(each => localUpstreams(each, context.datacenter).includes(service)).map(each => each.proxy.destinationServiceName!),
+    proxies.filter(each => localUpstreams(each, context).includes(service)).map(each => each.proxy.destinationServiceName!),
   )
   for (const gateway of ingressGateways(unfiltered, service, reads)) downstreams.add(gateway)
   const item = (name: string, source: string, destination: string) => ({
@@ -58,10 +60,11 @@ function isOf(proxy: NodeService, service: string): boolean {
   return isSameName(proxy.proxy.destinationServiceName ?? '', service)
 }
 
-function localUpstreams(proxy: NodeService, datacenter: string): string[] {
+function localUpstreams(proxy: NodeService, { datacenter, partition }: Context): string[] {
   if (!proxy.proxy.destinationServiceName) return []
   return (proxy.proxy.upstreams ?? [])
     .filter(each => leadsToService(each) && !each.destinationPeer && (!each.datacenter || each.datacenter === datacenter))
+    .filter(each => otherPartition(each.destinationPartition, partition) === undefined)
     .map(each => each.destinationName)
 }
 

@@ -102,6 +102,7 @@ async function serviceTopology(call: Call): Promise<Reply> {
     unfiltered: call.unfiltered,
     sees: (name: string) => call.caller.only([name], each => call.caller.may('service', 'read', each)).length > 0,
     datacenter: config.datacenter,
+    partition: call.unfiltered.partitionName,
     defaultAllow: acl.defaultIntentionPolicy === 'allow',
   }
   const reading = await blockingRead(call, () => readTogether(reads => topology(call.rest, context, reads)))

@@ -16,6 +16,7 @@ import { views } from '../ui/views.ts'
 /** Whole lists are compressed. For the many small answers, that would take a quarter of their CPU time. */
 const gzipBytes = 16 * 1024
 
+/** Each partition has its own tables, so views are never shared between partitions. */
 const sharedByAgent = new WeakMap<Tables, SharedViews>()
 
 type Found = Pick<SharedView, 'waiting'> & { state: Pick<SharedView['state'], 'version' | 'since'> }

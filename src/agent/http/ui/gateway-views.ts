@@ -5,9 +5,11 @@ import { isParent } from '../../../mesh/edge/binding.ts'
 import { gatewayConditions, isFault, routeConditions, type Condition } from '../../../mesh/edge/conditions.ts'
 import type { EdgeListener } from '../../../mesh/edge/listener.ts'
 import { schemeOf } from '../../../mesh/explain/edge-admission.ts'
+import { backendNamed } from '../../../mesh/edge/sources.ts'
 import { edgeEntries, listenersIn, servicesBehind, sourcesIn, type EdgeEntry } from '../../../mesh/explain/edge-gateways.ts'
 import { certificateNames, matchText, tokensText } from '../../../mesh/explain/edge-text.ts'
 import { EntrySet } from '../../../mesh/explain/entry-set.ts'
+import type { ServiceName } from '../../../mesh/explain/why-report.ts'
 import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
 import type { ConditionRow, GatewayRow, GatewayView, LinkRow, ListenerView } from '../../../wire/ui-views.ts'
@@ -33,8 +35,8 @@ export class VisibleGateways {
   constructor(call: ViewCall, reads: ReadSet) {
     this.#call = call
     this.#reads = reads
-    this.entries = new EntrySet(reads.read(call.agent.tables.configEntries()))
-    this.#sources = sourcesIn(new EntrySet(reads.read(call.unfiltered.configEntries())))
+    this.entries = new EntrySet(reads.read(call.agent.tables.configEntries()), call.unfiltered.partitionName)
+    this.#sources = sourcesIn(new EntrySet(reads.read(call.unfiltered.configEntries()), call.unfiltered.partitionName))
   }
 
   /** A name may have entries of several kinds: that of its instances counts. */
@@ -145,6 +147,12 @@ function healthOf(instances: readonly CheckServiceNode[]): { instances: number; 
   return { instances: instances.length, healthy: instances.filter(({ checks }) => !isDown(aggregateStatus(checks))).length }
 }
 
+/** The service that the target of a rule names. */
+export function backendName(dialled: string): ServiceName {
+  const { name, partition } = backendNamed(dialled)
+  return { service: name, peer: '', ...(partition && { partition }) }
+}
+
 function listenerView(listener: EdgeListener): ListenerView {
   const { port, tls, hosts, redirectPort } = listener
   const all = hosts.flatMap(({ name, rules }) => rules.map(rule => ({ host: name, rule })))
@@ -156,7 +164,7 @@ function listenerView(listener: EdgeListener): ListenerView {
       match: matchText(match),
       tokens: tokensText(jwt),
       example: { method: match.method, path: (match.path.match !== 'regex' && match.path.value) || '/' },
-      targets: targets.map(({ service, weight, rewrite = '' }) => ({ service, percent: (100 * weight) / total, rewrite })),
+      targets: targets.map(({ service, weight, rewrite = '' }) => ({ ...backendName(service), percent: (100 * weight) / total, rewrite })),
     }
   })
   return {

@@ -1,5 +1,6 @@
 /** An index of all local registrations, without their health, so that changes of checks do not rebuild it. It is not filtered by permissions. */
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
 import { nameKey, shown } from '../../../mesh/service-name.ts'
 import { leadsToService, type NodeService } from '../../../mesh/service.ts'
 import { readTogether } from '../../catalog/read-set.ts'
@@ -16,12 +17,12 @@ class Registrations {
   readonly gateways = new Map<string, { name: string; kind: string }>()
   readonly #callers = new Map<string, Set<string>>()
 
-  constructor(nodes: readonly (readonly [node: string, services: NodeService[]])[]) {
+  constructor(nodes: readonly (readonly [node: string, services: NodeService[]])[], partition: string) {
     const inMesh = new Set<string>()
     for (const [node, services] of nodes) {
       const names: string[] = []
       for (const each of services) {
-        if (each.kind === 'connect-proxy') inMesh.add(nameKey(this.#addSidecar(each)))
+        if (each.kind === 'connect-proxy') inMesh.add(nameKey(this.#addSidecar(each, partition)))
         else names.push(each.service)
         if (each.kind?.endsWith('-gateway')) this.gateways.set(nameKey(each.service), { name: each.service, kind: each.kind })
         if (each.connect.native) inMesh.add(nameKey(each.service))
@@ -36,10 +37,10 @@ class Registrations {
     return [...(this.#callers.get(nameKey(shown(upstream))) ?? [])]
   }
 
-  #addSidecar(sidecar: NodeService): string {
+  #addSidecar(sidecar: NodeService, partition: string): string {
     const served = sidecar.proxy.destinationServiceName ?? ''
     this.servedBy.set(nameKey(sidecar.service), served)
-    for (const upstream of upstreamsOf(sidecar)) {
+    for (const upstream of upstreamsOf(sidecar, partition)) {
       const key = nameKey(shown(upstream))
       this.#callers.set(key, (this.#callers.get(key) ?? new Set<string>()).add(served))
     }
@@ -47,8 +48,17 @@ class Registrations {
   }
 }
 
-export function upstreamsOf({ proxy }: NodeService): ServiceName[] {
-  return (proxy.upstreams ?? []).filter(leadsToService).map(each => ({ service: each.destinationName, peer: each.destinationPeer ?? '' }))
+/** `own`: the partition of the proxy. */
+export function upstreamsOf({ proxy }: NodeService, own: string): ServiceName[] {
+  return (proxy.upstreams ?? [])
+    .filter(leadsToService)
+    .map(each => nameIn(own, each.destinationName, each.destinationPeer, each.destinationPartition))
+}
+
+/** Has a partition only if that is not `own`. */
+export function nameIn(own: string, service: string, peer = '', named?: string): ServiceName {
+  const partition = peer === '' ? otherPartition(named, own) : undefined
+  return { service, peer, ...(partition && { partition }) }
 }
 
 const latest = new WeakMap<Tables, Reading<Registrations>>()
@@ -57,7 +67,11 @@ export function readRegistrations(tables: Tables): Reading<Registrations> {
   const before = latest.get(tables)
   if (before && tables.indexOf(before.topics) === before.index) return before
   const reading = readTogether(
-    reads => new Registrations(reads.read(tables.nodes()).map(({ node }) => [node, reads.read(tables.nodeServices(node))?.services ?? []])),
+    reads =>
+      new Registrations(
+        reads.read(tables.nodes()).map(({ node }) => [node, reads.read(tables.nodeServices(node))?.services ?? []]),
+        tables.partitionName,
+      ),
   )
   latest.set(tables, reading)
   return reading

@@ -1,19 +1,21 @@
-/** The callers and upstreams of a service, including those of peers. Each call is judged by the code of `whatif`. */
+/** The callers and upstreams of a service, including those of peers and of other partitions. Each call is judged by the code of `whatif`. */
 import { compareText } from '../../../lib/order.ts'
 import { servicesBehind } from '../../../mesh/explain/edge-gateways.ts'
 import { EntrySet } from '../../../mesh/explain/entry-set.ts'
 import { Outcomes } from '../../../mesh/explain/outcome.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
-import { consumersIn } from '../../../mesh/routing/exported.ts'
+import { consumersIn, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
 import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import type { Neighbour, TopologyView } from '../../../wire/ui-views.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
-import { VisibleGateways } from './gateway-views.ts'
-import { readRegistrations, upstreamsOf } from './registrations.ts'
+import { backendName, VisibleGateways } from './gateway-views.ts'
+import { nameIn, readRegistrations, upstreamsOf } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 
-type Caller = Pick<Neighbour, 'service' | 'peer' | 'gateway' | 'calls'>
+type Caller = Pick<Neighbour, keyof ServiceName | 'gateway' | 'calls'>
+
+const isLocal = ({ peer, partition }: ServiceName) => peer === '' && partition === undefined
 
 /** On each side. */
 const maxNeighbours = 100
@@ -21,9 +23,11 @@ const maxNeighbours = 100
 export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   const { agent, unfiltered, caller, query } = call
   const self = { service: query.get('name'), peer: query.get('peer') }
-  const entries = new EntrySet(reads.read(unfiltered.configEntries()))
+  const entries = new EntrySet(reads.read(unfiltered.configEntries()), unfiltered.partitionName)
   const outcomes = new Outcomes(entries, { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy })
   const judge = (source: ServiceName, destination: ServiceName): Omit<Neighbour, keyof ServiceName> => {
+    if (destination.partition && !reads.read(unfiltered.foreign(destination.partition).exports(destination.service)))
+      return { verdict: 'unreachable', isPerRequest: false, targets: [] }
     const asking = source.service === '*' ? { ...source, service: 'any-other-service' } : source
     const { verdict, targets } = outcomes.of({ source: asking, destination, request: requestFacts('GET', '/', []) })
     const names = targets.map(each => each.target)
@@ -32,7 +36,7 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   }
   const visible = <Name extends ServiceName>(names: Name[]) => {
     const distinct = [...new Map(names.map(each => [nameKey(shown(each)), each])).values()]
-    const sees = ({ service, peer }: ServiceName) => peer !== '' || service === '*' || caller.may('service', 'read', service)
+    const sees = (each: ServiceName) => !isLocal(each) || each.service === '*' || caller.may('service', 'read', each.service)
     return caller
       .only(distinct, sees)
       .sort((a, b) => Number(a.service === '*') - Number(b.service === '*') || compareText(shown(a), shown(b)))
@@ -50,10 +54,10 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     return calls === undefined ? [] : [{ ...gateway, calls }]
   })
   const callers = visible<Caller>([...callersOf(self, call, reads), ...entrances])
-  const exitsOf = ({ service, peer }: ServiceName) => (peer === '' ? gateways.exitsOf(service) : [])
+  const exitsOf = (name: ServiceName) => (isLocal(name) ? gateways.exitsOf(name.service) : [])
   const behind = edges.flatMap(({ entry, services }) => (self.peer === '' && isSameName(entry.name, self.service) ? services : []))
   const sidecars = self.peer === '' ? reads.read(agent.tables.connectInstances(self.service)) : []
-  const upstreams = visible([...sidecars.flatMap(each => upstreamsOf(each.service)), ...behind.map(service => ({ service, peer: '' }))])
+  const upstreams = visible([...sidecars.flatMap(each => upstreamsOf(each.service, unfiltered.partitionName)), ...behind.map(backendName)])
   return {
     callers: callers
       .slice(0, maxNeighbours)
@@ -64,7 +68,7 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   }
 }
 
-/** Registered callers, those that an intention names, and `*` for a peer that imports the service and has no such caller. */
+/** Registered callers, those that an intention names, and `*` for a peer or partition that imports the service and has no such caller. */
 function callersOf(self: ServiceName, { agent: { tables }, unfiltered }: ViewCall, reads: ReadSet): ServiceName[] {
   const registered = reads
     .read(readRegistrations(unfiltered))
@@ -72,18 +76,21 @@ function callersOf(self: ServiceName, { agent: { tables }, unfiltered }: ViewCal
     .map(service => ({ service, peer: '' }))
   if (self.peer !== '') return registered
   const sources = reads.read(tables.configEntry('service-intentions', self.service))?.sources ?? []
-  const named = sources.map(({ name, peer = '' }) => ({ service: name, peer }))
-  const consumers = consumersIn(reads.read(tables.configEntry('exported-services', 'default')), self.service)
-  return [
-    ...named,
-    ...registered,
-    ...consumers.filter(peer => !named.some(each => each.peer === peer)).map(peer => ({ service: '*', peer })),
+  const own = unfiltered.partitionName
+  const named = sources.map(({ name, peer, partition }) => nameIn(own, name, peer, partition))
+  const exported = reads.read(tables.configEntry('exported-services', own))
+  const consumers = [
+    ...consumersIn(exported, self.service).map(peer => nameIn(own, '*', peer)),
+    ...partitionConsumersIn(exported, self.service).map(partition => nameIn(own, '*', '', partition)),
   ]
+  const isNamed = ({ peer, partition }: ServiceName) => named.some(each => each.peer === peer && each.partition === partition)
+  return [...named, ...registered, ...consumers.filter(each => !isNamed(each))]
 }
 
 function isPerRequest(entries: EntrySet, source: ServiceName, destination: ServiceName): boolean {
-  const entry = destination.peer === '' ? entries.get('service-intentions', destination.service) : undefined
-  const named = (name: string) => entry?.sources.find(each => isSameName(each.name, name) && (each.peer ?? '') === source.peer)
+  const entry = isLocal(destination) ? entries.get('service-intentions', destination.service) : undefined
+  const named = (name: string) =>
+    entry?.sources.find(each => isSameName(each.name, name) && (each.peer ?? '') === source.peer && each.partition === source.partition)
   const found = named(source.service) ?? named('*')
   return Boolean(found?.permissions?.length || (found?.action === 'allow' && entry?.jwt?.providers.length))
 }

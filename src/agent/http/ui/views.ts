@@ -7,6 +7,7 @@ import type { Permission } from '../../../mesh/acl/permission.ts'
 import { AclPolicy, AclToken } from '../../../mesh/acl/records.ts'
 import { configEntryName } from '../../../mesh/config/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry, type ConfigEntryKind } from '../../../mesh/config/config-entry.ts'
+import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { listedResources, type Entry, type PolicyJson, type TokenJson, type ViewName, type Views } from '../../../wire/ui-views.ts'
 import { aclModeTopic } from '../../acl/acl-tables.ts'
 import { readChain } from '../../catalog/chains.ts'
@@ -28,12 +29,13 @@ const readsAcl = (): Permission[] => [{ resource: 'acl', access: 'read', always:
 
 export const views: { [Name in ViewName]: View<Views[Name]> } = {
   cluster: {
-    read({ agent: { config, acl }, caller }, reads) {
+    read({ agent: { config, acl }, unfiltered, caller }, reads) {
       reads.read({ value: undefined, index: 1, topics: [aclModeTopic] })
       const { authorizer } = caller
       const readsAll = caller.overlooks || (authorizer.allowsAll('service', 'read') && authorizer.allowsAll('node', 'read'))
       return {
         datacenter: config.datacenter,
+        partition: otherPartition(unfiltered.partitionName, defaultPartition),
         version: config.version,
         aclMode: acl.mode,
         defaultIntention: acl.defaultIntentionPolicy,

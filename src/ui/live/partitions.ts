@@ -1,0 +1,30 @@
+/** The admin partitions that the token may open, and the one that this tab shows. */
+import { api } from './api.ts'
+import { State, token, useValue } from './state.ts'
+import { useView } from './views.ts'
+
+/** Names. Not a view: views are shared by tokens with equal permissions in one partition, and this list depends on those in all others. */
+export const partitions = new State<readonly string[]>([])
+
+export async function loadPartitions(): Promise<void> {
+  const secret = token.value
+  const found = await api<{ Name: string; DeletedAt?: string }[]>('GET', '/v1/partitions', undefined, {
+    token: secret,
+    partition: '',
+  }).catch(() => undefined)
+  if (found && secret === token.value) partitions.set(found.flatMap(({ Name, DeletedAt }) => (DeletedAt ? [] : Name)))
+}
+
+token.listeners.add(() => {
+  partitions.set([])
+  void loadPartitions()
+})
+
+export function useOwnPartition(): string {
+  return useView('cluster').value?.partition ?? 'default'
+}
+
+/** False in a cluster that has only `default`, and for a token that knows of no other. */
+export function useHasPartitions(): boolean {
+  return [useOwnPartition(), ...useValue(partitions)].some(each => each !== 'default')
+}

@@ -1,9 +1,10 @@
 # Alert rules for the jobs of prometheus.yml. Tested by: promtool test rules alerts-check.yml
+# Alerts of another admin partition than default have the label `partition`: route them to its team by that.
 groups:
   - name: isthmus
     rules:
       - alert: IsthmusGatewayDown
-        expr: max by (datacenter) (isthmus_mesh_gateways{peer="", state="up"}) == 0
+        expr: max by (datacenter, partition) (isthmus_mesh_gateways{peer="", state="up"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -11,7 +12,7 @@ groups:
           description: Start one with isthmus gateway.
 
       - alert: IsthmusPeerGatewayDown
-        expr: max by (datacenter, peer) (isthmus_mesh_gateways{peer!="", state="up"}) == 0
+        expr: max by (datacenter, partition, peer) (isthmus_mesh_gateways{peer!="", state="up"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -20,8 +21,8 @@ groups:
 
       - alert: IsthmusReverseSessionsMissing
         expr: |
-          max by (datacenter, peer) (isthmus_proxy_reverse_sessions) == 0
-            and max by (datacenter, peer) (isthmus_peering_outgoing_reverse) == 1
+          max by (datacenter, partition, peer) (isthmus_proxy_reverse_sessions) == 0
+            and max by (datacenter, partition, peer) (isthmus_peering_outgoing_reverse) == 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -30,8 +31,8 @@ groups:
 
       - alert: IsthmusProxiesDown
         expr: |
-          max by (datacenter) (isthmus_mesh_sidecars{state="down"}) > 0
-            or max by (datacenter) (isthmus_mesh_gateways{peer="", state="down"}) > 0
+          max by (datacenter, partition) (isthmus_mesh_sidecars{state="down"}) > 0
+            or max by (datacenter, partition) (isthmus_mesh_gateways{peer="", state="down"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -59,7 +60,7 @@ groups:
       - alert: IsthmusRootExpiring
         expr: |
           min by (datacenter) (isthmus_ca_root_expiry_seconds) < 30 * 86400
-            or min by (datacenter, peer) (isthmus_peering_root_expiry_seconds) < 30 * 86400
+            or min by (datacenter, partition, peer) (isthmus_peering_root_expiry_seconds) < 30 * 86400
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -75,7 +76,7 @@ groups:
           description: Replace its files, or read its log.
 
       - alert: IsthmusIntentionMissing
-        expr: sum by (datacenter, service, caller, peer) (rate(isthmus_proxy_denials_total{reason="denied-by-default"}[1m])) > 0
+        expr: sum by (datacenter, partition, service, caller, caller_partition, peer) (rate(isthmus_proxy_denials_total{reason="denied-by-default"}[1m])) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -83,7 +84,7 @@ groups:
           description: 'isthmus why {{ $labels.caller }}{{ with $labels.peer }}@{{ . }}{{ end }} {{ $labels.service }} says what to write.'
 
       - alert: IsthmusAppSlow
-        expr: histogram_quantile(0.9, sum by (datacenter, service, le) (rate(isthmus_proxy_request_duration_seconds_bucket{door="inbound"}[1m]))) > 0.5
+        expr: histogram_quantile(0.9, sum by (datacenter, partition, service, le) (rate(isthmus_proxy_request_duration_seconds_bucket{door="inbound"}[1m]))) > 0.5
         for: 30s
         labels: { severity: warning }
         annotations:
@@ -92,8 +93,8 @@ groups:
 
       - alert: IsthmusCallsFailing
         expr: |
-          sum by (datacenter, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound", class=~"5xx|none"}[1m]))
-            / sum by (datacenter, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound"}[1m])) > 0.05
+          sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound", class=~"5xx|none"}[1m]))
+            / sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound"}[1m])) > 0.05
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -103,7 +104,7 @@ groups:
       - alert: IsthmusCallsUnreachable
         expr: |
           # TCP, too. The upstream is empty where a sidecar cannot reach its own app.
-          sum by (datacenter, service, upstream, reason) (rate(isthmus_proxy_failures_total{reason=~".*unreachable.*|no-.*|certificate-.*|wrong-.*"}[1m])) > 0
+          sum by (datacenter, partition, service, upstream, reason) (rate(isthmus_proxy_failures_total{reason=~".*unreachable.*|no-.*|certificate-.*|wrong-.*"}[1m])) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -112,8 +113,8 @@ groups:
 
       - alert: IsthmusUpstreamClosed
         expr: |
-          max by (datacenter, peer) (isthmus_mesh_closed_upstreams) > 0
-            or max by (datacenter, service) (isthmus_proxy_unbound_upstreams) > 0
+          max by (datacenter, partition, peer) (isthmus_mesh_closed_upstreams) > 0
+            or max by (datacenter, partition, service) (isthmus_proxy_unbound_upstreams) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -123,7 +124,7 @@ groups:
       - alert: IsthmusPeerSilent
         expr: |
           # Two heartbeats are missing, or the peering is FAILING.
-          max by (datacenter, peer) (isthmus_peering_age_seconds > 35 or isthmus_peering_state == 4)
+          max by (datacenter, partition, peer) (isthmus_peering_age_seconds > 35 or isthmus_peering_state == 4)
         for: 20s
         labels: { severity: critical }
         annotations:
@@ -131,7 +132,7 @@ groups:
           description: isthmus peering read says why.
 
       - alert: IsthmusPeerFrozen
-        expr: max by (datacenter, peer) (isthmus_peering_freshness_state) == 2
+        expr: max by (datacenter, partition, peer) (isthmus_peering_freshness_state) == 2
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -196,8 +197,8 @@ groups:
 
       - alert: IsthmusProxiesNotScraped
         expr: |
-          max by (datacenter) (isthmus_mesh_sidecars{state="up"}) > 0
-            unless count by (datacenter) (up{job="isthmus-proxy"})
+          max by (datacenter, partition) (isthmus_mesh_sidecars{state="up"}) > 0
+            unless count by (datacenter, partition) (up{job="isthmus-proxy"})
         for: 2m
         labels: { severity: warning }
         annotations:

@@ -1,0 +1,5 @@
+service {
+  name = "api"
+  port = 9001
+  connect { sidecar_service {} }
+}

@@ -1,0 +1,5 @@
+service {
+  name = "api"
+  port = 9002
+  connect { sidecar_service {} }
+}

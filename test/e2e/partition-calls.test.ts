@@ -11,7 +11,7 @@ const { a, b } = scene
 const run = against(scene.agent.url)
 const cli = (token: string, line: string) => run([...line.split(' '), '--token', token])
 
-const [direct, local, remote, own, redirected, routed, edge] = (await freePorts(7)) as number[] as [number, ...number[]]
+const [direct, local, remote, own, redirected, routed, edge] = (await freePorts(7)) as [number, ...number[]]
 const ways = [direct, local!, remote!, redirected!, routed!, edge!]
 const get = async (port: number, path = '/') => {
   const { status, text } = await call(port, path, { timeoutMs: 2000, headers: { Host: 'shop.example' } })

@@ -12,7 +12,7 @@ export const rootToken = '0b1d3a52-7c44-4e0e-9f57-6f0c1f3f8a11'
 export type TeamScene = Awaited<ReturnType<typeof teamScene>>
 
 export async function teamScene() {
-  const agent = await agentWithHttp({ acl: { tokens: { initialManagement: rootToken } } as never })
+  const agent = await agentWithHttp({ acl: { tokens: { initialManagement: rootToken } } })
   const closers: (() => unknown)[] = []
   const ask = (token: string, method: string, path: string, body?: unknown) =>
     call(agent.server.port, path, { method, body, headers: { 'X-Consul-Token': token } })

@@ -88,7 +88,7 @@ function withoutOthers(whole: DiscoveryChain): DiscoveryChain {
   const { serviceMeta: _, ...chain } = whole
   const targets = Object.fromEntries(Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain)))
   const nodes: Record<string, ChainNode> = {}
-  const leaves = (key: string) => chain.nodes[key]!.resolver !== undefined && !Object.hasOwn(targets, chain.nodes[key]!.resolver!.target)
+  const leaves = (key: string) => chain.nodes[key]!.resolver !== undefined && !Object.hasOwn(targets, chain.nodes[key]!.resolver.target)
   for (const [key, node] of Object.entries(chain.nodes)) {
     const { routes, splits, resolver } = node
     if (leaves(key)) nodes[elsewhere.key] = elsewhere.node

@@ -239,6 +239,7 @@ export const differences: ReadonlyMap<string, Difference> = new Map([
   ...because('metrics are our own', 'agent', 'metrics', 'body.Counters body.Gauges body.Samples'),
   ...because('metrics are our own', 'agent', 'metrics-prometheus', 'headers.content-type body'),
   ...because(tells, 'agent', 'self', ofSelf),
+  ...because(partitions, 'config', '58-resolver-partition', answer),
   ...because(partitions, 'general', 'partition-header-ce', 'body'),
   ...because(partitions, 'general', 'partition-query-ce', `${answer} ${ofRead} headers.x-consul-effective-consistency`),
   ...because(partitions, 'peering', '08-token-partition', 'status body'),

@@ -133,7 +133,7 @@ function isOfOwnNode({ path }: Route): boolean {
 
 function notHere(partition: string, { config }: AgentParts): MeshError {
   return badRequest(
-    `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or with a sidecar that has no agent (--node)`,
+    `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or on a node of their own: give sidecar, gateway or run this server as --http-addr`,
   )
 }
 

@@ -2,6 +2,10 @@
 
 const steps: readonly [error: RegExp, next: string][] = [
   [/\(No cluster leader\)$/, 'no server leads the cluster, as when etcd does not answer; the log of a server says why'],
+  [
+    /^Error creating session: .*Missing node registration/,
+    "a session belongs to the node of the agent, which is not in this partition's catalog; ask a client agent of the partition",
+  ],
   [/^Error creating intention .* more than once/, 'this intention exists; add --replace to change it'],
   [
     /incompatible with L7 intentions permissions|does not permit advanced routing/,

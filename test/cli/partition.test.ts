@@ -71,6 +71,7 @@ t.test('a team exports and lists its services with nothing but its token', async
   ])
   t.match(await printed(a, 'catalog nodes'), /^Node +ID +Address +Partition +DC\nn1 +127\.0\.0\.2 +team-a +dc1\n$/)
   t.match(await printed(root, 'operator usage instances -billable'), /^Billable Service Instances Total: 1\n/)
+  t.match(await run(a, 'lock l true'), { code: 1, stderr: /\nnext: .* ask a client agent of the partition\n$/ })
   const { node } = JSON.parse(await printed(a, 'connect envoy -bootstrap -node-name n1 -proxy-id api-proxy -grpc-addr 127.0.0.1:1'))
   t.equal(node.metadata.partition, 'team-a')
 })

@@ -53,7 +53,7 @@ const shown = ['Node', 'Service', 'Check', 'Checks', 'Services', 'KV', 'Results'
 export function withPartition(value: unknown, partition: string): unknown {
   if (Array.isArray(value)) return value.map(each => withPartition(each, partition))
   if (!isObject(value) || 'SourceName' in value) return value
-  const copy = typeof value['CreateIndex'] === 'number' ? { ...value, Partition: partition } : { ...value }
+  const copy = typeof value['CreateIndex'] === 'number' ? { ...value, Partition: value['Partition'] ?? partition } : { ...value }
   for (const name of shown) {
     const member = value[name]
     if (typeof member !== 'object' || member === null) continue

@@ -6,6 +6,7 @@ import { isSameName } from '../service-name.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../config/config-entry.ts'
 import type { Authorizer } from './authorizer.ts'
 import { isGranted, type Permission } from './permission.ts'
+import { defaultPartition, otherPartition } from '../partition-name.ts'
 
 /** Nothing for settings that every proxy needs. */
 export function readPermissions(kind: ConfigEntryKind, name: string): Permission[] {
@@ -40,7 +41,7 @@ export function mayReadEntry(authorizer: Authorizer, kind: ConfigEntryKind, name
 }
 
 /** To delete an entry needs what writing it without any content needs. */
-export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; name: string }): Permission[] {
+export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; name: string }, partition = defaultPartition): Permission[] {
   const { kind } = entry
   const name = 'name' in entry ? entry.name : ''
   switch (kind) {
@@ -51,7 +52,7 @@ export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; n
     case 'service-resolver':
     case 'service-router':
     case 'service-splitter': {
-      const related = new Set(relatedServices(entry as ConfigEntry).filter(each => !isSameName(each, name)))
+      const related = new Set(relatedServices(entry as ConfigEntry, partition).filter(each => !isSameName(each, name)))
       return [
         { resource: 'service', access: 'write', name },
         ...[...related].map((each): Permission => ({ resource: 'service', access: 'read', name: each })),
@@ -63,9 +64,9 @@ export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; n
 }
 
 /** Services of this cluster that a chain's entry leads to; those of peers are not known by our names. */
-function relatedServices(entry: ConfigEntry): string[] {
-  const named = (targets: readonly ({ service?: string; peer?: string } | undefined)[]) =>
-    targets.flatMap(target => (target === undefined || target.peer ? [] : target.service || []))
+function relatedServices(entry: ConfigEntry, own: string): string[] {
+  const named = (targets: readonly ({ service?: string; peer?: string; partition?: string } | undefined)[]) =>
+    targets.flatMap(target => (target === undefined || target.peer || otherPartition(target.partition, own) ? [] : target.service || []))
   switch (entry.kind) {
     case 'service-router':
       return named((entry.routes ?? []).map(each => each.destination))

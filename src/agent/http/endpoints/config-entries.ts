@@ -44,7 +44,7 @@ async function write(call: Call): Promise<Reply> {
   const decoded = parseConfigEntry(parsed.value)
   if (!decoded.ok)
     throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
-  call.caller.demandAll(writePermissions(decoded.value))
+  call.caller.demandAll(writePermissions(decoded.value, call.partition))
   const entry = decoded.value
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
   const notes = [

@@ -31,7 +31,7 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
   const count = change.write.length + change.delete.length
   if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
-  caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, call.partition)))
+  caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
   const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
   const after = before.changed(write, remove)
   const registrations = readRegistrations(unfiltered).value

@@ -17,5 +17,6 @@ export function decisionCode({ allow, audited, malformed, unproven, expired, rea
 /** The service that was authorized; its name is empty if there is none. `xfcc`: only if a gateway of this cluster sent it. */
 export function callerOf(authorizer: Authorizer, uri: string, xfcc: string | undefined): ServiceName {
   const principal = authorizer.identify((xfcc === undefined ? undefined : forwardedUri(xfcc)) ?? uri)
-  return { service: principal?.identity.kind === 'service' ? principal.identity.service : '', peer: principal?.peer ?? '' }
+  const service = principal?.identity.kind === 'service' ? principal.identity.service : ''
+  return { service, peer: principal?.peer ?? '', ...(principal?.partition && { partition: principal.partition }) }
 }

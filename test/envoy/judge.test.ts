@@ -2,6 +2,7 @@
 import t from 'tap'
 import { encoded, surroundings } from '../../src/agent/xds/envoy-plan.ts'
 import { translate } from '../../src/mesh/envoy/translate.ts'
+import { names } from '../../src/mesh/snapshot.ts'
 import { Maker, tlsPeers, written, xfccNaming, type Question } from '../interop/judge-cases.ts'
 import { EnvoyJudge, hostOf, Identities, OwnJudge } from '../interop/judges.ts'
 import { envoyBin, skip } from './envoy.ts'
@@ -91,6 +92,36 @@ t.test('a real Envoy decides as our sidecar does', { skip }, async t => {
   for (const status of [200, 403])
     t.ok(answers.filter(({ theirs }) => theirs === status).length > size.cases / 10, `${status} in more than a tenth`)
 })
+
+for (const [partition, other] of [
+  [undefined, 'team'],
+  ['team', 'default'],
+  ['team', 'third'],
+] as const) {
+  t.test(`so it does in the partition ${partition ?? 'default'}, with an export to ${other}`, { skip }, async t => {
+    const identities = await Identities.make()
+    t.teardown(() => identities.mint.remove())
+    const maker = new Maker(seed)
+    const sets = Array.from({ length: size.sets / 2 }, () => maker.entries().map(written))
+    for (const source of sets.flat().flatMap(({ sources }) => sources))
+      if (source.peer === 'west') source.peer = names.partitionSource(other)
+    const own = new OwnJudge(identities, sets, { partition, inboundPartitions: [other] })
+    const envoy = await EnvoyJudge.start(envoyBin!, identities, filtersOf(own, sets.length))
+    t.teardown(() => envoy.stop())
+    const inTeam: Partial<Record<Question['tls'], Question['tls']>> = { web: 'teamWeb', admin: 'teamAdmin', gateway: 'teamGateway' }
+    const questions = Array.from({ length: size.cases / 5 }, (_, i) => maker.question(i % sets.length)).flatMap(each => [
+      each,
+      { ...each, tls: inTeam[each.tls] ?? each.tls },
+    ])
+    const answers = await Promise.all(questions.map(async each => ({ ...each, ours: own.ask(each).status, theirs: await envoy.ask(each) })))
+    t.same(answers.filter(({ ours, theirs }) => (ours === 200) !== (theirs === 200)).slice(0, 3), [])
+    const allowed = new Set(answers.filter(({ theirs }) => theirs === 200).map(({ tls }) => tls))
+    t.same(
+      (['web', 'teamWeb', 'gateway', 'teamGateway'] as const).map(each => allowed.has(each)),
+      [other !== 'third', true, partition === undefined, partition === 'team'],
+    )
+  })
+}
 
 t.test("the CA of a peer cannot add a name of this cluster to a caller's certificate", { skip }, async t => {
   const identities = await Identities.make()

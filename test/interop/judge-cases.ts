@@ -27,6 +27,9 @@ export const tlsPeers = {
   gateway: gatewayUri,
   eastWeb: service(peers.east.trustDomain, 'web'),
   eastGateway: `spiffe://${peers.east.trustDomain}/gateway/mesh/dc/dc1`,
+  teamWeb: service(ownDomain, 'web', '/ap/team'),
+  teamAdmin: service(ownDomain, 'admin', '/ap/team'),
+  teamGateway: `spiffe://${ownDomain}/ap/team/gateway/mesh/dc/dc1`,
   westWeb: service(peers.west.trustDomain, 'web', '/ap/team'),
 } as const
 export type TlsPeer = keyof typeof tlsPeers

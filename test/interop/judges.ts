@@ -9,7 +9,7 @@ import { connect, type TLSSocket } from 'node:tls'
 import type { Decision } from '../../src/mesh/authorize.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
 import { compile, resourceKey, type SidecarPlan } from '../../src/mesh/plan.ts'
-import { names, type Resource, type ResourceKind, type ResourceValue } from '../../src/mesh/snapshot.ts'
+import { names, type Resource, type ResourceKind, type ResourceValue, type Self } from '../../src/mesh/snapshot.ts'
 import { parseSpiffeId, partitionOfId, realmOf, serviceId, trustDomainOf } from '../../src/mesh/spiffe.ts'
 import { bindSidecar, type SidecarBinding } from '../../src/proxy/control/binding.ts'
 import { RequestHead } from '../../src/proxy/http1/head.ts'
@@ -251,9 +251,11 @@ export interface Judged {
 /** Our sidecar. */
 export class OwnJudge {
   readonly #identities: Identities
+  readonly #self: Partial<Self>
   readonly #bindings: Record<Action, SidecarBinding>[]
 
-  constructor(identities: Identities, sets: readonly ServiceIntentions[][]) {
+  constructor(identities: Identities, sets: readonly ServiceIntentions[][], self: Partial<Self> = {}) {
+    this.#self = self
     this.#identities = identities
     this.#bindings = sets.map(entries => ({ allow: this.#binding(entries, 'allow'), deny: this.#binding(entries, 'deny') }))
   }
@@ -304,7 +306,13 @@ export class OwnJudge {
     add(
       'self',
       'api',
-      sidecarSelf('west', 'api', 'http', 1, { trustDomain: ownDomain, spiffeId, defaultAction, inboundPeers: Object.keys(peers) }),
+      sidecarSelf('west', 'api', 'http', 1, {
+        trustDomain: ownDomain,
+        spiffeId,
+        defaultAction,
+        inboundPeers: Object.keys(peers),
+        ...this.#self,
+      }),
     )
     add('roots', names.localRoots, { trustDomain: ownDomain, peer: '', exportedPartition: '', pems: [roots.own.certPem] })
     for (const [peer, side] of Object.entries(peers))

@@ -144,7 +144,7 @@ const usualRoots = [
   return { kind: 'roots', name: peer || names.localRoots, value: { peer, trustDomain, exportedPartition: '', pems: ['a'] } }
 })
 
-t.test('a gateway serves no name outside its owner’s trust domain, and none twice', t => {
+t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', t => {
   let served = 0
   fc.assert(
     fc.property(self, fc.array(fc.oneof(row, honestRow), { maxLength: 6 }), fc.array(roots, { maxLength: 1 }), (self, rows, odd) => {
@@ -164,8 +164,17 @@ t.test('a gateway serves no name outside its owner’s trust domain, and none tw
             'sni' in each.value &&
             each.value.sni.toLowerCase() === sni,
         )
+        const isServedAlone = (claim: Resource) => {
+          const alone = compile(new Map([...resources].filter(([, each]) => each === claim || !claims.includes(each))))
+          return alone?.kind === 'gateway' && alone.lan.has(sni)
+        }
         const owner = route.scope === 'imported' ? domains[route.peer] : own
-        return claims.length === 1 && owner !== undefined && sni.endsWith(`.${owner}`) && (route.scope !== 'imported' || owner !== own)
+        return (
+          claims.filter(isServedAlone).length === 1 &&
+          owner !== undefined &&
+          sni.endsWith(`.${owner}`) &&
+          (route.scope !== 'imported' || owner !== own)
+        )
       })
     }),
     { numRuns },

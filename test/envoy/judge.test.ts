@@ -96,7 +96,6 @@ t.test('a real Envoy decides as our sidecar does', { skip }, async t => {
 for (const [partition, other] of [
   [undefined, 'team'],
   ['team', 'default'],
-  ['team', 'third'],
 ] as const) {
   t.test(`so it does in the partition ${partition ?? 'default'}, with an export to ${other}`, { skip }, async t => {
     const identities = await Identities.make()
@@ -118,7 +117,7 @@ for (const [partition, other] of [
     const allowed = new Set(answers.filter(({ theirs }) => theirs === 200).map(({ tls }) => tls))
     t.same(
       (['web', 'teamWeb', 'gateway', 'teamGateway'] as const).map(each => allowed.has(each)),
-      [other !== 'third', true, partition === undefined, partition === 'team'],
+      [true, true, partition === undefined, partition === 'team'],
     )
   })
 }

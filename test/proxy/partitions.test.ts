@@ -6,7 +6,7 @@ import { names, type Self } from '../../src/mesh/snapshot.ts'
 import { internalSni } from '../../src/mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../src/mesh/spiffe.ts'
 import { startGateway } from '../../src/proxy/mesh-gateway.ts'
-import { startSidecar } from '../../src/proxy/sidecar.ts'
+import { startSidecar, type RunningSidecar } from '../../src/proxy/sidecar.ts'
 import type { Minted } from '../support/mint.ts'
 import {
   apiSni,
@@ -44,7 +44,7 @@ async function startIn(t: Test, scene: Scene, self: Self, more: Parameters<Scene
   const proxy = await (self.kind === 'sidecar' ? startSidecar(options) : startGateway(options))
   t.teardown(() => proxy.close())
   await proxy.ready()
-  return proxy
+  return proxy as RunningSidecar
 }
 
 const sidecarIn = (partition: string, service: string, appPort: number, more: Partial<Self> = {}) =>

@@ -43,9 +43,8 @@ export interface Mesh {
   /** The same for node:http, and for axios, got and ws. */
   readonly httpAgent: HttpAgent
   /**
-   * The arguments for a client of grpc-js, to be used with insecure credentials. `upstream` is `api`, `api@west`, or a mesh name such as
-   * `api.virtual.team-b.ap.consul`. grpc-js takes no sockets from
-   * its user, so this changes `socket.connect` for the one address in `target`.
+   * The arguments for a client of grpc-js, to be used with insecure credentials. `upstream` is `api`, `api@west` or `team-b/default/api`.
+   * grpc-js takes no sockets from its user, so this changes `socket.connect` for the one address in `target`.
    */
   grpc(upstream: string): { target: string; options: Record<string, string | number> }
   /** Who is calling. Undefined if the request has not come through the mesh, whatever its headers say. */
@@ -159,8 +158,9 @@ export const mesh: Mesh = {
     return (httpAgent ??= new MeshHttpAgent({ keepAlive: true }))
   },
   grpc(upstream) {
-    const [service = '', peer = '', ...rest] = upstream.split('@')
-    const host = parseMeshName(upstream) ? upstream : hostOf({ service, peer })
+    const [, partition, name = upstream] = /^([^/@]+)\/default\/([^/@]+)$/.exec(upstream) ?? []
+    const [service = '', peer = '', ...rest] = name.split('@')
+    const host = hostOf({ service, peer, partition })
     if (rest.length > 0 || parseMeshName(host) === undefined)
       throw new MeshError('bad-request', `${JSON.stringify(upstream)} is no upstream: write SERVICE or SERVICE@PEER`)
     return { target: `ipv4:${running().addressFor(host)}:80`, options: { 'grpc.default_authority': host, 'grpc.enable_http_proxy': 0 } }

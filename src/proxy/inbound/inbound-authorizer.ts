@@ -5,7 +5,8 @@
  * forbids that, and the headers by which apps join their logs.
  */
 import { randomUUID } from 'node:crypto'
-import { forwardedUri, isOwnGateway, toldOf, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
+import { forwardedUri, isOwnGateway, toldOf, type Authorizer, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
+import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../metrics.ts'
@@ -60,6 +61,12 @@ function refusalOf(decision: Decision): Refused {
 /** The decision about a caller that no intention could name. */
 export const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 export const expiredCaller: Decision = { ...unknownCaller, expired: true }
+
+/** The service that was authorized; its name is empty if there is none. `xfcc`: only if a gateway of the own partition sent it. */
+export function callerOf(authorizer: Authorizer, uri: string, xfcc: string | undefined): ServiceName {
+  const { identity, peer = '', partition } = authorizer.identify((xfcc === undefined ? undefined : forwardedUri(xfcc)) ?? uri) ?? {}
+  return identity?.kind === 'service' ? { service: identity.service, peer, partition } : { service: '', peer }
+}
 
 /** Replaces a header of that name from the caller. `mesh.caller` reads it only where X-Forwarded-Client-Cert is missing. */
 function nameCaller(head: EditableRequestHead, by: string, uri: string | undefined): void {

@@ -1,14 +1,14 @@
 /** Describes a record in the words of `why`. Requests that went the same way get the same object, so that their text is made once. */
 import { hostPort } from '../../lib/address.ts'
 import type { Decision } from '../../mesh/authorize.ts'
-import { callerOf, decisionCode } from '../../mesh/explain/decision-facts.ts'
+import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import { shown } from '../../mesh/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan.ts'
 import type { CallFacts, Reason } from '../../mesh/records/request-facts.ts'
 import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
 import { names } from '../../mesh/snapshot.ts'
 import { noWebSockets } from '../http1/request-handler.ts'
-import { denied, denyHeader } from '../inbound/inbound-authorizer.ts'
+import { callerOf, denied, denyHeader } from '../inbound/inbound-authorizer.ts'
 import type { Cause, RequestRecord } from './request-record.ts'
 
 /** Descriptions that are kept, and how many of them for one endpoint and kind of connection. */

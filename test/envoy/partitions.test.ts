@@ -15,7 +15,7 @@ t.setTimeout(600_000)
 t.test('calls from the partition b to the partition a', { skip }, async t => {
   const { cluster, grpcPort } = await startHost(t, 'dc1')
   const url = `http://127.0.0.1:${cluster.ports.http}`
-  const ports = await freePorts(12)
+  const ports = await freePorts(14)
   const port = () => ports.pop()!
   const put = (partition: string, path: string, body: object) => cluster.api('PUT', `/v1/${path}?partition=${partition}`, body)
   const register = (partition: string, Service: string, more: object) =>
@@ -24,8 +24,28 @@ t.test('calls from the partition b to the partition a', { skip }, async t => {
     register(partition, `${name}-proxy`, { Kind: 'connect-proxy', Proxy: { DestinationServiceName: name, LocalServicePort: 9, ...Proxy } })
   const runEnvoy = async (partition: string, id: string) => {
     const admin = port()
-    const flags = ['--http-addr', url, '--partition', partition, '--node-name', 'host', '--proxy-id', id, '--admin-bind', `127.0.0.1:${admin}`]
-    const own = ['--grpc-addr', `127.0.0.1:${grpcPort}`, '--envoy-binary', envoyBin!, '--ignore-envoy-compatibility', '--', '--concurrency', '1']
+    const flags = [
+      '--http-addr',
+      url,
+      '--partition',
+      partition,
+      '--node-name',
+      'host',
+      '--proxy-id',
+      id,
+      '--admin-bind',
+      `127.0.0.1:${admin}`,
+    ]
+    const own = [
+      '--grpc-addr',
+      `127.0.0.1:${grpcPort}`,
+      '--envoy-binary',
+      envoyBin!,
+      '--ignore-envoy-compatibility',
+      '--',
+      '--concurrency',
+      '1',
+    ]
     const running = start(process.execPath, [cliPath, 'connect', 'envoy', ...flags, ...own])
     t.teardown(() => running.stop())
     await until(`the Envoy ${id} is ready`, async () => (await call(admin, '/ready')).status === 200).catch((error: Error) => {
@@ -33,7 +53,9 @@ t.test('calls from the partition b to the partition a', { skip }, async t => {
     })
     return admin
   }
-  const app = createServer(({ headers }, response) => response.end(/consul(\/[^;,]*)$/.exec(String(headers['x-forwarded-client-cert']))?.[1]))
+  const app = createServer(({ headers }, response) =>
+    response.end(/consul(\/[^;,]*)$/.exec(String(headers['x-forwarded-client-cert']))?.[1]),
+  )
   await once(app.listen(0, '127.0.0.1').unref(), 'listening')
   for (const Name of ['a', 'b']) {
     await cluster.api('PUT', '/v1/partition', { Name })
@@ -48,6 +70,7 @@ t.test('calls from the partition b to the partition a', { skip }, async t => {
   const toApi = { DestinationName: 'api', DestinationPartition: 'a' }
   await addSidecar('a', 'api', { LocalServicePort: (app.address() as AddressInfo).port })
   await addSidecar('b', 'web', { Upstreams: [{ ...toApi, LocalBindPort: ofWeb }] })
+  await register('b', 'shop', {})
   await addSidecar('b', 'shop', { Upstreams: [{ ...toApi, LocalBindPort: ofShop, MeshGateway: { Mode: 'local' } }] })
   const shop = await startSidecar({ proxyId: 'shop-proxy', agent: { url, node: 'host', partition: 'b' }, logger: silentLogger() })
   t.teardown(() => shop.close())
@@ -61,7 +84,8 @@ t.test('calls from the partition b to the partition a', { skip }, async t => {
 
   t.equal((await answer(ofWeb, 200)).text, '/ap/b/ns/default/dc/dc1/svc/web')
   t.equal((await answer(ofShop, 200)).text, '/ap/b/ns/default/dc/dc1/svc/shop')
-  for (const admin of gateways) t.match((await call(admin, '/stats')).text, /^cluster\.api\.default\.a\.dc1\.internal-v1\..*upstream_cx_total: [1-9]/m)
+  for (const admin of gateways)
+    t.match((await call(admin, '/stats')).text, /^cluster\.api\.default\.a\.dc1\.internal-v1\..*upstream_cx_total: [1-9]/m)
   const { text: metrics } = await call(web, '/stats/prometheus')
   t.match(
     metrics,
@@ -75,7 +99,10 @@ t.test('calls from the partition b to the partition a', { skip }, async t => {
   await shop.close()
   const service = apps.write('job.json', JSON.stringify({ service: { name: 'job', port: 9, connect } }))
   const program = `for (const form of ['virtual', 'service']) console.log(await (await fetch('http://api.' + form + '.a.ap.dc1.dc.consul/')).text())`
-  const lines = await apps.output(program, { service, env: { CONSUL_PARTITION: 'b', ISTHMUS_NODE: 'job--1', ISTHMUS_ADDRESS: '127.0.0.1' } })
+  const lines = await apps.output(program, {
+    service,
+    env: { CONSUL_PARTITION: 'b', ISTHMUS_NODE: 'job--1', ISTHMUS_ADDRESS: '127.0.0.1' },
+  })
   t.same(lines, Array(2).fill('/ap/b/ns/default/dc/dc1/svc/job'))
 
   await allow('shop')

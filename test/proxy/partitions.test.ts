@@ -1,7 +1,10 @@
 // Proxies in admin partitions, over real sockets: calls between partitions, and what a certificate of another partition can do.
+import { existsSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { connect } from 'node:tls'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../src/lib/log.ts'
+import { AccessLogs } from '../../src/mesh/proxy-settings.ts'
 import { names, type Self } from '../../src/mesh/snapshot.ts'
 import { internalSni } from '../../src/mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../src/mesh/spiffe.ts'
@@ -128,18 +131,30 @@ t.test('partitions of one cluster', async t => {
     ])
     const listen = { address: '127.0.0.1', port: 0 }
     const upstream = { ...route, partition: 'a', throughGateways: true, protocol: 'http', listen, connectTimeoutMs: 2000 }
-    const web = await startIn(t, scene, sidecarIn('b', 'web', 1), [
+    const path = join(scene.mint.dir, 'access.log')
+    const accessLogs = AccessLogs.parse({ enabled: true, type: 'file', path })
+    const web = await startIn(t, scene, sidecarIn('b', 'web', 1, { accessLogs }), [
       ['intentions', 'web', { sources: [] }],
       ['upstream', name, { ...upstream, spiffeIds: [self.spiffeId] }],
       ['endpoints', 'next', { endpoints: [endpointAt(near.port('lan')!)] }],
     ])
     t.equal((await call(web.port(name)!, '/')).status, 200)
     t.match(apiApp.seen.at(-1)!.headers['x-forwarded-client-cert'], new RegExp(`^[^,]*;URI=${inWest('web', 'b')}$`))
+    await until(() => existsSync(path) && readFileSync(path, 'utf8').endsWith('\n'))
+    t.has(JSON.parse(readFileSync(path, 'utf8')), { partition: 'b', caller: 'web', destination: 'a/default/api' })
     const open = () => metricOf(api, 'isthmus_proxy_mux_sessions')
     t.ok((await open()) > 0)
     scene.west.tell(self.proxyId, [['self', self.proxyId, { ...self, inboundPartitions: undefined }]])
     await until(async () => (await open()) === 0)
     t.equal((await call(web.port(name)!, '/')).status, 503)
+  })
+
+  await t.test('a proxy keeps its plan if its agent comes back with it in another partition', async t => {
+    await scene.west.stop()
+    scene.west.tell(self.proxyId, [['self', self.proxyId, { ...self, partition: 'b', spiffeId: inWest('api', 'b') }]])
+    await scene.west.start(Number(new URL(scene.west.url).port))
+    await until(() => JSON.stringify(api.status.plan()).includes('in another partition, b'))
+    t.equal(await as(inWest('other', 'a')), '200')
   })
 })
 

@@ -131,6 +131,7 @@ t.test('partitions of one cluster', async t => {
     ])
     const listen = { address: '127.0.0.1', port: 0 }
     const upstream = { ...route, partition: 'a', throughGateways: true, protocol: 'http', listen, connectTimeoutMs: 2000 }
+    process.env['ISTHMUS_ACCESS_LOG_DIRS'] = scene.mint.dir
     const path = join(scene.mint.dir, 'access.log')
     const accessLogs = AccessLogs.parse({ enabled: true, type: 'file', path })
     const web = await startIn(t, scene, sidecarIn('b', 'web', 1, { accessLogs }), [

@@ -4,7 +4,7 @@
  * offers h2, older clients nothing). No client certificate is requested.
  */
 import { createServer as createTcpServer } from 'node:net'
-import { createSecureContext, type TlsOptions } from 'node:tls'
+import { createSecureContext, type SecureContext, type TlsOptions } from 'node:tls'
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -49,10 +49,12 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     ca: [],
   })
   let ofPeers = contextOf(first)
+  /** Made from `ofPeers` by the first handshake that needs it. */
+  let peerContext: SecureContext | undefined
   let ofEnvoys: EnvoyCertificates | undefined
   // A peer asks for the name in its token, and an Envoy for none.
   const SNICallback: TlsOptions['SNICallback'] = (name, done) =>
-    done(null, ofEnvoys && isPeeringServerName(name) ? createSecureContext(ofPeers) : undefined)
+    done(null, ofEnvoys && isPeeringServerName(name) ? (peerContext ??= createSecureContext(ofPeers)) : undefined)
   const tls = grpc.withTls({ ...ofPeers, SNICallback })
   const renew = () => tls.setSecureContext({ ca: [], ...(ofEnvoys?.context() ?? ofPeers) })
   tls.on('tlsClientError', error => logger.debug({ error: messageOf(error) }, 'grpc handshake failed'))
@@ -61,6 +63,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     issue: () => ca.issueServerCertificate(),
     use(next) {
       ofPeers = contextOf(next)
+      peerContext = undefined
       renew()
     },
     server: 'gRPC',

@@ -9,6 +9,7 @@ import { peeringServerName } from '../../../src/mesh/sni.ts'
 import { serverId } from '../../../src/mesh/spiffe.ts'
 import { ExportedService } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
+import { eventually } from '../../support/until.ts'
 import { Cluster, until } from '../peering/cluster.ts'
 import { Caller, handshake } from './client.ts'
 
@@ -102,6 +103,17 @@ void t.test('a new certificate serves the next handshake and leaves the streams 
   t.not(after.fingerprint, before.fingerprint, 'a dialer that holds only the old root still gets in')
   t.equal(stream.over, false)
   t.equal(cluster.state('p'), 'ACTIVE')
+})
+
+void t.test('peers get a new certificate, too, where Envoys have one of their own', async t => {
+  const { cluster, serverName, roots } = await scene(t)
+  const { certPem: cert, privateKeyPem: key } = await cluster.ca.issueServerCertificate()
+  cluster.grpcServer!.serveEnvoys(() => {}, { context: () => ({ cert, key }), onChange: () => {} })
+  const ca = roots()
+  const look = async () => (await handshake(cluster.grpcServer!.port, { servername: serverName, ca })).fingerprint
+  const before = await look()
+  await cluster.ca.rotate()
+  await t.resolves(eventually(async () => (await look()) !== before))
 })
 
 void t.test('bytes that are no gRPC do no harm', async t => {

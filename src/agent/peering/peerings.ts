@@ -297,7 +297,8 @@ export class Peerings {
     checkEstablishRequest(request, this.#options.enabled)
     const name = request.peerName
     const ownServerName = peeringServerName(this.#options.datacenter, this.#options.ca.trustDomain)
-    const token = readToken(request.peeringToken, { ownServerName, allowPlaintext: this.#options.allowPlaintext })
+    const { tables, allowPlaintext } = this.#options
+    const token = readToken(request.peeringToken, { ownServerName, partition: tables.partitionName, allowPlaintext })
     checkWritable(this.#options.tables.peering(name).value)
     await this.#locks.run(name, () => this.#establish(name, token, request.meta))
   }

@@ -6,6 +6,7 @@ import { isLoopbackHost, splitHostPort } from '../../lib/address.ts'
 import { pause } from '../../lib/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { partitionOf } from '../../mesh/partition-name.ts'
 import { decodeToken, type PeeringToken } from '../../mesh/peering-token.ts'
 import { grpcCodes } from '../../wire/peer-stream.ts'
 import { readRootCertificate } from './root-certificates.ts'
@@ -15,13 +16,14 @@ import type { PeerTransport, Target } from './transport.ts'
 /** Total time for all attempts, as in Consul. */
 const windowMs = 3000
 
-export function readToken(text: string, own: { ownServerName: string; allowPlaintext: boolean }): PeeringToken {
+export function readToken(text: string, own: { ownServerName: string; partition: string; allowPlaintext: boolean }): PeeringToken {
   const decoded = decodeToken(text)
   if (!decoded.ok) throw invalid(decoded.message)
   const { token } = decoded
   if (token.serverName === own.ownServerName) {
+    const nextStep = partitionOf(token.remote.partition) === own.partition ? '' : exportInstead(own.partition)
     throw invalid(
-      `cannot create a peering within the same cluster "${token.serverName}". Refer to the \`exported-services\` documentation if you want to export between partitions without peering`,
+      `cannot create a peering within the same cluster "${token.serverName}". Refer to the \`exported-services\` documentation if you want to export between partitions without peering${nextStep}`,
     )
   }
   if (token.ca.length === 0 && !own.allowPlaintext) {
@@ -32,6 +34,10 @@ export function readToken(text: string, own: { ownServerName: string; allowPlain
     if (!read.ok) throw invalid(`peering token invalid CA: ${read.message}`)
   }
   return token
+}
+
+function exportInstead(consumer: string): string {
+  return `. To let ${consumer} call a service, run in the partition that has it: isthmus services export --name SERVICE --consumer-partitions ${consumer}`
 }
 
 /** The addresses that a token tells its dialer to use. */

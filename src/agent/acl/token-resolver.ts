@@ -5,7 +5,13 @@
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.ts'
-import { nodeIdentityRules, noRightsRules, reservedIds, serviceIdentityRules } from '../../mesh/acl/builtin-policies.ts'
+import {
+  nodeIdentityRules,
+  noRightsRules,
+  partitionManagement,
+  reservedIds,
+  serviceIdentityRules,
+} from '../../mesh/acl/builtin-policies.ts'
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import type { AclPolicy, AclRole, AclToken, Grants } from '../../mesh/acl/records.ts'
 import { parseRules, type ParsedRules, type PartitionRules } from '../../mesh/acl/rules.ts'
@@ -44,19 +50,25 @@ export interface TokenRules {
   reaches?: Resolved['reaches']
 }
 
+/** The partitions of a cluster share compiled rules: most have the same ones. So the key of a source must stand for its text in all of them. */
+const compilers = new WeakMap<AclTables, RuleCompiler>()
+const parsedPolicies = new WeakMap<AclPolicy, ParsedRules>()
+const management = ruleSource(partitionManagement.name, partitionManagement.rules)
+
 const noRights = ruleSource('no rights', noRightsRules)
 
 export class TokenResolver implements Resolver {
   readonly #options: TokenResolverOptions
   readonly #resolved = new WeakMap<AclToken, { version: number; resolved: Resolved | MeshError }>()
-  readonly #parsed = new WeakMap<AclPolicy, ParsedRules>()
-  readonly #compiler = new RuleCompiler()
+  readonly #compiler: RuleCompiler
 
   readonly learn: Resolver['learn']
 
   constructor(options: TokenResolverOptions) {
     this.#options = options
     const { records, catchUp } = options
+    this.#compiler = compilers.get(records.cluster) ?? new RuleCompiler()
+    compilers.set(records.cluster, this.#compiler)
     this.learn =
       catchUp &&
       (async secret => {
@@ -170,12 +182,14 @@ export class TokenResolver implements Resolver {
       const parsed = this.#parse(policy)
       // The policy may contain denials. Without them the token would have too many permissions.
       if (!parsed.ok) return new MeshError('permission-denied', `Permission denied: policy ${policy.id} cannot be read: ${parsed.problem}`)
-      const key = `${policy.id}@${policy.modifyIndex}`
       const isBuiltin = policy.id.startsWith(reservedIds)
+      const key = `${policy.id}@${policy.modifyIndex}`
       reachesAll ||= isBuiltin
       blocks.push(...(parsed.rules.partitions ?? []))
-      if (isBuiltin || (isHome && !parsed.rules.partitions)) sources.push({ key, text: policy.rules, rules: () => parsed })
-      else if (parsed.rules.partitions) sources.push(ruleSource(key, rulesText(rulesIn(parsed.rules, records.partition, isHome))))
+      if (isBuiltin && policy.rules === management.text && home !== home.cluster) sources.push(management)
+      else if (isBuiltin || (isHome && !parsed.rules.partitions)) sources.push({ key, text: policy.rules, rules: () => parsed })
+      else if (parsed.rules.partitions)
+        sources.push(ruleSource(`${key} in ${records.partition}`, rulesText(rulesIn(parsed.rules, records.partition, isHome))))
     }
     const topics = [...roles, ...policies].flatMap(each => each.topics)
     const own = [...home.tokens.get(token.accessorId).topics, ...(topics.length > maxTopics ? ['acl-role', 'acl-policy'] : topics)]
@@ -209,10 +223,10 @@ export class TokenResolver implements Resolver {
   }
 
   #parse(policy: AclPolicy): ParsedRules {
-    const known = this.#parsed.get(policy)
+    const known = parsedPolicies.get(policy)
     if (known) return known
     const parsed = parseRules(policy.rules)
-    this.#parsed.set(policy, parsed)
+    parsedPolicies.set(policy, parsed)
     return parsed
   }
 

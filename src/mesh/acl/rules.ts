@@ -70,20 +70,26 @@ export function parseRules(text: string): ParsedRules {
 function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition' | 'namespace', ignored: string[]): PolicyRules {
   const rules: PolicyRules = { plain: {}, named: [] }
   const { plain, named } = rules
+  const given = new Set<string>()
   for (const [key, value] of Object.entries(source)) {
     const resource = key.toLowerCase()
     if (isPlain(resource)) {
-      if (within === 'policy' && plain[resource] !== undefined) throw unreadable(`${resource} is given twice`)
+      if (given.has(resource)) throw unreadable(`${resource} is given twice`)
+      given.add(resource)
       const level = plainLevel(resource, value)
       if (level !== undefined) plain[resource] = stricter(plain[resource], level)
     } else if (within === 'policy' && /^partition(?:_prefix)?$/.test(resource)) {
       for (const { name, prefix, body } of namedBlocks(resource, value))
         (rules.partitions ??= []).push({ name, prefix, rules: rulesOf(body, 'partition', ignored) })
-    } else if (within === 'partition' && /^namespace(?:_prefix)?$/.test(resource)) {
+    } else if (within !== 'namespace' && /^namespace(?:_prefix)?$/.test(resource)) {
       for (const { name, prefix, body } of namedBlocks(resource, value)) {
         const inner = (prefix ? 'default'.startsWith(name) : name === 'default') ? rulesOf(body, 'namespace', ignored) : undefined
         if (!inner) ignored.push(`${resource} ${JSON.stringify(name)} is about no namespace; the only one is default`)
-        for (const each of plainResources) if (inner?.plain[each]) plain[each] = stricter(plain[each], inner.plain[each])
+        for (const [each, level] of Object.entries(inner?.plain ?? {}) as [PlainResource, AccessLevel][]) {
+          // In Consul they are about the namespace alone. Here they would be about the whole partition, or the cluster.
+          if (level === 'deny') plain[each] = level
+          else ignored.push(`${each} = "${level}" in a namespace block grants nothing; write it outside of the block`)
+        }
         named.push(...(inner?.named ?? []))
       }
     } else named.push(...namedRules(key, value, ignored))

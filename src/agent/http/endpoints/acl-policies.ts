@@ -5,10 +5,11 @@ import { AclPolicy, AclRole } from '../../../mesh/acl/records.ts'
 import type { Reading } from '../../catalog/tables.ts'
 import { badRequest } from '../errors.ts'
 import { blockingRead } from '../blocking.ts'
-import { json, metaHeaders, type Reply } from '../reply.ts'
+import { json, metaHeaders, noteHeader, type Reply } from '../reply.ts'
 import { decodeBody, uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
+import { parseRules } from '../../../mesh/acl/rules.ts'
 
 /** In lists, policies have no rules, and missing datacenters are null. */
 function inList(policy: AclPolicy): object {
@@ -76,18 +77,26 @@ async function readRoleNamed(call: Call): Promise<Reply> {
   return json(encode(AclRole, value), headers)
 }
 
+/** A rule without effect may be a denial. */
+function written(policy: AclPolicy): Reply {
+  const parsed = parseRules(policy.rules)
+  return json(encode(AclPolicy, policy), noteHeader(parsed.ok ? parsed.ignored.slice(0, maxNotes).map(each => each.slice(0, 400)) : []))
+}
+
+const maxNotes = 5
+
 async function createPolicy(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '') throw badRequest('Cannot specify the ID when creating a new policy')
-  return json(encode(AclPolicy, await acl.policies.writePolicy(request)))
+  return written(await acl.policies.writePolicy(request))
 }
 
 async function updatePolicy(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '' && request.id !== call.rest) throw badRequest('Policy ID in URL and payload do not match')
-  return json(encode(AclPolicy, await acl.policies.writePolicy({ ...request, id: call.rest }, uintParam(call.query, 'cas'))))
+  return written(await acl.policies.writePolicy({ ...request, id: call.rest }, uintParam(call.query, 'cas')))
 }
 
 /** Creates a role without an id in the path, updates it with one. */

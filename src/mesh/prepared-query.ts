@@ -39,6 +39,8 @@ export const PreparedQuery = z.object({
       serviceMeta: stringMap,
       connect: z.boolean().default(false),
       peer: z.string().default(''),
+      /** Another admin partition, which has to export the service. */
+      partition: z.string().optional(),
     })
     .prefault({}),
   dns: z.object({ ttl: z.string().default('') }).default({ ttl: '' }),

@@ -147,10 +147,8 @@ export class Queries {
       failovers,
     })
     const { visible = all => all } = options
-    const own = visible(this.#find(query, service.peer, connect))
-    if (own.length > 0) return placed(own, service.peer, 0)
-    let failovers = 0
-    for (const target of failoverTargets(query, this.#datacenter)) {
+    let failovers = -1
+    for (const target of [service, ...failoverTargets(query, this.#datacenter)]) {
       failovers += 1
       const partition = otherPartition(target.partition, this.#tables.partitionName)
       const found = partition ? this.#findExported(query, partition, connect, visible) : visible(this.#find(query, target.peer, connect))
@@ -293,6 +291,9 @@ function checkQuery(query: PreparedQuery): void {
   if ((targets ?? []).length > 0 && (nearestN !== 0 || (datacenters ?? []).length > 0)) {
     throw refuse('Targets cannot be populated with NearestN or Datacenters')
   }
+  const own =
+    query.service.peer && query.service.partition ? 'Peer cannot be set with Partition' : partitionProblem(query.service.partition)
+  if (own !== undefined) throw refuse(own)
   for (const [i, { peer, partition }] of (targets ?? []).entries()) {
     const problem = peer && partition ? 'Peer cannot be set with Partition' : partitionProblem(partition)
     if (problem !== undefined) throw refuse(`Targets[${i}]: ${problem}`)

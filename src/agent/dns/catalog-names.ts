@@ -21,6 +21,8 @@ import { canonicalAddress, type WholeCatalog } from './whole-catalog.ts'
 export interface QueryResult extends Omit<NamedQuery, 'instances'> {
   /** Usable instances, in the order in which to try them. */
   nodes: readonly CheckServiceNode[]
+  /** Set if another partition exports them. */
+  partition?: string | undefined
 }
 
 /** What the names of one admin partition are read from. */
@@ -100,13 +102,13 @@ export class CatalogNames implements Names {
   query(nameOrId: string): NamedQuery | undefined {
     const result = this.#options.query(nameOrId)
     if (!result) return undefined
-    const { nodes, ...rest } = result
+    const { nodes, partition, ...rest } = result
     const instances = nodes.map(instance => ({
       instance,
       weight: weightOf(instance),
       isPassing: aggregateStatus(instance.checks) === 'passing',
     }))
-    return { ...rest, instances }
+    return { ...rest, instances: partition === undefined ? instances : instances.map(withoutNode) }
   }
 
   node(node: string, peer: string): Found<Node | undefined> {
@@ -141,6 +143,13 @@ export class CatalogNames implements Names {
   of(partition: string): Names {
     return this.#options.foreign?.of(partition) ?? noNames
   }
+}
+
+/** An export does not open the node, whose name would not resolve. With an address of its own, an instance gets an `addr` name in SRV records. */
+export function withoutNode({ instance: { node, service }, ...rest }: NamedInstance): NamedInstance {
+  const { port, tags } = service
+  const address = service.address || node.address
+  return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags } } }
 }
 
 /** Those without a critical check. */

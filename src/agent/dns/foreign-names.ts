@@ -11,7 +11,7 @@ import type { InstanceKind, NamedInstance } from '../../wire/dns/remote-names.ts
 import { unrestricted, type Resolver } from '../acl/resolver.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { foreignTopic, partitionsTopic } from '../catalog/topics.ts'
-import { namesFor, readInstances, usableOf, type CatalogNames, type DnsPartition } from './catalog-names.ts'
+import { namesFor, readInstances, usableOf, withoutNode, type CatalogNames, type DnsPartition } from './catalog-names.ts'
 import { DnsViewer } from './dns-viewer.ts'
 import { noNames, type Found, type Names } from './names.ts'
 import { WholeCatalog } from './whole-catalog.ts'
@@ -131,13 +131,6 @@ function withoutDenials(resolver: Resolver): Resolver {
       if (!isDenied) resolver.noteDenied(asking, permissions, isDenied)
     },
   }
-}
-
-/** An export does not open the node, whose name would not resolve. With an address of its own, an instance gets an `addr` name in SRV records. */
-function withoutNode({ instance: { node, service }, ...rest }: NamedInstance): NamedInstance {
-  const { port, tags } = service
-  const address = service.address || node.address
-  return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags } } }
 }
 
 const wholeCatalogs = new WeakMap<Tables, WholeCatalog>()

@@ -17,6 +17,7 @@ import { destinationPartitionOf } from './endpoints/intention-request.ts'
 import { parseJson } from './json.ts'
 import { partitionIn, twoPartitions } from './partition-members.ts'
 import { askedPartition, Query } from './request.ts'
+import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
 
 export interface Asking {
   route: Route
@@ -49,7 +50,10 @@ export function namedInBody(route: Route, body: Buffer, inUrl: string, chosen: s
   // A name may be written with escapes.
   const parsed = /partition|\\u00[4-7]/i.test(body.toString('latin1')) ? parseJson(body) : undefined
   if (!parsed?.ok) return undefined
-  const named = isOfIntentions(route) ? destinationPartitionOf(new Query(), parsed.value) : partitionIn(parsed.value, inUrl || chosen)
+  const { value } = parsed
+  // The partition of a query's service is where it looks, not where it is stored.
+  const own = route.path.startsWith('/v1/query') ? { partition: partitionOfEntry(value) } : value
+  const named = isOfIntentions(route) ? destinationPartitionOf(new Query(), value) : partitionIn(own, inUrl || chosen)
   if (named !== undefined && inUrl !== '' && named !== inUrl) throw twoPartitions(inUrl, named)
   return named
 }

@@ -35,7 +35,7 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
 function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
-  const places = [{ peer: query.service.peer, partition: undefined }, ...failoverTargets(query, datacenter)]
+  const places = [query.service, ...failoverTargets(query, datacenter)]
   for (const { peer, partition: given } of places) {
     const partition = otherPartition(given, tables.partitionName)
     if (partition !== undefined) {

@@ -106,9 +106,9 @@ export class PartitionRecords {
     for (;;) {
       const current = this.#changeable(name)
       if (current.deletedAt) return
-      const { counts, revision: notAfter } = await this.#count(name)
+      const { counts, revision: notAfter } = force ? { counts: {}, revision: 0 } : await this.#count(name)
       const found = Object.entries(counts).map(([kind, count]) => `${kind}: ${count}`)
-      if (found.length > 0 && !force) {
+      if (found.length > 0) {
         const text = `the partition ${name} is not empty (${found.join(', ')}); to delete it with all of this, add --force (?force in the API)`
         throw new MeshError('conflict', text)
       }

@@ -7,6 +7,7 @@ import { parseHostPort } from './address.ts'
 import type { Child } from './child.ts'
 import type { AgentClient } from './client.ts'
 import { CliError, type CliContext } from './context.ts'
+import { certificateBlocks } from '../lib/pem.ts'
 
 export interface GrpcFlags {
   grpcAddr?: string
@@ -70,8 +71,8 @@ export function authorities(path: string | undefined): string {
   } catch (error) {
     throw new CliError(`cannot read the CA: ${messageOf(error)}`)
   }
-  const certificates = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g)
-  if (certificates === null) throw new CliError(`${path} holds no certificate in PEM; give the file of a CA`)
+  const certificates = certificateBlocks(text)
+  if (certificates.length === 0) throw new CliError(`${path} holds no certificate in PEM; give the file of a CA`)
   return `${certificates.join('\n')}\n`
 }
 

@@ -105,7 +105,11 @@ export class GrpcFiles {
         { server_uri: hostPort(agent.address, agent.port), channel_creds: [{ type: 'insecure' }], server_features: ['xds_v3'] },
       ],
       // grpc-js demands a locality.
-      node: { id: proxyId, locality: {}, metadata: { token, certificate_providers: Object.keys(certificate_providers).join(' ') } },
+      node: {
+        id: proxyId,
+        locality: {},
+        metadata: { token, partition: this.#plan?.self.partition, certificate_providers: Object.keys(certificate_providers).join(' ') },
+      },
       certificate_providers,
     }
   }

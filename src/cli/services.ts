@@ -2,8 +2,9 @@
 import type { Command } from 'commander'
 import { apiPath } from './agent-path.ts'
 import { decode, encode } from '../lib/shape.ts'
+import { isDefaultNamespace } from '../mesh/partition-name.ts'
 import { checkServiceDefinition } from '../mesh/registration.ts'
-import { ServiceDefinition } from '../mesh/service.ts'
+import { FileService } from '../mesh/service.ts'
 import { agentCommand, collectPairs, collectTexts, doing, readText, say, warnOf, wholeNumber } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
@@ -109,7 +110,7 @@ export async function definitionsOf(
 
 /** Checks a definition as the agent does, so that nothing is registered if one of several is invalid. */
 function refuseInvalid(definition: Definition, file: string): void {
-  const decoded = decode(ServiceDefinition, definition, { blocks: true })
+  const decoded = decode(FileService, definition, { blocks: true, ignores: isDefaultNamespace })
   const problem = decoded.ok
     ? // Only the agent knows whether it takes checks that run a program.
       checkServiceDefinition(decoded.value, 'api')?.trimEnd()
@@ -121,8 +122,8 @@ function refuseInvalid(definition: Definition, file: string): void {
 
 /** HCL cannot tell a list with one block from a single block, so lists are restored by the schema. Invalid definitions are left for the agent to report. */
 function withLists(definition: Definition): Definition {
-  const decoded = decode(ServiceDefinition, definition, { blocks: true })
-  return decoded.ok ? (encode(ServiceDefinition, decoded.value) as Definition) : definition
+  const decoded = decode(FileService, definition, { blocks: true, ignores: isDefaultNamespace })
+  return decoded.ok ? (encode(FileService, decoded.value) as Definition) : definition
 }
 
 function textOf(definition: Definition, key: string): string {

@@ -94,10 +94,11 @@ const usesBeforeCompiling = 20
 export function decode<S extends z.ZodType>(
   schema: S,
   input: unknown,
-  options: { weak?: boolean; blocks?: boolean } = {},
+  options: { weak?: boolean; blocks?: boolean; ignores?: (key: string, value: unknown) => boolean } = {},
 ): Decoded<z.output<S>> {
-  const issues: DecodeIssue[] = []
-  const candidate = codecOf(schema).decode(input, '', issues, options.weak ? 'everything' : options.blocks ? 'blocks' : 'nothing')
+  const found: DecodeIssue[] = []
+  const candidate = codecOf(schema).decode(input, '', found, options.weak ? 'everything' : options.blocks ? 'blocks' : 'nothing')
+  const issues = found.filter(each => each.unknownKey === undefined || !options.ignores?.(each.unknownKey, unknownValues.get(each)))
   if (issues.length > 0) return { ok: false, issues }
   const result = schema.safeParse(candidate, isRarelyUsed(schema) ? { jitless: true } : undefined)
   if (result.success) return { ok: true, value: result.data }
@@ -177,6 +178,9 @@ function buildCodec(schema: z.core.$ZodType): Codec {
   if (schema instanceof z.ZodBoolean) return leaf(weakBoolean)
   return leaf(input => input)
 }
+
+/** Not in the issue, which is shown: the value may be a secret. */
+const unknownValues = new WeakMap<DecodeIssue, unknown>()
 
 function leaf(loosen: (input: unknown) => unknown): Codec {
   return { decode: (input, _path, _issues, weak) => (weak === 'everything' ? loosen(input) : input), encode: value => value }
@@ -296,7 +300,10 @@ function objectCodec(schema: z.ZodObject): Codec {
         const member = byName.get(fold(name))
         const at = path === '' ? (member?.wire ?? name) : `${path}.${member?.wire ?? name}`
         if (member) out[member.key] = member.codec.decode(value, at, issues, weak)
-        else if (!loose) issues.push({ path: at, message: `unknown key ${JSON.stringify(name)}`, unknownKey: name })
+        else if (!loose) {
+          issues.push({ path: at, message: `unknown key ${JSON.stringify(name)}`, unknownKey: name })
+          unknownValues.set(issues.at(-1)!, value)
+        }
       }
       return out
     },

@@ -19,3 +19,8 @@ export function partitionNameProblem(name: string): string | undefined {
   if (/^[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return undefined
   return `${JSON.stringify(name.slice(0, 80))} is no name of a partition; use up to 63 lower-case letters, digits and dashes, with a letter first and no dash last`
 }
+
+/** Files that were written for Consul Enterprise name the namespace `default`, which is the only one. */
+export function isDefaultNamespace(key: string, value: unknown): boolean {
+  return key.toLowerCase() === 'namespace' && value === 'default'
+}

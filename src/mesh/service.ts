@@ -138,6 +138,17 @@ export const ServiceDefinition = z.object({
 })
 export type ServiceDefinition = z.infer<typeof ServiceDefinition>
 
+const inPartition = { partition: z.string().optional() }
+const connectOfDefinition = ServiceDefinition.shape.connect.unwrap()
+/** In a file, a definition may name the partition in which it is registered. */
+export const FileService = ServiceDefinition.extend({
+  ...inPartition,
+  connect: connectOfDefinition
+    .extend({ sidecarService: connectOfDefinition.shape.sidecarService.unwrap().extend(inPartition).optional() })
+    .optional(),
+})
+export type FileService = z.infer<typeof FileService>
+
 /** True for ordinary services; false for proxies and gateways. */
 export function isTypical(kind: string | undefined): boolean {
   return kind === undefined || kind === ''

@@ -21,7 +21,7 @@ export async function bootstrapEntries(
         `config_entries.bootstrap[${i}]: only entries of the default partition are written at the start; write this one with: isthmus config write --partition ${partition} FILE`,
       )
     }
-    const parsed = parseConfigEntry(input)
+    const parsed = parseConfigEntry(input, defaultPartition)
     if (!parsed.ok) {
       const problems = parsed.issues.map(issue => (issue.path === '' ? issue.message : `${issue.path}: ${issue.message}`))
       throw new MeshError('invalid', `config_entries.bootstrap[${i}]: ${problems.join('; ')}`)

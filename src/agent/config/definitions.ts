@@ -3,7 +3,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { parseConfigEntry } from '../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../mesh/config/entry-notes.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
-import { otherPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { checkCheck, checkServiceDefinition, definedChecks, isScriptCheck } from '../../mesh/registration.ts'
 import { readConfiguration } from '../ca/configuration.ts'
 import { hasOwnData } from './own-data.ts'
@@ -51,7 +51,7 @@ export function checkDefinitions(definitions: Definitions): string[] {
     if (problem !== undefined) problems.push(`check ${JSON.stringify(check.name ?? check.id ?? i)}: ${problem}`)
   }
   for (const [i, input] of configEntries.bootstrap.entries()) {
-    const parsed = parseConfigEntry(input)
+    const parsed = parseConfigEntry(input, defaultPartition)
     if (parsed.ok) {
       notes.push(...entryNotes(parsed.value).map(note => `config_entries.bootstrap[${i}]: ${note}`))
       continue

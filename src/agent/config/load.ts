@@ -4,7 +4,7 @@
  */
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { decode, isObject, type DecodeIssue } from '../../lib/shape.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, isDefaultNamespace } from '../../mesh/partition-name.ts'
 import { withPresentAclNames } from './acl-settings.ts'
 import { withAddresses } from './address-template.ts'
 import { checkPartitions, hasScriptChecks } from './definitions.ts'
@@ -140,7 +140,10 @@ function readSources(
   ]
   const merged = (part: 'served' | 'unserved') => fragments.map(each => withLists(each[part])).reduce<Settings>(merge, {})
   const settings = merged('served')
-  const served = decode(FileConfig, settings['secure'] === true ? merge(secureSettings, settings) : settings, { blocks: true })
+  const served = decode(FileConfig, settings['secure'] === true ? merge(secureSettings, settings) : settings, {
+    blocks: true,
+    ignores: isDefaultNamespace,
+  })
   const unserved = decode(UnservedConfig, merged('unserved'), { blocks: true })
   if (served.ok && unserved.ok) {
     const { dataDir } = served.value
@@ -208,12 +211,12 @@ function checked({ path, value, text }: ConfigFile, warnings: string[], mistakes
       delete settings[key]
     }
   }
-  const served = decode(FileConfig, parts.served, { blocks: true })
+  const served = decode(FileConfig, parts.served, { blocks: true, ignores: isDefaultNamespace })
   const unserved = decode(UnservedConfig, parts.unserved, { blocks: true })
   const issues = [served, unserved].flatMap(each => (each.ok ? [] : each.issues))
   const wrong = issues.map(each => issueText(each, text))
   if (wrong.length > 0) throw new MeshError('invalid', `failed to parse ${path}: ${multiError([...new Set(wrong)])}`)
-  const listed = decode(FileConfig, withLists(parts.served), { blocks: true })
+  const listed = decode(FileConfig, withLists(parts.served), { blocks: true, ignores: isDefaultNamespace })
   return { ...parts, path, defined: listed.ok ? idsOf(listed.value) : [] }
 }
 

@@ -8,7 +8,7 @@ import { parseNetwork } from '../../lib/network.ts'
 import { logLevel } from '../../lib/log.ts'
 import { duration } from '../../lib/shape.ts'
 import { CheckDefinition } from '../../mesh/check.ts'
-import { ServiceDefinition } from '../../mesh/service.ts'
+import { FileService } from '../../mesh/service.ts'
 import { AclConfig } from './acl-settings.ts'
 import { joinKeys } from './join-keys.ts'
 import { ofServers } from './noted.ts'
@@ -68,13 +68,7 @@ export const DnsConfig = z.object({
 export type DnsConfig = z.infer<typeof DnsConfig>
 
 /** In a file, a definition may name the partition of the agent. */
-const inPartition = { partition: z.string().optional() }
-const connect = ServiceDefinition.shape.connect.unwrap()
-const FileService = ServiceDefinition.extend({
-  ...inPartition,
-  connect: connect.extend({ sidecarService: connect.shape.sidecarService.unwrap().extend(inPartition).optional() }).optional(),
-})
-const FileCheck = CheckDefinition.extend(inPartition)
+const FileCheck = CheckDefinition.extend({ partition: z.string().optional() })
 
 export const FileConfig = z.object({
   datacenter: z

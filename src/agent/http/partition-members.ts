@@ -42,8 +42,8 @@ export function twoPartitions(one: string, other: string): Error {
   return badRequest(`the request is about the partitions ${a} and ${b}; name the same one everywhere in it`)
 }
 
-export function removePartitions(body: unknown): void {
-  eachMember(body, (record, key) => delete record[key])
+export function removePartitions(body: unknown, onlyOutermost: boolean): void {
+  eachMember(body, (record, key) => (onlyOutermost && record !== body) || delete record[key])
 }
 
 /** Members of answers that hold records. `Services` may be a map of them. */

@@ -13,6 +13,7 @@ import { parseJson } from './json.ts'
 import { httpLimits } from './limits.ts'
 import type { Call } from './route.ts'
 import { removePartitions } from './partition-members.ts'
+import { isDefaultNamespace } from '../../mesh/partition-name.ts'
 
 /** The query string. Flags are set by their presence: the Go client sends `stale=` with an empty value. */
 export class Query {
@@ -84,10 +85,12 @@ export function tokenOf(query: Query, headers: IncomingMessage['headersDistinct'
   return ''
 }
 
-/** Refuses namespaces, including `default`, as Consul's community edition does. */
+/** Refuses namespaces other than `default`, in the words of Consul's community edition. */
 export function refuseNamespace(query: Query, headers: IncomingMessage['headers']): void {
-  if (query.get('ns') !== '') throw badRequest('Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature')
-  if (headers['x-consul-namespace']) throw badRequest('Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature')
+  const isOther = (name: unknown) => Boolean(name) && name !== 'default'
+  if (isOther(query.get('ns'))) throw badRequest('Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature')
+  if (isOther(headers['x-consul-namespace']))
+    throw badRequest('Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature')
 }
 
 /** The admin partition in the query, or else in the header, in lower case; empty for none. */
@@ -208,11 +211,14 @@ export function decodeBody<S extends z.ZodType>(body: Buffer, schema: S, texts: 
   if (typeof parsed.value !== 'object' || parsed.value === null || Array.isArray(parsed.value) !== list) {
     throw badRequest(`${texts.prefix}: json: cannot unmarshal ${goType(parsed.value)} into ${list ? 'a list' : 'an object'}`)
   }
-  let decoded = decode(schema, parsed.value)
+  let decoded = decode(schema, parsed.value, { ignores: isDefaultNamespace })
   // The server has chosen the partition by them.
   if (!decoded.ok && decoded.issues.some(({ unknownKey }) => unknownKey?.toLowerCase() === 'partition')) {
-    removePartitions(parsed.value)
-    decoded = decode(schema, parsed.value)
+    removePartitions(
+      parsed.value,
+      decoded.issues.every(({ path }) => !path.includes('.')),
+    )
+    decoded = decode(schema, parsed.value, { ignores: isDefaultNamespace })
   }
   if (decoded.ok) return decoded.value
   throw badRequest(`${texts.prefix}: ${decoded.issues.map(issue => issueText(issue, texts)).join('; ')}`)

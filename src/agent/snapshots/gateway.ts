@@ -92,7 +92,8 @@ function hasLocalMode(builder: SnapshotBuilder, { tables }: SnapshotContext): bo
     [{ meshGateway }, upstreamConfig?.defaults, ...(upstreamConfig?.overrides ?? [])].some(isLocal)
   if (builder.part(part => part.read(tables.configEntries('service-defaults')).some(dials))) return true
   const isLocalProxy = ({ service: { proxy } }: CheckServiceNode) => isLocal(proxy) || proxy.upstreams?.some(isLocal)
-  return serviceNames(builder, tables).some(service => builder.part(part => part.read(tables.connectInstances(service)).some(isLocalProxy)))
+  // By the proxies' own names: their service need not be registered.
+  return serviceNames(builder, tables).some(service => builder.part(part => part.read(tables.instances(service)).some(isLocalProxy)))
 }
 
 /** A part, because every new instance touches the list of services, and few change its names. */

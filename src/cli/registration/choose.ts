@@ -12,6 +12,7 @@ import { NodeRegistration } from './node-registration.ts'
 import type { PlaceFlags } from './place-flags.ts'
 import type { Registration } from './registration.ts'
 import { proxyIdOf, readService } from './service-file.ts'
+import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 
 export type ProxyKind = Self['kind']
 
@@ -59,6 +60,8 @@ export async function chooseRegistration(
   const definition = await readService(file, context, isOwn ? 'files' : 'api')
   const problem = problemOf(definition, kind) ?? (isOwn ? problemOfChecks(definition, flags) : undefined)
   if (problem !== undefined) throw new CliError(`${file}: ${problem}`)
+  const named = otherPartition(definition.partition, client.partition ?? defaultPartition)
+  if (isOwn && named !== undefined) throw new CliError(`${file}: the service is in the partition ${named}; add --partition ${named}`)
   if (isOwn) {
     for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
     const { node, address } = flags

@@ -6,7 +6,8 @@ import { hostPort } from '../../lib/address.ts'
 import { decode } from '../../lib/shape.ts'
 import type { CheckDefinition } from '../../mesh/check.ts'
 import { checkNodeService, checkServiceDefinition, definedChecks, nodeServiceOf, type ScriptSource } from '../../mesh/registration.ts'
-import { isTypical, ServiceDefinition } from '../../mesh/service.ts'
+import { isDefaultNamespace } from '../../mesh/partition-name.ts'
+import { FileService, isTypical, type ServiceDefinition } from '../../mesh/service.ts'
 import { sidecarId } from '../../mesh/service-name.ts'
 import type { HostPort } from '../address.ts'
 import { CliError, type CliContext } from '../context.ts'
@@ -14,10 +15,10 @@ import { definitionsOf } from '../services.ts'
 import type { CheckedService } from './node-checks.ts'
 
 /** `scripts`: whether its checks may run programs. */
-export async function readService(file: string, context: CliContext, scripts: ScriptSource): Promise<ServiceDefinition> {
+export async function readService(file: string, context: CliContext, scripts: ScriptSource): Promise<FileService> {
   const found = await definitionsOf([file], context)
   if (found.length !== 1) throw new CliError(`${file} defines ${found.length} services; a proxy is for one: give each a file of its own`)
-  const decoded = decode(ServiceDefinition, found[0], { blocks: true })
+  const decoded = decode(FileService, found[0], { blocks: true, ignores: isDefaultNamespace })
   const problem = decoded.ok
     ? checkServiceDefinition(decoded.value, scripts)?.trimEnd()
     : decoded.issues.map(({ path, message }) => `${path}: ${message}`).join('; ')

@@ -13,6 +13,7 @@ import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry
 import { TerminatingGateway } from './terminating-entry.ts'
 import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
 import { isPartitionKey } from './entry-partition.ts'
+import { isDefaultNamespace } from '../partition-name.ts'
 
 export const UpstreamLimits = z.object({
   maxConnections: z.number().int().optional(),
@@ -166,8 +167,11 @@ export type ParsedConfigEntry =
   | { ok: true; value: ConfigEntry }
   | { ok: false; code: Extract<ErrorCode, 'bad-request' | 'invalid' | 'permission-denied'>; text: string; issues: DecodeIssue[] }
 
-/** Parses an entry like Consul: CamelCase or snake_case keys, weakly typed, and reporting every unknown key. Its `Partition` is dropped. */
-export function parseConfigEntry(input: unknown): ParsedConfigEntry {
+/**
+ * Parses an entry like Consul: CamelCase or snake_case keys, weakly typed, and reporting every unknown key. Its `Partition` is dropped.
+ * `partition`: where it is written, if that is known.
+ */
+export function parseConfigEntry(input: unknown, partition?: string): ParsedConfigEntry {
   if (typeof input !== 'object' || input === null || Array.isArray(input)) {
     const got = Array.isArray(input) ? 'slice' : input === null ? 'nil' : typeof input
     return refuse('bad-request', `'' expected a map, got '${got}'`)
@@ -180,7 +184,10 @@ export function parseConfigEntry(input: unknown): ParsedConfigEntry {
   if (named === 'bound-api-gateway') return refuse('permission-denied', 'Permission denied: only writeable by controller')
   if (!isConfigEntryKind(named)) return refuse('bad-request', `invalid config entry kind: ${named}`)
   const members = Object.fromEntries(Object.entries(rest).filter(([key, value]) => !isPartitionKey(key, value)))
-  const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true })
+  // A reference that cannot leave the partition may name it.
+  const ignores = (key: string, value: unknown) =>
+    isDefaultNamespace(key, value) || (isPartitionKey(key, value) && (partition === undefined || value.toLowerCase() === partition))
+  const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true, ignores })
   const issues = [...(decoded.ok ? [] : decoded.issues), ...(named === 'exported-services' ? peerNameKeys(rest) : [])]
   if (decoded.ok && issues.length === 0) return { ok: true, value: decoded.value }
   return { ok: false, code: 'bad-request', text: decodeText(issues), issues }
@@ -197,7 +204,11 @@ function decodeText(issues: readonly DecodeIssue[]): string {
   }
   return multiError(
     issues.map(({ path }) => {
-      const enterprise = path.toLowerCase().endsWith('namespace') ? ', namespaces are a consul enterprise feature' : ''
+      const enterprise = path.toLowerCase().endsWith('namespace')
+        ? ', namespaces are a consul enterprise feature'
+        : /\.partition$/i.test(path)
+          ? ', which cannot name another partition'
+          : ''
       return `invalid config key ${JSON.stringify(path)}${enterprise}`
     }),
   )

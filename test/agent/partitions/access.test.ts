@@ -114,3 +114,34 @@ t.test('a certificate names the partition', async t => {
   t.match((await must(a.ask('agent/connect/ca/leaf/web'))).ServiceURI, /\.consul\/ap\/team-a\/ns\/default\/dc\/dc1\/svc\/web$/)
   t.match((await must(admin('agent/connect/ca/leaf/web'))).ServiceURI, /\.consul\/ns\/default\/dc\/dc1\/svc\/web$/)
 })
+
+t.test('rules in a block of the default namespace count, and grant nothing about the cluster', async t => {
+  const ask = await tokenWith(`
+    key_prefix "" { policy = "read" }
+    namespace_prefix "" { key "a/x" { policy = "deny" } key "ns" { policy = "write" } acl = "write" }
+    namespace "other" { key "a/of-default" { policy = "deny" } }`)
+  const answers = [ask('kv/a/x'), ask('PUT kv/ns', '1'), ask('acl/tokens'), ask('kv/a/of-default?ns=default')]
+  t.same(
+    (await Promise.all(answers)).map(each => each.status),
+    [403, 200, 403, 200],
+  )
+})
+
+t.test('files for Consul Enterprise may name the default namespace, and their own partition', async t => {
+  const gateway = (Partition: string, Namespace: string) =>
+    b.ask('PUT config', { Kind: 'terminating-gateway', Name: 'out', Namespace, Services: [{ Name: 'far', Partition, Namespace }] })
+  t.equal((await gateway('team-b', 'default')).status, 200)
+  t.match(await gateway('team-a', 'default'), { status: 400, text: /cannot name another partition/ })
+  t.match(await gateway('team-b', 'other'), { status: 400, text: /namespaces are/ })
+})
+
+t.test('a prepared query looks in the partition of its service, if that exports it', async t => {
+  const { ID } = await must(b.ask('POST query', { Service: { Service: 'db', Partition: 'team-a' } }))
+  const tags = async () =>
+    (await must(b.ask(`query/${ID}/execute`))).Nodes.flatMap((each: { Service: { Tags: string[] } }) => each.Service.Tags)
+  t.same(await tags(), [])
+  await must(
+    a.ask('PUT config', { Kind: 'exported-services', Name: 'team-a', Services: [{ Name: 'db', Consumers: [{ Partition: 'team-b' }] }] }),
+  )
+  t.same(await tags(), ['of-a'])
+})

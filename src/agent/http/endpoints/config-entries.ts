@@ -41,7 +41,7 @@ async function write(call: Call): Promise<Reply> {
   const cas = uintParam(call.query, 'cas')
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decoding failed: ${parsed.error}`)
-  const decoded = parseConfigEntry(parsed.value)
+  const decoded = parseConfigEntry(parsed.value, call.partition)
   if (!decoded.ok)
     throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
   call.caller.demandAll(writePermissions(decoded.value, call.partition))

@@ -84,7 +84,7 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   await stream.body!.cancel()
 
   // As after a restore: the catalog lacks a gateway that runs, and its policy no longer allows it.
-  const ofGate = await create('service "gate" { policy = "write" }')
+  const ofGate = await create('service "gate" { policy = "write" } mesh = "write"')
   await send(http2, '/v1/agent/service/register', ofGate.SecretID, 'PUT', { Name: 'gate', Kind: 'mesh-gateway', Port: 9 })
   await send(http, `/v1/acl/token/${ofGate.AccessorID}`, root, 'PUT', { Policies: [] })
   await send(http, '/v1/catalog/deregister', root, 'PUT', { Node: 'web-1', ServiceID: 'gate' })

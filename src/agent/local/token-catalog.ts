@@ -101,7 +101,9 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
       this.#refused.delete(what)
       return true
     }
-    const needs = permissions.map(each => `${each.resource}:${each.access} ${JSON.stringify(each.name)}`)
+    const needs = permissions.map(
+      each => `${each.resource}:${each.access}${each.name === undefined ? '' : ` ${JSON.stringify(each.name)}`}`,
+    )
     // It is tried again at each sync.
     if (!this.#refused.has(what)) {
       logger.warn(

@@ -17,6 +17,7 @@ import { DefaultCall, FoundWay, proxyNode, SignRequest, SignResponse } from '../
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import { proxyKey, reportLimits, TrafficReport } from '../../../wire/traffic-report.ts'
 import { denyAllAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { kindPermissions } from '../../../mesh/acl/service-permissions.ts'
 import type { AclMode } from '../../../mesh/acl/settings.ts'
 import { unrestricted, type Resolved } from '../../acl/resolver.ts'
 import type { TokenView } from '../../snapshots/token-tables.ts'
@@ -180,6 +181,8 @@ async function sign(call: Call): Promise<Reply> {
   const { proxyId, node } = proxyOf(call)
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
+  const registered = call.unfiltered.serviceOf(node, proxyId)
+  call.caller.demandAll(kindPermissions(self.value.kind, registered?.service))
   const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames)
   call.agent.acl.denials.noteCertificate(self.value.proxyId, leaf.validBeforeMs)
   call.agent.traffic.reports.noteCertificate(proxyKey(node, proxyId), leaf.validBeforeMs)

@@ -4,6 +4,7 @@
  */
 import { compareText } from '../../../lib/order.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
+import { kindPermissions } from '../../../mesh/acl/service-permissions.ts'
 import type { CheckDefinition, HealthCheck } from '../../../mesh/check.ts'
 import type { Node } from '../../../mesh/node.ts'
 import { definedChecks, serviceCheckId } from '../../../mesh/registration.ts'
@@ -54,6 +55,8 @@ export function registerServicePermissions(definition: ServiceDefinition, localA
   const checks = [...ownChecks, ...definedChecks(sidecar ?? {})].filter(each => each.aliasService !== id)
   return [
     ...[...new Set(names.filter(each => each !== undefined && each !== ''))].map(each => writeService(each!)),
+    ...kindPermissions(definition.kind, name),
+    ...kindPermissions(sidecar?.kind, sidecar?.name),
     ...checkIds.flatMap(each => replaceCheckPermissions(each, localAgent, node)),
     ...checks.flatMap(each => aliasPermissions(each, localAgent)),
   ]
@@ -113,7 +116,8 @@ export function servicePermissions(node: string, service: Partial<NodeService>, 
   const name = service.service ?? ''
   const replaced = tables.serviceOf(node, service.id || name)?.service
   const behind = service.kind === 'connect-proxy' ? service.proxy?.destinationServiceName : undefined
-  return [...new Set([name, replaced, behind].filter(each => each !== undefined && each !== ''))].map(each => writeService(each!))
+  const names = new Set([name, replaced, behind].filter(each => each !== undefined && each !== ''))
+  return [...[...names].map(each => writeService(each!)), ...kindPermissions(service.kind, name)]
 }
 
 export function checkPermissions(

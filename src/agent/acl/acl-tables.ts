@@ -38,6 +38,7 @@ export class AclTables {
   /** Only in `cluster`: the tables of other partitions by the digests of their secrets, and a cache like `#found`. */
   readonly #elsewhere = new Map<string, AclTables>()
   readonly #foundElsewhere = new Map<string, AclTables>()
+  readonly #accessorsElsewhere = new Map<string, AclTables>()
   readonly #bySecret = new Map<string, string>()
   /**
    * Cache of tokens by their secrets, cleared when a token changes: the digest costs more than the rest of a decision. Unknown secrets are not
@@ -115,6 +116,13 @@ export class AclTables {
     return token
   }
 
+  /** Whether a token of any partition has this accessor or secret. Logs name a token by its accessor alone. */
+  isInUse(id: string): boolean {
+    const accessorId = id.toLowerCase()
+    const { cluster } = this
+    return cluster.#accessorsElsewhere.has(accessorId) || !!cluster.tokens.get(accessorId).value || !!this.holderOf(id)
+  }
+
   /** The tables of the partition that has a token with this secret. */
   holderOf(secretId: string): AclTables | undefined {
     const { cluster } = this
@@ -170,10 +178,14 @@ export class AclTables {
     if (!after?.secretId) return
     const next = this.#digest(after.secretId)
     this.#bySecret.set(next, after.accessorId)
-    if (this !== this.cluster) this.cluster.#elsewhere.set(next, this)
+    if (this === this.cluster) return
+    this.cluster.#elsewhere.set(next, this)
+    this.cluster.#accessorsElsewhere.set(after.accessorId, this)
   }
 
   #forget(digest: string): void {
+    const accessorId = this.#bySecret.get(digest)!
+    if (this.cluster.#accessorsElsewhere.get(accessorId) === this) this.cluster.#accessorsElsewhere.delete(accessorId)
     this.#bySecret.delete(digest)
     if (this.cluster.#elsewhere.get(digest) === this) this.cluster.#elsewhere.delete(digest)
   }

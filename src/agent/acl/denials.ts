@@ -46,6 +46,8 @@ export class Denials {
   readonly #logger: Logger
   readonly #callers = new Map<string, OfCaller>()
   readonly #calls = new Map<string, DefaultCall>()
+  /** When `noteOutside` last logged each. */
+  readonly #outside = new Map<string, number>()
   /** When the certificates of proxies expire, by the ids of the proxies. */
   readonly #certificates = new Map<string, number>()
   readonly #mode: (() => string) | undefined
@@ -73,6 +75,17 @@ export class Denials {
     }
     if (permissions.length === 0) this.#noteOne(known, asking, undefined, isDenied, count)
     for (const permission of permissions) this.#noteOne(known, asking, permission, isDenied, count)
+  }
+
+  /** A request about `partition`, in which its token has no rights at all, or about the whole cluster. It is only logged: no rule of this partition would allow it. */
+  noteOutside({ accessorId, from, request }: Asking, partition: string | undefined): void {
+    const key = `${accessorId} ${from} ${request} ${partition}`
+    const nowMs = this.#clock.nowMs()
+    if (nowMs - (this.#outside.get(key) ?? -Infinity) < limits.repeatMs || !this.#mayLog()) return
+    if (this.#outside.size >= limits.callers) this.#outside.clear()
+    this.#outside.set(key, nowMs)
+    const about = partition === undefined ? 'the cluster' : `partition ${partition}`
+    this.#logger.warn({ accessor: accessorText(accessorId), from, request, about }, 'permission denied')
   }
 
   /** A call between services that no intention matches. */
@@ -145,7 +158,7 @@ export class Denials {
     if (!this.#mayLog()) return
     const facts = {
       // Not "token", which is always redacted.
-      accessor: accessorId === '' ? 'unknown' : accessorId === anonymousAccessorId ? 'none' : accessorId,
+      accessor: accessorText(accessorId),
       from,
       request,
       ...(permission && { permission: permissionText(permission) }),
@@ -167,6 +180,10 @@ export class Denials {
     if (this.#mayLog())
       this.#logger.warn({ callers: limits.callers }, 'denials of further callers are not recorded; see isthmus acl report')
   }
+}
+
+function accessorText(accessorId: string): string {
+  return accessorId === '' ? 'unknown' : accessorId === anonymousAccessorId ? 'none' : accessorId
 }
 
 /** `service:read "web"`, or `service_prefix:read "we"` for all names with this prefix. */

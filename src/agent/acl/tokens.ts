@@ -104,7 +104,7 @@ export class Tokens {
       if (id === '') continue
       if (isReservedId(id)) throw invalid(`Invalid Token: ${member} - UUIDs with the prefix ${JSON.stringify(reservedIds)} are reserved`)
       if (!isUuid(id)) throw invalid(`Invalid Token: ${member} - not a valid UUID`)
-      if (records.tokens.get(id).value || records.holderOf(id)) throw invalid(`Invalid Token: ${member} is already in use`)
+      if (records.isInUse(id)) throw invalid(`Invalid Token: ${member} is already in use`)
     }
     if (login === undefined && request.authMethod) throw invalid('AuthMethod field is disallowed outside of login')
     const now = clock.nowMs()

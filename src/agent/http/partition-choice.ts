@@ -27,6 +27,8 @@ export interface Asking {
   named: string
   token: () => string
   origin: Origin
+  /** The client, for the log. */
+  from: () => string
 }
 
 export interface Choice {
@@ -74,10 +76,15 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
   const token = resolvedToken(cluster, asking.token)
   const home = token?.partition ?? defaultPartition
   const isEnforced = cluster.resolver.mode === 'enforce'
+  const logRefusal = (asked?: string) => {
+    const request = `${route.method} ${route.path}`
+    partitions.get(home)?.acl.denials.noteOutside({ accessorId: token!.accessorId, from: asking.from(), request }, asked)
+  }
   if (route.scope === undefined) {
-    if (isEnforced && home !== defaultPartition && route.needs.kind !== 'nothing')
-      throw isOfOwnNode(route) ? notHere(home, cluster) : ofCluster(token!)
-    return own
+    if (!isEnforced || home === defaultPartition || route.needs.kind === 'nothing') return own
+    if (isOfOwnNode(route)) throw notHere(home, cluster)
+    logRefusal()
+    throw ofCluster(token!)
   }
   if (route.scope === 'own') return own
   const ofNode = origin.kind === 'node' ? origin.partition : defaultPartition
@@ -90,7 +97,10 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
     const readsExports = route.scope === 'exports' && partition !== home && !(mayEnter && (!agent || mayRead(agent, asking.token(), rest)))
     const atHome = partitions.get(home)
     if (readsExports && atHome && !(mayEnter && !atHome.tables.foreign(partition).exports(rest).value)) return { agent: atHome, partition }
-    if (!mayEnter) throw noRights(token, partition)
+    if (!mayEnter) {
+      logRefusal(partition)
+      throw noRights(token, partition)
+    }
   }
   if (!agent) {
     if (route.scope !== 'login' || !isEnforced) throw badRequest(missingPartition(partition))

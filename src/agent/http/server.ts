@@ -386,7 +386,14 @@ class ApiServer {
     // The present default token: a request that waits is judged again when the permissions of the former one end.
     const token = () => tokenOf(query, request.headersDistinct) || (isRelayed(routed.origin) ? '' : this.#agent.defaultToken())
     if (resolver.learn && (route.needs.kind !== 'nothing' || route.scope === 'token')) await new Caller(resolver, token, undefined).learn()
-    const asking = { route, rest: routed.params['*'] ?? '', named: namedInUrl(route, query, request.headers), token, origin: routed.origin }
+    const asking = {
+      route,
+      rest: routed.params['*'] ?? '',
+      named: namedInUrl(route, query, request.headers),
+      token,
+      origin: routed.origin,
+      from: () => clientOf(request, routed.origin),
+    }
     // Another server may have just created it.
     if (asking.named !== '' && this.#agent.partitions && !this.#agent.partitions.get(asking.named)) await tables.catchUp()?.catch(() => {})
     const received = { request, response, query, routed, read }

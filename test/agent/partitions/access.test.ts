@@ -1,9 +1,11 @@
 // Which partition serves a request, and what tokens of each may do there.
+import { pino } from 'pino'
 import t from 'tap'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { client, enforced, fill, must, newTeam, root } from './teams.ts'
 
-const agent = await agentWithHttp({ acl: enforced })
+const logged: { msg: string }[] = []
+const agent = await agentWithHttp({ acl: enforced, logger: pino({}, { write: line => void logged.push(JSON.parse(line)) }) })
 t.teardown(() => agent.close())
 const admin = client(agent.url, root)
 const [a, b] = [await newTeam(agent.url, 'team-a'), await newTeam(agent.url, 'team-b')]
@@ -69,6 +71,10 @@ t.test('the operator of a partition gives rights only there', async t => {
   t.match(await write('partition_prefix "" { acl = "write" }'), { status: 500, text: /gives rights only there/ })
   t.match(await a.ask('PUT acl/token', { Policies: [{ Name: 'global-management' }] }), { status: 500 })
   t.match(await a.ask('PUT acl/token', { SecretID: b.token }), { status: 500, text: /already in use/ })
+  for (const other of [admin, b.ask]) {
+    const { AccessorID } = await must(other('acl/token/self'))
+    t.match(await a.ask('PUT acl/token', { AccessorID: AccessorID.toUpperCase() }), { status: 500, text: /already in use/ })
+  }
   const ask = await tokenWith('operator = "write" partition "team-a" { key_prefix "" { policy = "read" } }', a.ask)
   t.equal((await ask('kv/a/x?raw')).text, 'of-a')
   t.equal((await ask('DELETE partition/team-b')).status, 403)
@@ -144,4 +150,39 @@ t.test('a prepared query looks in the partition of its service, if that exports 
     a.ask('PUT config', { Kind: 'exported-services', Name: 'team-a', Services: [{ Name: 'db', Consumers: [{ Partition: 'team-b' }] }] }),
   )
   t.same(await tags(), ['of-a'])
+})
+
+t.test('a token that asks outside of its partition is logged, once', async t => {
+  const { AccessorID: accessor } = await must(a.ask('acl/token/self'))
+  logged.length = 0
+  for (const request of ['kv/x?partition=team-b', 'kv/y?partition=team-b', 'snapshot']) t.equal((await a.ask(request)).status, 403)
+  const denials = logged.filter(({ msg }) => msg === 'permission denied')
+  t.equal(denials.length, 2)
+  t.match(denials, [
+    { partition: 'team-a', accessor, from: '127.0.0.1', request: 'GET /v1/kv/*', about: 'partition team-b' },
+    { partition: 'team-a', accessor, request: 'GET /v1/snapshot', about: 'the cluster' },
+  ])
+})
+
+t.test('a service cannot make itself a mesh gateway', async t => {
+  const rules = (name: string) => `service "${name}" { policy = "write" } service "${name}-sidecar-proxy" { policy = "write" }`
+  const [blog, named, operator] = [
+    await tokenWith(rules('blog')),
+    await tokenWith(rules('mesh-gateway')),
+    await tokenWith(`${rules('blog')} mesh = "write"`),
+  ]
+  const Kind = 'mesh-gateway'
+  const ways = (Service: string): [string, unknown][] => [
+    ['PUT agent/service/register', { Kind, Name: Service, Port: 1 }],
+    ['PUT catalog/register', { Node: 'n1', SkipNodeUpdate: true, Service: { Kind, Service, Port: 1 } }],
+    ['PUT txn', [{ Service: { Verb: 'set', Node: 'n1', Service: { Kind, ID: Service, Service, Port: 1 } } }]],
+  ]
+  const bySidecar = ['PUT agent/service/register', { Name: 'blog', Connect: { SidecarService: { Kind } } }] as const
+  const report = { ID: 'i', Address: '10.0.0.1', Services: [{ Kind, ID: 'blog', Service: 'blog', Port: 1 }] }
+  const onOwnNode = ['PUT internal/isthmus/proxy-node/blog--host', report] as const
+  const refused = { text: /lacks permission 'mesh:write'/ }
+  for (const [request, body] of [...ways('blog'), bySidecar, onOwnNode]) t.match(await blog(request, body), refused, request)
+  for (const [request, body] of ways(Kind)) t.equal((await named(request, body)).status, 200, request)
+  for (const [request, body] of ways('blog')) t.equal((await operator(request, body)).status, 200, request)
+  t.match(await blog('PUT internal/isthmus/sign/blog', { CSR: 'x' }), refused, 'nor get the certificate of one that is registered')
 })

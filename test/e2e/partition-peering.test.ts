@@ -74,6 +74,15 @@ await t.test('two partitions of one cluster are told to export instead of peerin
   t.equal((await b.api('GET', '/v1/peering/neighbour', undefined, true)).status, 404)
 })
 
+await t.test('a token that was changed to name another partition gives no trust', async t => {
+  await east.api('PUT', '/v1/partition', { Name: 'team-c' })
+  const made = (await east.api('POST', '/v1/peering/token?partition=team-c', { PeerName: 'partner' })).json as { PeeringToken: string }
+  const PeeringToken = btoa(atob(made.PeeringToken).replace('"team-c"', '"team-d"'))
+  await partner.api('POST', '/v1/peering/establish', { PeerName: 'three', PeeringToken })
+  const refusal = /trust bundle of the peer is refused: it is of the partition \\"team-c\\", but the peering was made with \\"team-d/
+  await t.resolves(until('it is refused', async () => refusal.test((await partner.api('GET', '/v1/peering/three')).text)))
+})
+
 await t.test('both peerings go on after the server of the partitions was killed', async t => {
   await east.killAgent()
   await east.restartAgent()

@@ -153,6 +153,10 @@ export class Importer {
     if (exportedPartition !== '' && partitionNameProblem(exportedPartition)) return `"${clip(exportedPartition)}" is not a partition`
     if (stored && !this.mayChangeTrustDomain && partitionOf(stored.exportedPartition) !== partition)
       return `partition "${partition}" is not "${partitionOf(stored.exportedPartition)}", by which this peer is known; peer again to accept it`
+    // Whoever hands a token over can change what it says, and operators check what the peering shows.
+    const remote = tables.peering(peer).value?.remote
+    if ((!stored || this.mayChangeTrustDomain) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
+      return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
     await records.putTrustBundle({ peer, trustDomain, rootPems, exportedPartition })
     this.mayChangeTrustDomain = false
     return undefined

@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net'
 import { Server as TlsServer } from 'node:tls'
 import { forwardedUri } from '../mesh/authorize.ts'
-import type { Place } from '../mesh/mesh-names.ts'
+import { hostOf, type Place } from '../mesh/mesh-names.ts'
 import type { SidecarPlan } from '../mesh/plan.ts'
 import { isHttpLike } from '../mesh/protocol.ts'
 import { nameKey, shown } from '../mesh/service-name.ts'
@@ -70,11 +70,13 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     if (plan === undefined || identity === undefined)
       return `the mesh has no ${plan ? 'certificate' : 'plan'} from the agent yet${problem && ` (${problem})`}`
     const wanted = shown(name)
+    const namesakes = [...this.#byName.keys()].map(names.parse).filter(each => each.service === name.service)
+    const meant = namesakes.length > 0 ? `call ${namesakes.map(hostOf).join(' or ')} if you mean that; otherwise ` : ''
     const cause =
       name.peer === '' && name.partition === undefined
         ? 'add it to the upstreams of its registration'
         : 'it is missing in its registration, or is not imported'
-    return `${wanted} is no upstream of ${plan.self.service}: ${cause}; for the cause run: isthmus why ${plan.self.service} ${wanted}`
+    return `${wanted} is no upstream of ${plan.self.service}: ${meant}${cause}; for the cause run: isthmus why ${plan.self.service} ${wanted}`
   }
 
   /** `socket` is the app's end of a connection, and `xfcc` the header of a request on it. */

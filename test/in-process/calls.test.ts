@@ -192,9 +192,17 @@ t.test('a name that is no upstream, and TLS to one, fail at once and say why', a
   )
   t.match(lines, [
     /^ENOTFOUND other.virtual.consul: other is no upstream of web: add it to the upstreams of its registration/,
-    /api@west is no upstream of web: .* isthmus why web api@west$/,
+    /api@west is no upstream of web: call api.virtual.consul if you mean that; .* isthmus why web api@west$/,
     'EPROTO api is called with TLS, which the mesh adds by itself: call http://api.virtual.consul',
   ])
+})
+
+t.test('the first fetch of a process fails if its upstream has no endpoint', async t => {
+  const [LocalBindPort] = await freePorts(1)
+  const Proxy = { Upstreams: [{ DestinationName: 'nobody', LocalBindPort }] }
+  await cluster.api('PUT', '/v1/agent/service/register', { Name: 'job', Connect: { SidecarService: { Proxy } } })
+  const text = `await fetch('http://nobody.virtual.consul').catch(error => console.log(error.cause.code))`
+  t.same(await apps.output(text, { service: 'job' }), ['ECONNRESET'])
 })
 
 t.test('worker threads, children and sockets with a handle reach the ports', async t => {

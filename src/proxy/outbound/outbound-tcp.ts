@@ -14,6 +14,8 @@ import { overflow } from '../upstream/upstream-limits.ts'
 
 /** A tunnel to an endpoint that has left the plan is closed after this time. Not before: one that waits for the result of a query looks idle. */
 const drainMs = 10_000
+/** How long a connection that cannot be served is kept for an app that has not sent anything. */
+const firstBytesMs = 500
 
 /** Stands for the request that a TCP connection does not have. Only the client's address can be hashed. */
 const noRequest: RouteFacts & Hashable = { method: '', path: '', target: '', headers: [], get: () => undefined }
@@ -32,7 +34,7 @@ export function serveOutboundTcp(
     if (found === undefined) {
       record.cause ??= { reason: 'unreachable-target', detail: '' }
       unreachable(record)
-      return resetSocket(socket)
+      return resetWhenHeard(socket)
     }
     const { upstream, stream, endpoint } = found
     record.endpoint = endpoint
@@ -45,6 +47,16 @@ export function serveOutboundTcp(
     }
   })
   return { drain: () => {}, reauthorize: () => reauthorize?.() }
+}
+
+/** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */
+function resetWhenHeard(socket: Socket): void {
+  const reset = () => {
+    clearTimeout(timer)
+    resetSocket(socket)
+  }
+  const timer = setTimeout(reset, firstBytesMs).unref()
+  socket.once('readable', reset)
 }
 
 /** A denial looks like this. A server that only receives does not: it waits for the end of the app's stream. */

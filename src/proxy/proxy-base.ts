@@ -54,6 +54,8 @@ export interface RunningProxy {
   /** Resolves when the proxy is ready, however long that takes. Rejects if it is closed before. */
   serving(): Promise<void>
   readonly admin?: { port: number } | undefined
+  /** Undefined for the default partition, and until the plan is known. */
+  readonly partition?: string | undefined
   /** Data for an admin server. */
   readonly status: AdminSource
   /** Descriptors of the listening sockets by name, for a successor. */
@@ -146,6 +148,10 @@ export abstract class ProxyBase implements RunningProxy {
     return this.#adminServer && { port: this.#adminServer.port }
   }
 
+  get partition(): string | undefined {
+    return this.control.plan?.self.partition
+  }
+
   descriptors(): Map<string, number> {
     return this.sockets.descriptors()
   }
@@ -180,6 +186,18 @@ export abstract class ProxyBase implements RunningProxy {
     await this.#waitUntilIdle(beganMs + accepting, drainTimes.quietMs, direction)
     stop()
     await this.#waitUntilIdle(beganMs + limitMs, 0, direction)
+    const open = this.metrics.gauges.open.get('inbound')?.() ?? 0
+    if (
+      open === 0 ||
+      limitMs === 0 ||
+      this.closed ||
+      this.control.plan?.self.protocol !== 'tcp' ||
+      this.control.plan.self.kind !== 'sidecar'
+    )
+      return
+    const text =
+      'the drain time is over, and open connections are cut: with the protocol tcp, callers cannot be told to leave. If the app speaks HTTP or gRPC, set Protocol in its service-defaults'
+    this.logger.warn({ open }, text)
   }
 
   /** Like `drain`, for connections of one direction only. The others go on. */

@@ -82,6 +82,21 @@ for (const { id, more, ended, signal = 'SIGTERM', ...options } of endings) {
   })
 }
 
+t.test('an app whose callers cannot be told to leave says that it cuts them', async t => {
+  const [port, local] = (await freePorts(2)) as [number, number]
+  await cluster.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'plain', Protocol: 'tcp' })
+  const calls = `connect { sidecar_service { proxy { upstreams { destination_name = "plain", local_bind_port = ${local} } } } }`
+  const text = `import net from 'node:net'
+    net.createServer(socket => socket.on('error', () => {}).write('hi')).listen(${port}, '127.0.0.1')
+    const dial = () => net.connect(${local}).on('data', () => console.log('connected')).on('error', () => {}).on('close', () => setTimeout(dial, 100))
+    dial()`
+  const service = apps.write('plain.hcl', `service {\nname = "plain"\nport = ${port}\n${calls}\n}`)
+  const app = await apps.run(text, { service, env: { ISTHMUS_DRAIN_TIME: '300ms' } })
+  await says(app, /connected/)
+  await app.stop('SIGTERM')
+  t.match(app.log(), /open connections are cut: .* set Protocol in its service-defaults/)
+})
+
 t.test('a second signal does not wait for callers', async t => {
   const hangs = `server.removeAllListeners('request').on('request', () => console.log('asked'))`
   const app = await startApi('hangs', hangs, { env: { ISTHMUS_DRAIN_TIME: '1h' } })

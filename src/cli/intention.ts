@@ -240,7 +240,7 @@ function withoutNamespace(name: string): string {
   const service = rest.join('/')
   if (namespace === 'default') return service
   throw new CliError(
-    `${name}: there are no namespaces; write ${service}, or ${service}@${namespace} for a service of the peer ${namespace}`,
+    `${name}: there are no namespaces; write ${service}, or ${service}@${namespace} for a service of the peer ${namespace}, or ${namespace}/default/${service} for one of that partition`,
   )
 }
 

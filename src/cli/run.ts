@@ -40,7 +40,7 @@ const deregisterMs = 2000
 const drainMs = 5000
 /** After the program ended by itself, its sidecar refuses calls so that callers repeat them elsewhere. */
 const refusingMs = 2000
-const patienceMs = 15_000
+const patienceMs = 10_000
 const pollMs = 200
 
 export function registerRun(program: Command, context: CliContext): void {
@@ -142,7 +142,7 @@ class Run {
     const child = (this.#child = new Child(this.#args, options, this.#context))
     child.guard()
     const over = new AbortController()
-    void this.#tellWhenServing(over.signal)
+    void this.#tellWhenServing(sidecar, over.signal)
     const first = await Promise.race([child.exited, this.#asked])
     over.abort()
     await this.#deregister()
@@ -172,7 +172,7 @@ class Run {
     return undefined
   }
 
-  async #tellWhenServing(until: AbortSignal): Promise<void> {
+  async #tellWhenServing({ partition }: RunningSidecar, until: AbortSignal): Promise<void> {
     const { proxyId, place } = this.#registration
     const beganMs = performance.now()
     let isTold = false
@@ -180,7 +180,8 @@ class Run {
     while (!until.aborted) {
       const problem = await this.#registration.problem().catch(messageOf)
       if (until.aborted) return
-      if (problem === undefined) return this.#say(`${proxyId} serves, registered with ${place}`)
+      if (problem === undefined)
+        return this.#say(`${proxyId} serves, registered with ${place}${partition ? `, in the partition ${partition}` : ''}`)
       if (!isTold && performance.now() - beganMs > patienceMs) {
         this.#say(`the program gets no calls yet: ${problem}`)
         isTold = true

@@ -29,6 +29,8 @@ export function registerWhy(program: Command, context: CliContext): void {
     const live = flags.live ? await probe(decoded.value, query.path, flags.header ?? []) : undefined
     const json = live === undefined ? answer : { ...answer, Live: live }
     say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
+    for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))
+      if (name) context.stderr.write(`Note: a service of the partition ${partition} is written ${partition}/default/${service}\n`)
     await warnOfDetached(call, [decoded.value.source, decoded.value.destination])
     if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live)}`)

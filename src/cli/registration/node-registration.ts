@@ -174,7 +174,9 @@ export class NodeRegistration implements Registration {
         if (error instanceof MeshError && error.code !== 'unavailable') throw refused(error)
         if (isUntrusted(error)) {
           const { url } = this.#options.server
-          throw new CliError(`cannot trust the server at ${url}: ${messageOf(error)}; give its CA (--ca-file)`, 1, { cause: error })
+          throw new CliError(`cannot trust the server at ${url}: ${messageOf(error)}; give its CA (--ca-file, or ISTHMUS_CACERT)`, 1, {
+            cause: error,
+          })
         }
         this.#reports!.problem = messageOf(error)
         logger.warn({ problem: messageOf(error) }, 'the server does not answer yet; registering once it does')

@@ -51,7 +51,8 @@ async function watch(call: Call): Promise<Reply> {
 }
 
 /** A view that is refused or fails does not keep the others from being answered. */
-function read(asked: ReturnType<typeof parseAsked>, { agent, unfiltered, caller }: Call, shared: SharedViews): Found {
+function read(asked: ReturnType<typeof parseAsked>, call: Call, shared: SharedViews): Found {
+  const { agent, unfiltered, caller } = call
   try {
     const query = parseQuery(asked.query)
     if (!query || !Object.hasOwn(views, asked.name))
@@ -59,7 +60,7 @@ function read(asked: ReturnType<typeof parseAsked>, { agent, unfiltered, caller 
     const view: View<unknown> = views[asked.name as ViewName]
     const refusal = caller.refusal(view.needs?.(query, agent) ?? [])
     if (refusal) throw refusal
-    const found = shared.read(asked.key, view, { agent, unfiltered, caller, query })
+    const found = shared.read(asked.key, view, { agent, unfiltered, caller, query, ...(view.readsToken && { token: call.token }) })
     return found.failure === undefined ? found : { ...found, state: failed(found.failure) }
   } catch (error) {
     return { waiting: new Set(), state: failed(error) }

@@ -2,6 +2,7 @@
  * Computes each view once for all browsers with the same permissions, and again only after one of its topics has changed. The longer a view took,
  * the later it is computed again, so that a busy catalog and many open pages do not multiply.
  */
+import { hash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { readTogether } from '../../catalog/read-set.ts'
 import { RowsState, ValueState, type ViewState } from './view-state.ts'
@@ -37,7 +38,8 @@ export class SharedViews {
 
   /** Throws what the view throws. */
   read(key: string, view: View<unknown>, call: Omit<ViewCall, 'identity'>): SharedView {
-    const id = `${call.caller.authorizer.id} ${call.agent.resolver.mode} ${key}`
+    const holder = call.token === undefined ? '' : hash('sha256', call.token)
+    const id = `${call.caller.authorizer.id} ${holder} ${call.agent.resolver.mode} ${key}`
     const before = this.#views.get(id)
     if (before?.isCurrent) return before
     if (!before) this.#makeRoom()

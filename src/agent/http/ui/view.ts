@@ -8,17 +8,21 @@ import type { Call } from '../route.ts'
 export type ViewCall = Pick<Call, 'agent' | 'unfiltered' | 'caller' | 'query'> & {
   /** The same object each time that this view is read with these permissions: a key for what it remembers. */
   identity: object
+  /** The secret; only for a view with `readsToken`. */
+  token?: string
 }
 
 export interface View<Value> {
   /** Checked for each request. Without it, the value must come from the filtered tables. */
   needs?: (query: Query, agent: Call['agent']) => Permission[]
-  /** Callers with the same authorizer share the result, so it must depend on nothing else about the caller. */
+  /** Callers with the same authorizer share the result, so it must depend on nothing else about the caller, unless `readsToken` is set. */
   read: (call: ViewCall, reads: ReadSet) => Value | Promise<Value>
   /** The value is a list of rows with ids, and only rows that changed are sent. */
   hasRows?: true
   /** The value changes without a write, as ages and rates do. */
   isVolatile?: true
+  /** The value depends on the rights of the token in other partitions, so tokens do not share it. Needs `isVolatile`. */
+  readsToken?: true
   /** Forms read it before a check-and-set, so it is read again right after a change. */
   isEdited?: true
 }

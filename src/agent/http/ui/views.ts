@@ -11,7 +11,7 @@ import { defaultPartition, otherPartition } from '../../../mesh/partition-name.t
 import { listedResources, type Entry, type PolicyJson, type TokenJson, type ViewName, type Views } from '../../../wire/ui-views.ts'
 import { aclModeTopic } from '../../acl/acl-tables.ts'
 import { readChain } from '../../catalog/chains.ts'
-import { serverAcl } from '../endpoints/acl-access.ts'
+import { partitionAcl } from '../endpoints/acl-access.ts'
 import { encodeConfigEntry } from '../endpoints/config-entry-json.ts'
 import { everythingRead, whyReport } from '../endpoints/why.ts'
 import { badRequest } from '../errors.ts'
@@ -102,7 +102,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       return entry ? entryJson(entry) : null
     },
   },
-  why: { needs: everythingRead, isVolatile: true, read: call => ({ ...whyReport(call), probe: undefined }) },
+  why: { needs: everythingRead, isVolatile: true, readsToken: true, read: call => ({ ...whyReport(call), probe: undefined }) },
   keys: {
     needs: (query, { acl }) => (acl.settings.enableKeyListPolicy ? [{ resource: 'key', access: 'list', name: query.get('name') }] : []),
     read({ agent, query }, reads) {
@@ -138,7 +138,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
 
 function enabledAcl(call: ViewCall) {
   if (call.agent.acl.mode === 'off') throw new MeshError('unauthorized', 'ACL support disabled')
-  return serverAcl(call)
+  return partitionAcl(call)
 }
 
 function kindOf(query: Query): ConfigEntryKind {

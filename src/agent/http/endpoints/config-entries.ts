@@ -13,7 +13,7 @@ import {
   isConfigEntryKind,
   parseConfigEntry,
 } from '../../../mesh/config/config-entry.ts'
-import { checkConfigEntry } from '../../../mesh/config/config-entry-check.ts'
+import { checkConfigEntry, configEntryName } from '../../../mesh/config/config-entry-check.ts'
 import { datacenterNotes, entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
@@ -23,6 +23,7 @@ import { edgeNotes, shownEntry } from '../../catalog/edge-sources.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeConfigEntry } from './config-entry-json.ts'
+import { protocolNotes } from './protocol-notes.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { parseJson } from '../json.ts'
@@ -53,8 +54,9 @@ async function write(call: Call): Promise<Reply> {
     ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
   ]
+  const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
   const isWritten = await call.agent.configEntries.write(entry, cas)
-  return json(isWritten, noteHeader([...notes, ...(isWritten ? subsetNotes(entry, call) : [])]))
+  return json(isWritten, noteHeader([...notes, ...(isWritten ? [...closing, ...subsetNotes(entry, call)] : [])]))
 }
 
 function subsetNotes(entry: ConfigEntry, { agent, unfiltered }: Call): string[] {
@@ -121,8 +123,9 @@ async function remove(call: Call): Promise<Reply> {
   const known = kindOf(call.rest.slice(0, slash))
   if (known === undefined) throw badRequest(`invalid config entry kind: ${call.rest.slice(0, slash)}`)
   const cas = uintParam(call.query, 'cas')
+  const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
-  return json(cas === undefined ? {} : deleted)
+  return json(cas === undefined ? {} : deleted, noteHeader(deleted ? closing : []))
 }
 
 /** The entry named in the path; undefined for lists and for kinds that are not stored. */

@@ -73,7 +73,10 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
   }
   const typedLocal = [source.Peer || source.Partition || stored || isForeign(source.Name) ? '*' : source.Name, to ? '*' : destination]
   const notes = [...new Set(typedLocal)]
-    .filter(name => name !== '*' && cluster?.readsAll && services?.every(each => each.peer !== '' || !isSame(each.service, name)))
+    .filter(
+      name =>
+        name !== '*' && cluster?.readsAll && services?.every(each => each.peer !== '' || each.partition || !isSame(each.service, name)),
+    )
     .map(name => `No service "${name}" is registered in this cluster. Check the name.`)
 
   return (

@@ -19,12 +19,15 @@ import { IntentionTable } from './intentions.tsx'
 import { Routing } from './routing.tsx'
 import { Topology } from './topology.tsx'
 
-const kindText = ({ kind, peer }: ServiceRow) =>
-  peer ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? gatewayLabel(kind) : 'No sidecar'
+const kindText = ({ kind, peer, partition }: ServiceRow) =>
+  peer || partition ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? gatewayLabel(kind) : 'No sidecar'
 
 export function ServicesPage() {
+  const about = useHasPartitions()
+    ? 'Of this partition, and imported from peers and other partitions.'
+    : 'Of this cluster, and imported from peers.'
   return (
-    <Page title="Services" about={`Of this ${useHasPartitions() ? 'partition' : 'cluster'}, and imported from peers.`}>
+    <Page title="Services" about={about}>
       <div class="card">
         <Show view={useView('services')}>
           {rows => (

@@ -77,7 +77,8 @@ export function Field({ label, value = '', onChange, hint, rows, isSecret, trims
 export function ServiceField({ peer, withEdges, ...props }: Props & { peer?: string; withEdges?: boolean }) {
   const fits = (kind: string) => !kind.endsWith('gateway') || (withEdges && isEdgeKind(kind))
   const services = (useView('services').value ?? []).filter(each => fits(each.kind) && each.service !== 'consul')
-  const names = peer === undefined ? services.map(nameText) : services.filter(each => each.peer === peer).map(each => each.service)
+  const names =
+    peer === undefined ? services.map(nameText) : services.filter(each => each.peer === peer && !each.partition).map(each => each.service)
   return <Field {...props} trims suggestions={names} />
 }
 

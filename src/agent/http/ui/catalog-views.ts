@@ -1,10 +1,13 @@
 /** Views of services, instances and nodes. A sidecar is shown as part of the instance that it serves. */
 import { hostPort } from '../../../lib/address.ts'
 import { aggregateStatus, type HealthCheck } from '../../../mesh/check.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { isExportedToPartition } from '../../../mesh/routing/exported.ts'
 import { nameKey } from '../../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
 import type { CheckRow, HealthView, InstanceRow, NodeRow, NodeView, ServiceRow } from '../../../wire/ui-views.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
+import { mayReadImported } from '../../catalog/visible-tables.ts'
 import { isDown } from '../../snapshots/endpoints.ts'
 import { peersOf } from '../endpoints/ui-summary.ts'
 import { perNode } from './per-node.ts'
@@ -44,7 +47,27 @@ export function serviceRows(call: ViewCall, reads: ReadSet): ServiceRow[] {
       if (!instances.every(isSidecar)) rows.push(serviceRow(instances, reads.read(tables.connectInstances(service, peer))))
     }
   }
-  return rows
+  return [...rows, ...partitionRows(call, reads)]
+}
+
+/** The services with instances that other partitions export to this one. They need the permissions of a peer's services. */
+function partitionRows({ unfiltered, caller }: ViewCall, reads: ReadSet): ServiceRow[] {
+  if (!caller.overlooks && !mayReadImported(caller.authorizer)) return []
+  const own = unfiltered.partitionName
+  const created = reads.read(unfiltered.foreign(defaultPartition).read(tables => tables.partitions()))
+  const others = [defaultPartition, ...created.map(({ name }) => name)].filter(name => name !== own)
+  return others.flatMap(partition => {
+    const foreign = unfiltered.foreign(partition)
+    const entry = reads.read(foreign.configEntry('exported-services', partition))
+    const isExported = (name: string) => isExportedToPartition(entry, name, own)
+    const names = isExported('*') ? [...reads.read(foreign.services()).keys()] : (entry?.services ?? []).map(({ name }) => name)
+    return [...new Set(names.filter(isExported).map(nameKey))].flatMap(name => {
+      const instances = reads.read(foreign.instances(name))
+      if (instances.every(({ service }) => service.kind)) return []
+      const row = serviceRow(instances, reads.read(foreign.connectInstances(name)))
+      return { ...row, id: `${row.id} ${partition}`, partition }
+    })
+  })
 }
 
 function serviceRow(instances: Instances, proxies: Instances): ServiceRow {

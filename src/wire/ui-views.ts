@@ -310,6 +310,8 @@ export interface WhatIfAnswer {
   /** The first of `ChangedCount`. */
   Changed: { Source: string; Destination: string; Request: string; Before: OutcomeJson; After: OutcomeJson }[]
   ChangedCount: number
+  /** Whether some of them may pass now, and would fail. */
+  Breaks: boolean
   Tried: number
   /** Why the result may be incomplete, and settings without effect. */
   Notes: string[]
@@ -318,4 +320,6 @@ export interface WhatIfAnswer {
 export interface OutcomeJson {
   Verdict: Verdict
   Text: string
+  /** With the verdict `unknown`: the services whose peers or partitions decide. */
+  Targets?: string[]
 }

@@ -6,6 +6,7 @@
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { HeaderMatch } from '../config/entry-members.ts'
 import type { EntrySet } from './entry-set.ts'
+import type { CallEnds } from './outcome.ts'
 import { compileRegex } from '../match/header-match.ts'
 import type { Claims } from '../jwt.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
@@ -38,7 +39,7 @@ export type Rule = Pick<RouteMatch, 'pathExact' | 'pathPrefix' | 'pathRegex' | '
 type Request = Omit<BoundaryCase, 'source' | 'destination'>
 
 /** A name that no service has. */
-const otherService = 'any-other-service'
+export const otherService = 'any-other-service'
 
 /** Leaves out calls that a change cannot affect, and callers that no rule tells apart. */
 export interface CaseScope {
@@ -46,6 +47,8 @@ export interface CaseScope {
   names: ReadonlySet<string> | undefined
   /** Tested besides the callers that the intentions of the destination name. */
   callersOf: (service: string) => readonly string[]
+  /** Tested, too, whatever `names` says. */
+  calls?: readonly CallEnds[]
   maxCases: number
 }
 
@@ -67,6 +70,15 @@ export function boundaryCases(sets: readonly EntrySet[], services: readonly stri
         if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
         cases.push({ source, destination: { service, peer: '' }, ...request })
       }
+    }
+  }
+  const keyOf = ({ source, destination }: CallEnds) => nameKey(`${shown(source)}\0${shown(destination)}`)
+  const covered = new Set(scope?.calls?.length ? cases.map(keyOf) : [])
+  for (const call of scope?.calls?.filter(each => !covered.has(keyOf(each))) ?? []) {
+    const { service, peer, partition } = call.destination
+    for (const request of requestsOf(peer || partition ? [] : rulesOf(sets, service), unsampled)) {
+      if (cases.length >= scope!.maxCases) return { cases, unsampled: [...unsampled], cut: true }
+      cases.push({ ...call, ...request })
     }
   }
   return { cases, unsampled: [...unsampled], cut }

@@ -6,7 +6,7 @@
 import { compileIntentions, type Authorizer, type Decision } from '../authorize.ts'
 import { isHttpLike, protocolOf } from '../protocol.ts'
 import { compileChain } from '../routing/discovery-chain-compiler.ts'
-import type { DiscoveryChain } from '../routing/discovery-chain.ts'
+import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from './entry-set.ts'
 import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
 import { forwarded } from '../routing/forwarded.ts'
@@ -27,11 +27,16 @@ export interface OutcomeContext {
   defaultAction: 'allow' | 'deny'
   /** True for a service that has no sidecar, and that no terminating gateway links. */
   isUnlinked?: (service: string) => boolean
+  /** Why a call of a local service cannot get to its target in a peer or another partition; undefined if no reason is known. */
+  obstacle?: ((entries: EntrySet, call: CallEnds, target: ServiceName) => string | undefined) | undefined
 }
 
-export interface OutcomeCall {
+export interface CallEnds {
   source: ServiceName
   destination: ServiceName
+}
+
+export interface OutcomeCall extends CallEnds {
   request: RouteFacts
   /** Reads the claims of a request. Without it no token is valid. */
   tokens?: TokenReader | undefined
@@ -77,7 +82,7 @@ export class Outcomes {
     const own = this.#entries.partition
     const call = { ...asked, source: relativeTo(asked.source, own), destination: relativeTo(asked.destination, own) }
     const { source, destination, request } = call
-    if (destination.peer !== '' || destination.partition) return settled('', [this.#decidedElsewhere(destination)])
+    if (destination.peer !== '' || destination.partition) return settled('', [this.#decidedElsewhere(destination, call)])
     if (source.partition && !isExportedToPartition(this.#entries.exports, destination.service, source.partition)) {
       return unreachable(`${destination.service} is not exported to the partition ${source.partition}`)
     }
@@ -92,7 +97,9 @@ export class Outcomes {
     const splits: (SplitPlan | undefined)[] = taken.next.kind === 'split' ? [...taken.next.splits] : [undefined]
     const targets = splits.map(split => {
       const resolver = split?.resolver ?? (taken.next as ResolverPlan)
-      return this.#target(resolver.targets[0] ?? '', chainRouting.chain, { ...call, request: forwarded(request, taken, split) })
+      const [first = ''] = resolver.targets
+      const id = resolver.targets.find(each => !this.#isCutOff(each, chainRouting.chain, call)) ?? first
+      return this.#target(id, chainRouting.chain, { ...call, request: forwarded(request, taken, split) })
     })
     return settled(taken.entry, targets)
   }
@@ -124,9 +131,9 @@ export class Outcomes {
         : 'callers from a peer cannot be routed to another cluster'
       return { target: name, verdict: 'unreachable', rule: '', text }
     }
-    const { service, peer = '' } = target
-    const partition = otherPartition(target.partition, chain.partition)
-    if (peer !== '' || partition) return this.#decidedElsewhere({ service, peer, partition })
+    const { service } = target
+    const remote = remoteName(target, chain)
+    if (remote) return this.#decidedElsewhere(remote, call)
     if (target.datacenter !== chain.datacenter) return { target: name, verdict: 'unreachable', rule: '', text: 'in another datacenter' }
     if (this.#context.isUnlinked?.(service))
       return { target: name, verdict: 'unreachable', rule: '', text: 'it has no sidecar, and no terminating gateway links it' }
@@ -142,8 +149,17 @@ export class Outcomes {
     return { target: name, ...outcomeOf(decision, source) }
   }
 
+  /** Proxies fail over from such a target. */
+  #isCutOff(id: string, chain: DiscoveryChain, call: CallEnds): boolean {
+    const target = chain.targets[id]
+    const remote = target && remoteName(target, chain)
+    return remote !== undefined && this.#context.obstacle?.(this.#entries, call, remote) !== undefined
+  }
+
   /** A peer or another partition decides by its own entries. */
-  #decidedElsewhere(name: ServiceName): TargetOutcome {
+  #decidedElsewhere(name: ServiceName, call: CallEnds): TargetOutcome {
+    const obstacle = this.#context.obstacle?.(this.#entries, call, name)
+    if (obstacle !== undefined) return { target: shown(name), verdict: 'unreachable', rule: '', text: obstacle }
     return {
       target: shown(name),
       verdict: 'unknown',
@@ -187,6 +203,12 @@ export class Outcomes {
     }
     return [...found]
   }
+}
+
+/** Undefined for a target in the partition of its chain. */
+export function remoteName({ service, peer = '', partition: named }: ChainTarget, chain: DiscoveryChain): ServiceName | undefined {
+  const partition = peer === '' ? otherPartition(named, chain.partition) : undefined
+  return peer !== '' || partition ? { service, peer, partition } : undefined
 }
 
 function outcomeOf(decision: Decision, caller: ServiceName): Omit<TargetOutcome, 'target'> {

@@ -3,12 +3,13 @@ import type { TerminatingGateway } from '../config/terminating-entry.ts'
 import { neverExported } from '../routing/exported.ts'
 import { edgeEntries } from './edge-gateways.ts'
 import { certificateGaps, edgeCases, EdgeOutcomes, isAffected } from './what-if-edge.ts'
-import { boundaryCases, boundaryLimits, type BoundaryCase, type CaseScope } from './boundary-cases.ts'
+import { boundaryCases, boundaryLimits, otherService, type BoundaryCase, type CaseScope } from './boundary-cases.ts'
 import type { EntryName, EntrySet } from './entry-set.ts'
 import { nameKey } from '../service-name.ts'
 import { requestFacts } from '../routing/forwarded.ts'
 import type { Claims, TokenReader } from '../jwt.ts'
 import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext } from './outcome.ts'
+import type { Verdict } from './why-report.ts'
 import { byteString } from '../match/path.ts'
 
 export interface ChangedCase {
@@ -106,6 +107,18 @@ export function affectedNames(before: EntrySet, after: EntrySet, changed: readon
     return kind === 'exported-services' ? exported : kind.startsWith('service-') ? name : '*'
   })
   return names.includes('*') ? undefined : new Set(names.map(nameKey))
+}
+
+/**
+ * Whether the call may pass now, and would fail at one of its targets or more. The caller that stands for all others counts only if it is known to
+ * pass: otherwise every change of a share that a peer or another partition decides about would seem to break it.
+ */
+export function breaks({ call, before, after }: ChangedCase): boolean {
+  const isRefusal = (verdict: Verdict) => verdict === 'deny' || verdict === 'unreachable'
+  const verdictsOf = ({ verdict, targets }: Outcome) => (verdict === 'depends' ? targets.map(each => each.verdict) : [verdict])
+  const [then, now] = [verdictsOf(before), verdictsOf(after)]
+  const mayPass = then.includes('allow') || (then.includes('unknown') && call.source.service !== otherService)
+  return mayPass && now.some(isRefusal) && (now.every(isRefusal) || !then.some(isRefusal))
 }
 
 export function requestText({ call: { method, target, headers, claims } }: ChangedCase): string {

@@ -8,6 +8,7 @@ import { finish, Form, type Action } from '../parts/dialog.tsx'
 import { Icon } from '../parts/icon.tsx'
 import { Name, Notice, Status } from '../parts/status.tsx'
 import { counted, messageOf, number, parseName } from '../text.ts'
+import { DetachedProxies } from './detached-proxies.tsx'
 
 /** `before` is null for a new entry, `after` for one that is deleted. */
 export interface Change<Kind extends Entry = Entry> {
@@ -85,17 +86,17 @@ export function ChangeForm({
   )
 }
 
-export function Review({ changes, answer: { Changed, ChangedCount, Tried, Notes }, back }: Previewed & { back?: Action }) {
-  const breaks = Changed.some(({ Before, After }) => !isRefused(Before.Verdict) && isRefused(After.Verdict))
+export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried, Notes }, back }: Previewed & { back?: Action }) {
   return (
     <Form title="What would change" submit={{ text: 'Save', run: () => save(changes) }} other={back}>
-      <Notice tone={breaks ? 'warn' : 'info'}>
+      <Notice tone={Breaks ? 'warn' : 'info'}>
         <strong>
           {number(ChangedCount)} of {counted(Tried, 'tested call')}
         </strong>{' '}
         would get another verdict or target.
-        {breaks && ' Some that may pass now would fail.'}
+        {Breaks && ' Some that may pass now would fail.'}
       </Notice>
+      <DetachedProxies entries={changes.map(({ before, after }) => (after ?? before)!)} calls={Changed} />
       {Notes.map(note => (
         <Notice tone="warn">{note}</Notice>
       ))}
@@ -108,10 +109,10 @@ export function Review({ changes, answer: { Changed, ChangedCount, Tried, Notes 
                 <code>{Request}</code>
               </span>
               <span class="line">
-                <Status of={Before.Verdict} />
+                <Status of={Before.Verdict} targets={Before.Targets} />
                 <Icon name="arrow" />
                 <span class="unseen">becomes</span>
-                <Status of={After.Verdict} />
+                <Status of={After.Verdict} targets={After.Targets} />
               </span>
               <p class="hint">{After.Text}</p>
             </li>
@@ -125,8 +126,6 @@ export function Review({ changes, answer: { Changed, ChangedCount, Tried, Notes 
     </Form>
   )
 }
-
-const isRefused = (verdict: string) => verdict === 'deny' || verdict === 'unreachable'
 
 /** All lines from the first to the last that differ, with a few around them. */
 function Difference(change: Change) {

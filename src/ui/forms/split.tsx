@@ -2,6 +2,7 @@
 import { useState } from 'preact/hooks'
 import type { Splitter } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
+import { useHasPartitions } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Field, ListField, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
@@ -24,6 +25,7 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
   const Splits = shares.map(each => ({ ...each, Weight: Number(each.Weight) }))
   const total = Math.round(Splits.reduce((sum, each) => sum + each.Weight, 0) * 100) / 100
   const peers = useView('peers').value
+  const place = useHasPartitions() ? 'partition' : 'cluster'
   const withPeer = (share: (typeof Splits)[number]) => {
     if (!share.Service || before?.Splits?.some(each => each.Service === share.Service)) return share
     const typed = typedService({ service: share.Service, peer: share.Peer ?? '', partition: share.Partition }, peers)
@@ -39,7 +41,7 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
   return (
     <ChangeForm title={`Split the traffic of ${service}`} plan={plan} remove={before ? () => [{ before, after: null }] : undefined}>
       <p class="muted">
-        Applies to callers whose upstream is <bdi>{service}</bdi> without a peer. The shares add up to {total || 0} %.
+        Applies to callers whose upstream is <bdi>{service}</bdi> in this {place}. The shares add up to {total || 0} %.
       </p>
       <div class="shares" aria-hidden="true">
         {Splits.map(({ Weight, Peer, Partition }) => (

@@ -13,7 +13,10 @@ const upText = ({ healthy, instances }: { healthy: number; instances: number }) 
 
 export function GatewaysPage() {
   return (
-    <Page title="Gateways" about="API and ingress gateways lead into the mesh, terminating gateways out of it, and mesh gateways to peers.">
+    <Page
+      title="Gateways"
+      about="API and ingress gateways lead into the mesh, terminating gateways out of it, and mesh gateways to peers and other partitions."
+    >
       <div class="card">
         <Show view={useView('gateways')}>
           {rows => (

@@ -147,12 +147,8 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
     <>
       <span class="line apart">
         {other === source && other.peer ? <Name {...other} /> : <ServiceLink {...other} />}
-        <Status of={verdict}>
-          {other.isPerRequest && verdict === 'depends'
-            ? 'Per request'
-            : other.partition && verdict === 'unknown'
-              ? 'Partition decides'
-              : undefined}
+        <Status of={verdict} targets={[nameText(other), ...other.targets]}>
+          {other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}
         </Status>
       </span>
       {other.gateway && (

@@ -113,9 +113,18 @@ const verdicts = {
   allow: 'Allowed',
   deny: 'Denied',
   unreachable: 'Unreachable',
-  unknown: 'The peer decides',
   depends: 'Depends on the split',
 }
+
+function headline({ verdict, code, steps }: WhyReport): string {
+  if (verdict !== 'unknown') return verdicts[verdict]
+  if (code === 'token-needed') return 'The signature decides'
+  // A redirect, a split or a failover may lead elsewhere than the name that was asked for.
+  const byPartition = steps.filter(step => step.code === 'exporter-decides').map(({ text }) => text.startsWith('the partition '))
+  if (!byPartition.includes(true)) return 'The peer decides'
+  return byPartition.includes(false) ? 'The peer or the other partition decides' : 'The other partition decides'
+}
+
 const stepLabel = (step: WhyStepName) => (step === 'tls' ? 'TLS' : label(step))
 
 function Answer({ question, headers }: { question: Question; headers: string }) {
@@ -129,13 +138,7 @@ function Answer({ question, headers }: { question: Question; headers: string }) 
             <div class={`verdict ${toneOf(report.verdict)}`}>
               <Icon name={toneOf(report.verdict)} />
               <div>
-                <h2 aria-live="polite">
-                  {report.code === 'token-needed' && report.verdict === 'unknown'
-                    ? 'The signature decides'
-                    : report.verdict === 'unknown' && parseName(report.destination).partition
-                      ? 'The other partition decides'
-                      : verdicts[report.verdict]}
-                </h2>
+                <h2 aria-live="polite">{headline(report)}</h2>
                 <p>{report.text}</p>
               </div>
               <Remedy {...report} />
@@ -202,9 +205,11 @@ const stages: Record<WhyStepName, string> = {
 /** A column for each stage, and in it a box for each target of a split. */
 function pathOf({ source, destination, origin, steps }: WhyReport): { columns: GraphColumn[]; edges: Edge[] } {
   const targets = [...new Set(steps.flatMap(step => step.target ?? []))]
+  const hasPeering = steps.some(({ step }) => step === 'peering')
   // The targets of a split differ in whether they cross a peering. One column for both keeps their curves apart.
   const stageOf = ({ step, target }: WhyStep) => {
     if (target !== undefined && step !== 'intentions') return 'Connection'
+    if (stages[step] === 'Peering' && !hasPeering) return 'Export'
     return origin && stages[step] === 'Caller' ? 'Gateway' : stages[step]
   }
   const last = destination === origin && targets.length === 0 ? [] : ['Called service']

@@ -4,7 +4,7 @@ import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { partitions } from '../live/partitions.ts'
 import { useValue } from '../live/state.ts'
 import { serviceHref } from '../route.ts'
-import { label } from '../text.ts'
+import { label, parseName } from '../text.ts'
 import { Icon } from './icon.tsx'
 
 export type Tone = 'good' | 'warn' | 'bad' | 'neutral' | 'info'
@@ -21,13 +21,28 @@ export const toneOf = (state: string): Tone => states.find(([, names]) => names.
 /** Sorts the worst health first. */
 export const healthRank = { critical: 0, warning: 1, maintenance: 2, passing: 3 } as const
 
-export function Status({ of, children }: { of: string; children?: ComponentChildren }) {
+export function Status({
+  of,
+  targets = [],
+  children,
+}: {
+  of: string
+  targets?: readonly string[] | undefined
+  children?: ComponentChildren
+}) {
   return (
     <span class={`status ${toneOf(of)}`}>
       <Icon name={toneOf(of)} />
-      {children ?? (of === 'unknown' ? 'Peer decides' : label(of))}
+      {children ?? (of === 'unknown' ? deciderLabel(targets) : label(of))}
     </span>
   )
+}
+
+/** The label of the verdict `unknown` for a call with these targets. */
+function deciderLabel(targets: readonly string[]): string {
+  const names = targets.map(parseName)
+  if (!names.some(each => each.partition)) return 'Peer decides'
+  return names.some(each => each.peer) ? 'Peer or partition decides' : 'Partition decides'
 }
 
 /** Quotes a name that would look like another one: like that of a peer's service, or like the same without blanks. */

@@ -8,16 +8,18 @@ import { configEntryName } from '../../../mesh/config/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
 import { EntrySet, readEntry, type EntryName } from '../../../mesh/explain/entry-set.ts'
-import type { Outcome } from '../../../mesh/explain/outcome.ts'
-import { affectedNames, gapsOf, requestText, whatIf } from '../../../mesh/explain/what-if.ts'
+import type { CallEnds, Outcome } from '../../../mesh/explain/outcome.ts'
+import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../mesh/explain/what-if.ts'
 import { shown } from '../../../mesh/service-name.ts'
-import type { WhatIfAnswer } from '../../../wire/ui-views.ts'
+import type { OutcomeJson, WhatIfAnswer } from '../../../wire/ui-views.ts'
 import { badRequest } from '../errors.ts'
 import { handlerDemands } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { readRegistrations } from '../ui/registrations.ts'
+import { protocolNotes } from './protocol-notes.ts'
+import { RemoteCalls } from './whatif-remote.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
@@ -40,8 +42,12 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
   const others = [...registrations.services].filter(([key, { isInMesh }]) => !isInMesh && !registrations.gateways.has(key))
   const isLinking = after.all('terminating-gateway').length + before.all('terminating-gateway').length > 0
   const registered = { inMesh: services, outside: isLinking ? readable(others.map(([, { name }]) => name)) : [] }
+  const changed = [...write.map(each => ({ kind: each.kind, name: configEntryName(each) })), ...remove]
+  const remote = new RemoteCalls({ agent, caller, unfiltered }, before, after)
+  const isRead = ({ destination: { service, peer, partition } }: CallEnds) => Boolean(peer || partition) || readable([service]).length > 0
   const scope = {
-    names: affectedNames(before, after, [...write.map(each => ({ kind: each.kind, name: configEntryName(each) })), ...remove]),
+    names: affectedNames(before, after, changed),
+    calls: remote.affected(services, changed).filter(isRead),
     callersOf: (service: string) => readable(registrations.callersOf({ service, peer: '' })),
     maxCases: limits.cases,
   }
@@ -49,23 +55,28 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
     before,
     after,
     services,
-    { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy, registered },
+    { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy, registered, obstacle: remote.obstacle },
     scope,
   )
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
-  const outcome = ({ verdict, text }: Outcome) => ({ Verdict: verdict, Text: text })
+  const closing = changed.flatMap((each, i) => protocolNotes(unfiltered, each, write[i]))
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({
       Source: shown(each.call.source),
       Destination: shown(each.call.destination),
       Request: requestText(each),
-      Before: outcome(each.before),
-      After: outcome(each.after),
+      Before: outcomeJson(each.before),
+      After: outcomeJson(each.after),
     })),
     ChangedCount: found.changed.length,
+    Breaks: found.changed.some(breaks),
     Tried: found.tried,
-    Notes: [...gapsOf(found), ...hidden, ...write.flatMap(entryNotes)],
+    Notes: [...gapsOf(found), ...hidden, ...write.flatMap(entryNotes), ...closing, ...remote.failoverNotes(scope.calls)],
   } satisfies WhatIfAnswer)
+}
+
+function outcomeJson({ verdict, text, targets }: Outcome): OutcomeJson {
+  return { Verdict: verdict, Text: text, ...(verdict === 'unknown' && { Targets: targets.map(each => each.target) }) }
 }
 
 function entryOf(input: unknown, partition: string): ConfigEntry {

@@ -1,0 +1,139 @@
+// What the agent does for the web UI in admin partitions: views, previews, and notes of writes.
+import t from 'tap'
+import { views } from '../../../../src/agent/http/ui/views.ts'
+import type { WhyReport } from '../../../../src/mesh/explain/why-report.ts'
+import { viewsPath, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../src/wire/ui-views.ts'
+import { call } from '../../../support/processes.ts'
+import { twoTeams } from '../../../support/two-teams.ts'
+
+const { port, root, a, b, ask, register } = await twoTeams(t)
+const send = (token: string, method: string, path: string, body?: object) =>
+  call(port, path, { method, body, headers: { 'X-Consul-Token': token } })
+const write = (token: string, entry: object) => ask(token, '/v1/config', entry)
+const exportOf = (...names: string[]) => ({
+  Kind: 'exported-services',
+  Name: 'team-a',
+  Services: names.map(Name => ({ Name, Consumers: [{ Partition: 'team-b' }] })),
+})
+
+async function view<Value>(token: string, key: string, { partition = '', version = '' } = {}) {
+  const { json } = await ask(token, `${viewsPath}?view=${encodeURIComponent(`${version}:${key}`)}${partition && `&partition=${partition}`}`)
+  return (json as ViewsAnswer).views[key] as { version: string; value: Value; put?: Value; error?: { status: number } }
+}
+
+async function tokenWith(Name: string, Rules: string, by: string = root): Promise<string> {
+  await ask(by, '/v1/acl/policy', { Name, Rules })
+  return ((await ask(by, '/v1/acl/token', { Policies: [{ Name }] })).json as { SecretID: string }).SecretID
+}
+
+const preview = async (entry: object) => (await send(b, 'POST', '/v1/isthmus/whatif', { Write: [entry] })).json as WhatIfAnswer
+const calls = ({ Changed }: WhatIfAnswer) =>
+  Changed.map(each => `${each.Source} ${each.Destination} ${each.Before.Verdict} ${each.After.Verdict}`)
+
+await write(b, { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
+for (const name of ['api', 'quotes', 'private']) await register(a, name)
+for (const name of ['quotes', 'tax']) await register(b, name)
+const Upstreams = [
+  { DestinationName: 'api', DestinationPartition: 'team-a', LocalBindPort: 5001 },
+  { DestinationName: 'quotes', LocalBindPort: 5002 },
+  { DestinationName: 'tax', LocalBindPort: 5003 },
+]
+await register(b, 'web', { Upstreams })
+await register(root, 'web')
+await write(a, exportOf('api', 'quotes'))
+await write(a, { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Partition: 'team-b', Action: 'allow' }] })
+await write(b, { Kind: 'service-intentions', Name: 'quotes', Sources: [{ Name: 'web', Action: 'allow' }] })
+const split = (own: number) => ({
+  Kind: 'service-splitter',
+  Name: 'quotes',
+  Splits: [{ Weight: own }, { Weight: 100 - own, Service: 'quotes', Partition: 'team-a' }],
+})
+await write(b, split(50))
+await write(b, { Kind: 'service-resolver', Name: 'tax', Failover: { '*': { Targets: [{ Service: 'api', Partition: 'team-a' }] } } })
+
+t.test('every view, and every list that the forms read, opens in a partition as in default', async t => {
+  const keys = Object.keys(views).map(name => `${name}?name=web&kind=service-defaults&source=web&destination=web`)
+  const paths = ['acl/tokens', 'acl/policies', 'acl/token/self', 'partitions', 'config/service-defaults', 'peerings']
+  const internal = ['nodes', 'node/n1', 'services', 'service-topology/web?kind=', 'catalog-overview'].map(each => `internal/ui/${each}`)
+  const statuses = async (token: string, partition: string) => {
+    const found: Record<string, number> = {}
+    for (const key of keys) found[key] = (await view(token, key, { partition })).error?.status ?? 200
+    for (const path of [...paths, ...internal])
+      found[path] = (await send(token, 'GET', `/v1/${path}${path.includes('?') ? '&' : '?'}partition=${partition}`)).status
+    return found
+  }
+  const inDefault = await statuses(root, '')
+  t.same(new Set(keys.map(key => inDefault[key])), new Set([200]))
+  t.same(await statuses(b, ''), inDefault)
+  t.same(await statuses(root, 'team-b'), inDefault)
+  t.match((await view(b, 'tokens')).value, { length: 1, 0: { Policies: [{ Name: 'partition-management' }] } })
+})
+
+t.test('why shows another partition only to a token with rights there, also if both have the same rights here', async t => {
+  const reads = (name: string) =>
+    `partition "${name}" { service_prefix "" { policy = "read", intentions = "read" }, node_prefix "" { policy = "read" } }`
+  const [both, one] = [await tokenWith('both', `${reads('team-a')}\n${reads('team-b')}`), await tokenWith('one', reads('team-b'))]
+  // The policy `both` decides alike in team-b for this token, which is denied in team-a.
+  await tokenWith('denied', 'partition "team-a" { service_prefix "" { policy = "deny" } }')
+  const { json } = await ask(root, '/v1/acl/token', { Policies: [{ Name: 'both' }, { Name: 'denied' }] })
+  const verdicts = []
+  for (const token of [root, both, (json as { SecretID: string }).SecretID, one, b])
+    verdicts.push((await view<WhyReport>(token, 'why?source=web&destination=team-a/default/api', { partition: 'team-b' })).value.verdict)
+  t.same(verdicts, ['allow', 'allow', 'unknown', 'unknown', 'unknown'])
+})
+
+t.test('the services that another partition exports are listed, and no others of it', async t => {
+  const imported = (rows: ServiceRow[] = []) => rows.flatMap(row => (row.partition ? `${row.partition} ${row.service}` : [])).sort()
+  const { value, version } = await view<ServiceRow[]>(b, 'services')
+  t.same(imported(value), ['team-a api', 'team-a quotes'])
+  t.equal(new Set(value.map(row => row.id)).size, 5)
+  t.same(imported((await view<ServiceRow[]>(root, 'services')).value), [])
+  t.same(imported((await view<ServiceRow[]>(await tokenWith('keys', 'key "a" { policy = "read" }', b), 'services')).value), [])
+  await write(a, exportOf('*'))
+  t.same(imported((await view<ServiceRow[]>(b, 'services', { version })).put), ['team-a private'])
+  await write(a, exportOf('api', 'quotes'))
+})
+
+t.test('a preview warns of a split only if a caller loses by it', async t => {
+  const home = await preview(split(100))
+  t.same([calls(home), home.Breaks], [['any-other-service quotes depends deny', 'web quotes depends allow'], false])
+  t.match((await preview(split(0))).Changed[0]?.After, { Verdict: 'unknown', Targets: ['team-a/default/quotes'] })
+  const closed = await preview({ ...split(50), Splits: [{ Weight: 50 }, { Weight: 50, Service: 'private', Partition: 'team-a' }] })
+  t.match(closed, { Breaks: true, Changed: [{}, { After: { Text: /team-a does not export private to team-b/ } }] })
+})
+
+t.test('a preview tells of calls whose mesh gateway mode needs a gateway that is missing', async t => {
+  const mode = (Mode: string) => ({ Kind: 'service-defaults', Name: 'web', Protocol: 'http', MeshGateway: { Mode } })
+  const addGateway = (token: string) =>
+    ask(token, '/v1/catalog/register', { Node: 'n1', Address: '127.0.0.2', Service: { Kind: 'mesh-gateway', Service: 'gw', Port: 1 } })
+  const local = await preview(mode('local'))
+  t.same([calls(local), local.Breaks], [['web team-a/default/api unknown unreachable', 'web quotes depends depends'], true])
+  t.same(local.Notes, [
+    'the failover of tax to team-a/default/api would fail: the mesh gateway mode is local, and the partition team-b has no healthy mesh gateway',
+  ])
+  const Overrides = [{ Name: 'api', Partition: 'team-a', MeshGateway: { Mode: 'local' } }]
+  t.same(calls(await preview({ ...mode(''), UpstreamConfig: { Overrides } })), ['web team-a/default/api unknown unreachable'])
+  const global = { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' }, MeshGateway: { Mode: 'remote' } }
+  t.ok(calls(await preview(global)).includes('web team-a/default/api unknown unreachable'))
+  await addGateway(b)
+  t.match((await preview(mode('local'))).Changed[0]?.After.Text, /the partition team-a has no healthy mesh gateway/)
+  await addGateway(a)
+  t.match(await preview(mode('local')), { ChangedCount: 0, Breaks: false, Notes: { length: 0 } })
+})
+
+t.test('a change of the protocol of a service with proxies is answered with a note', async t => {
+  const noteOf = async (entry: object) => (await write(a, entry)).headers['x-isthmus-note']
+  const defaults = (Name: string, Protocol: string) => ({ Kind: 'service-defaults', Name, Protocol })
+  t.equal(
+    await noteOf(defaults('api', 'HTTP')),
+    'the protocol of "api" changes from tcp to http, which closes the open connections to its proxies',
+  )
+  t.same([await noteOf(defaults('api', 'http')), await noteOf(defaults('absent', 'http'))], [undefined, undefined])
+  t.equal((await ask(a, '/v1/config?cas=1', defaults('api', 'grpc'))).headers['x-isthmus-note'], undefined)
+  t.match(
+    await noteOf({ Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'grpc' } }),
+    /each service that sets none .* tcp to grpc/,
+  )
+  t.match((await send(a, 'DELETE', '/v1/config/service-defaults/api')).headers['x-isthmus-note'], /"api" changes from http to grpc/)
+  t.match((await preview(defaults('web', 'grpc'))).Notes, [/"web" changes from http to grpc/])
+})

@@ -120,9 +120,9 @@ function headline({ verdict, code, steps }: WhyReport): string {
   if (verdict !== 'unknown') return verdicts[verdict]
   if (code === 'token-needed') return 'The signature decides'
   // A redirect, a split or a failover may lead elsewhere than the name that was asked for.
-  const byPartition = steps.filter(step => step.code === 'exporter-decides').map(({ text }) => text.startsWith('the partition '))
-  if (!byPartition.includes(true)) return 'The peer decides'
-  return byPartition.includes(false) ? 'The peer or the other partition decides' : 'The other partition decides'
+  const byPartition = new Set(steps.filter(step => step.code === 'exporter-decides').map(({ text }) => text.startsWith('the partition ')))
+  if (!byPartition.has(true)) return 'The peer decides'
+  return byPartition.has(false) ? 'The peer or the other partition decides' : 'The other partition decides'
 }
 
 const stepLabel = (step: WhyStepName) => (step === 'tls' ? 'TLS' : label(step))

@@ -1,5 +1,7 @@
 // What the agent does for the web UI in admin partitions: views, previews, and notes of writes.
+import { randomUUID } from 'node:crypto'
 import t from 'tap'
+import { silentLogger, startAgent } from '../../../../src/index.ts'
 import { views } from '../../../../src/agent/http/ui/views.ts'
 import type { WhyReport } from '../../../../src/mesh/explain/why-report.ts'
 import { viewsPath, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../src/wire/ui-views.ts'
@@ -69,17 +71,37 @@ t.test('every view, and every list that the forms read, opens in a partition as 
   t.match((await view(b, 'tokens')).value, { length: 1, 0: { Policies: [{ Name: 'partition-management' }] } })
 })
 
-t.test('why shows another partition only to a token with rights there, also if both have the same rights here', async t => {
+t.test('why shows another partition only to a token with rights there', async t => {
   const reads = (name: string) =>
     `partition "${name}" { service_prefix "" { policy = "read", intentions = "read" }, node_prefix "" { policy = "read" } }`
   const [both, one] = [await tokenWith('both', `${reads('team-a')}\n${reads('team-b')}`), await tokenWith('one', reads('team-b'))]
-  // The policy `both` decides alike in team-b for this token, which is denied in team-a.
   await tokenWith('denied', 'partition "team-a" { service_prefix "" { policy = "deny" } }')
   const { json } = await ask(root, '/v1/acl/token', { Policies: [{ Name: 'both' }, { Name: 'denied' }] })
   const verdicts = []
   for (const token of [root, both, (json as { SecretID: string }).SecretID, one, b])
     verdicts.push((await view<WhyReport>(token, 'why?source=web&destination=team-a/default/api', { partition: 'team-b' })).value.verdict)
   t.same(verdicts, ['allow', 'allow', 'unknown', 'unknown', 'unknown'])
+})
+
+t.test('why is not shared by tokens that have the same rights here and different ones there', async t => {
+  const first = randomUUID()
+  const acl = { enabled: true, default_policy: 'allow', tokens: { initial_management: first } }
+  const flags = { bind_addr: '127.0.0.1', ports: { http: 0, dns: -1, grpc: -1, grpc_tls: 0, server: 0 }, acl }
+  const agent = await startAgent({ dev: true, env: {}, flags }, { logger: silentLogger() })
+  t.teardown(() => agent.close())
+  const at = Number(new URL(agent.address.url).port)
+  const put = (path: string, body: object) => call(at, `/v1/${path}`, { method: 'PUT', body, headers: { 'X-Consul-Token': first } })
+  for (const Name of ['team-a', 'team-b']) await put('partition', { Name })
+  const Service = { Kind: 'connect-proxy', Service: 'web-proxy', Port: 1, Proxy: { DestinationServiceName: 'web', Upstreams } }
+  await put('catalog/register?partition=team-b', { Node: 'n1', Address: '127.0.0.2', Service })
+  const told = []
+  for (const home of ['default', 'team-b']) {
+    const { SecretID } = (await put(`acl/token?partition=${home}`, {})).json as { SecretID: string }
+    const asked = encodeURIComponent(':why?source=web&destination=team-a/default/api')
+    const { text } = await call(at, `${viewsPath}?partition=team-b&view=${asked}`, { headers: { 'X-Consul-Token': SecretID } })
+    told.push(/export it:|the operator of team-a/.exec(text)?.[0])
+  }
+  t.same(told, ['export it:', 'the operator of team-a'])
 })
 
 t.test('the services that another partition exports are listed, and no others of it', async t => {

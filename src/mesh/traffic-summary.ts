@@ -27,7 +27,16 @@ export type Rates = z.infer<typeof Rates>
 const partition = z.string().optional()
 
 /** Calls of a service to another one, measured at the caller. `peer` is empty for this cluster. */
-export const UpstreamTraffic = z.object({ service: z.string(), peer: z.string(), partition, ...Rates.shape })
+export const UpstreamTraffic = z.object({
+  service: z.string(),
+  peer: z.string(),
+  partition,
+  ...Rates.shape,
+  /** Requests that a peer or another partition denied; absent without any. */
+  denied: z.number().optional(),
+  /** The targets in use in place of preferred ones; absent without any. */
+  failovers: z.array(z.string()).optional(),
+})
 export type UpstreamTraffic = z.infer<typeof UpstreamTraffic>
 
 export const DeniedCaller = z.object({
@@ -76,6 +85,8 @@ export const ProxyCondition = z.object({
   isRefused: z.boolean().default(false),
   /** The agent of its node does not answer. The proxy may still serve, with the rules that it got last. */
   isAgentLost: z.boolean().default(false),
+  /** Set with `isAgentLost` if the node has no agent: the proxy itself has ended, or is silent. */
+  isOwnNode: z.boolean().optional(),
   /** A check of the app behind a sidecar is critical, so it gets no calls. Not in maintenance. */
   isAppDown: z.boolean().default(false),
   /** Processes that report. 0 also for a proxy, or an agent, of a release without reports. */
@@ -116,6 +127,7 @@ export const problemKinds = [
   'upstream-slow',
   'upstream-refusing',
   'calls-denied',
+  'upstream-failover',
   'certificate-expiring',
   'proxy-detached',
   'server-down',

@@ -6,7 +6,7 @@ import { Counter, createRegistry, Gauge, type Registry } from '../lib/metrics.ts
 import type { EjectionCause } from '../mesh/balance/outlier.ts'
 import { isServerError } from '../mesh/balance/request-attempts.ts'
 import type { WhyCode } from '../mesh/explain/why-report.ts'
-import type { Self, UpstreamName } from '../mesh/snapshot.ts'
+import { names, type Self, type UpstreamName, type UpstreamResource } from '../mesh/snapshot.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from './http1/request-handler.ts'
 import type { Reason } from '../mesh/records/request-facts.ts'
@@ -50,6 +50,11 @@ export interface RequestTallies {
   buckets: Durations['buckets']
 }
 
+interface LastFailure {
+  detail: string
+  target: UpstreamResource | undefined
+}
+
 interface Family {
   tallies: Map<string, { labels: Record<string, string>; tally: Tally }>
 }
@@ -60,8 +65,10 @@ export class ProxyMetrics {
   service = ''
   readonly #component: string
   readonly durations = new Map<string, Durations>()
-  /** For traffic reports: the detail of the last failure, by the tally of its series. */
-  readonly #details = new Map<Tally, string>()
+  /** For traffic reports: the last failure, by the tally of its series. */
+  readonly #lastFailures = new Map<Tally, LastFailure>()
+  /** For traffic reports: requests that a peer or another partition denied, by upstream and by `names.of` the target. */
+  readonly remoteDenials = new Map<string, Map<string, number>>()
   readonly #families = new Map<string, Family>()
   /** Functions that return the current values of the gauges. The parts of the proxy replace them. */
   readonly gauges = {
@@ -212,16 +219,27 @@ export class ProxyMetrics {
     return this.#tally(name, fits ? labels : { ...labels, caller: '*' })
   }
 
-  countFailure(direction: Direction, upstream: string, { reason, detail }: { reason: Reason; detail: string }): void {
+  countFailure(
+    direction: Direction,
+    upstream: string,
+    { reason, detail }: { reason: Reason; detail: string },
+    target?: UpstreamResource,
+  ): void {
     const tally = this.#tally('isthmus_proxy_failures_total', { door: direction, upstream, reason })
     tally.count += 1
-    this.#details.set(tally, detail)
+    this.#lastFailures.set(tally, { detail, target })
   }
 
-  /** Like `counted`, with the detail of the last failure of each series. */
-  *failures(): Generator<[Record<string, string>, number, string]> {
+  countRemoteDenial(upstream: string, target: UpstreamName): void {
+    const counts = this.remoteDenials.get(upstream) ?? new Map<string, number>()
+    const key = names.of(target)
+    this.remoteDenials.set(upstream, counts.set(key, (counts.get(key) ?? 0) + 1))
+  }
+
+  /** Like `counted`, with the last failure of each series. */
+  *failures(): Generator<[Record<string, string>, number, LastFailure]> {
     for (const { labels, tally } of this.#families.get('isthmus_proxy_failures_total')!.tallies.values())
-      yield [labels, tally.count, this.#details.get(tally) ?? '']
+      yield [labels, tally.count, this.#lastFailures.get(tally)!]
   }
 
   unanswered(upstream: string): Tally {

@@ -10,7 +10,15 @@ export const trafficReportPath = (proxyId: string) => `/v1/internal/isthmus/traf
 /** Rates are averages over about this time. */
 export const trafficWindowMs = 10_000
 
-export const reportLimits = { upstreams: 256, callers: 64, buckets: 48, nameLength: 256, bytes: 512 * 1024, validMs: 900_000 } as const
+export const reportLimits = {
+  upstreams: 256,
+  callers: 64,
+  targets: 8,
+  buckets: 48,
+  nameLength: 256,
+  bytes: 512 * 1024,
+  validMs: 900_000,
+} as const
 
 export const TrafficAsk = z.object({
   everyMs: z.number().min(0).max(100_000),
@@ -24,6 +32,10 @@ const name = z.string().max(reportLimits.nameLength)
 
 /** The other end of calls. `partition` is set if that is another one of this cluster. */
 const otherEnd = { service: name, peer: name, partition: name.optional() }
+
+/** The service that calls reach after routes, splits, redirects and failover. */
+export const Target = z.object({ ...otherEnd, throughGateways: z.boolean().optional() })
+export type Target = z.infer<typeof Target>
 
 /** As in `Rates`, but totals of the window. */
 export const Counts = z.object({
@@ -42,6 +54,8 @@ export const FailureCause = z.object({
   reason: name,
   /** Of the last call with this reason. */
   detail: name,
+  /** Likewise; only in a peer or another partition. */
+  target: Target.optional(),
   /** Calls that failed at the proxy, for any reason. */
   count,
 })
@@ -55,6 +69,17 @@ export const CallCounts = Counts.extend({
 })
 export type CallCounts = z.infer<typeof CallCounts>
 
+export const UpstreamCounts = CallCounts.extend({
+  ...otherEnd,
+  /** Set if all calls now go to one service of a peer or of another partition. */
+  target: Target.optional(),
+  /** Requests that a peer or another partition denied. Its sidecars report these only there. */
+  deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
+  /** The targets in use in place of preferred ones, named as by `why`. */
+  failovers: z.array(name).max(reportLimits.targets).optional(),
+})
+export type UpstreamCounts = z.infer<typeof UpstreamCounts>
+
 export const TrafficReport = z.object({
   /** Tells the workers of a proxy apart. */
   process: z.string().max(64),
@@ -65,7 +90,7 @@ export const TrafficReport = z.object({
   certificateMs: z.number().nullable(),
   boundsMs: z.array(count).max(reportLimits.buckets),
   inbound: CallCounts,
-  upstreams: z.array(CallCounts.extend(otherEnd)).max(reportLimits.upstreams),
+  upstreams: z.array(UpstreamCounts).max(reportLimits.upstreams),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
   denied: count,

@@ -23,7 +23,7 @@ t.test('both clusters see a missing intention and a missing gateway', { skip }, 
 
   for (const name of ['api', 'db']) await west.api('DELETE', `/v1/config/service-intentions/${name}`)
   await shows(west, /web@partner-east to api are denied: no intention.*web@partner-east to db are denied/s)
-  await shows(east, /All calls from web to api@west get a 4xx status/)
+  await shows(east, /of the calls from web to api@west are denied, by the intentions of peer west/)
 
   await west.proxies.get('gateway')!.stop('SIGKILL')
   await shows(east, /Peer west has no healthy mesh gateway.* 0\/1 /s)

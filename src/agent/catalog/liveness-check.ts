@@ -1,5 +1,6 @@
 /** The check that says whether a server hears of a node. Only servers write it; its texts are those that tools for Consul know. */
 import { aggregateStatus, type HealthCheck } from '../../mesh/check.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
 
 export const livenessId = 'serfHealth'
 
@@ -19,4 +20,11 @@ export function isOfLostAgent({ checkId, status, output }: HealthCheck, isImport
 export function exportedOutput(checks: readonly HealthCheck[]): string {
   const others = checks.filter(each => !isOfLostAgent(each, false))
   return others.length < checks.length && ['passing', 'warning'].includes(aggregateStatus(others)) ? lost.output : ''
+}
+
+/** How many instances get calls, and how many of these are on a node whose agent no server hears. */
+export function servingInstances(instances: readonly CheckServiceNode[]): { healthy: number; lost: number } {
+  const isUp = (checks: readonly HealthCheck[]) => ['passing', 'warning'].includes(aggregateStatus(checks))
+  const serving = instances.filter(({ node, checks }) => isUp(checks.filter(each => !isOfLostAgent(each, Boolean(node.peerName)))))
+  return { healthy: serving.length, lost: serving.filter(({ checks }) => !isUp(checks)).length }
 }

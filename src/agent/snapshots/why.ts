@@ -23,6 +23,7 @@ import type { Question } from '../../mesh/explain/why.ts'
 import { Tokens } from '../../wire/tokens.ts'
 import { readChain } from '../catalog/chains.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
+import { servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
 import { isDown, servingStatus, wanEndpoints } from './endpoints.ts'
@@ -112,6 +113,7 @@ function partitionFacts(partition: string, context: SnapshotContext): Omit<Parti
         service,
         isExported(service) ? foreign.read(each => exportedChain(each, service, clusterOf(context))).value : undefined,
       ),
+    instances: service => servingInstances(foreign.connectInstances(service).value),
     hasGateway: () => wanEndpoints(foreign.gateways().value).endpoints.some(each => each.healthy),
   }
 }
@@ -322,8 +324,7 @@ function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringF
 function importedFacts(service: string, peer: string, { tables }: SnapshotContext, peerings: PeeringFacts): ImportedFacts | undefined {
   const instances = tables.instances(service, peer).value
   if (instances.length === 0 && tables.connectInstances(service, peer).value.length === 0) return undefined
-  const healthy = instances.filter(each => !isDown(servingStatus(each))).length
-  return { instances: instances.length, healthy, freshness: peerings.freshness(peer, service) }
+  return { instances: instances.length, ...servingInstances(instances), freshness: peerings.freshness(peer, service) }
 }
 
 /** The checks that determine an endpoint's health. */

@@ -1,58 +1,37 @@
-/** Says in plain words why calls fail, and what to do. The reasons are those of the access log; a proxy of a later release may send others. */
+/** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
 import { shellWord } from '../../lib/shell-word.ts'
+import type { Explained } from '../../mesh/failure-words.ts'
+import type { Target } from '../../wire/traffic-report.ts'
+import { servingInstances } from '../catalog/liveness-check.ts'
+import { callingPartitions } from '../catalog/partition-exports.ts'
+import type { Tables } from '../catalog/tables.ts'
 import type { ClosedUpstream } from './closed-upstreams.ts'
-import type { Failures } from './rate-sum.ts'
 
-export interface Explained {
-  /** The end of a sentence. */
-  cause: string
-  /** Undefined where `why` says more. */
-  advice?: string
-}
+const unreached = new Set(['no-endpoint', 'no-healthy-endpoint', 'no-gateway', 'endpoint-unreachable'])
 
-const checkNetwork = 'Check that it runs, and that the network lets the caller reach this address.'
-const checkCertificates = 'Check the token and the clock of both proxies.'
-
-const causes = new Map<string, Explained>([
-  ['gateway-unreachable', { cause: 'the mesh gateway cannot be reached', advice: checkNetwork }],
-  ['endpoint-unreachable', { cause: 'no sidecar of the service can be reached', advice: checkNetwork }],
-  [
-    'app-unreachable',
-    { cause: 'its sidecar cannot connect to the app', advice: 'Start the app, or correct the port of its registration.' },
-  ],
-  ['no-endpoint', { cause: 'the service has no instance in the mesh' }],
-  ['no-healthy-endpoint', { cause: 'no instance or gateway is healthy' }],
-  ['certificate-expired', { cause: 'a certificate has expired', advice: checkCertificates }],
-  ['certificate-not-yet-valid', { cause: 'a certificate is not valid yet', advice: checkCertificates }],
-  ['wrong-identity', { cause: 'the certificate of the other end is not accepted' }],
-  ['no-route', { cause: 'no route matches' }],
-  ['token-needed', { cause: 'they lack the token that a rule of the gateway asks for' }],
-  ['timeout', { cause: 'a time limit is reached', advice: 'Look at the called app, or raise the timeout.' }],
-  [
-    'overflow',
-    { cause: 'a limit of the circuit breaker is reached', advice: 'Look at the called app, or raise the limits of the upstream.' },
-  ],
-  ['upstream-reset', { cause: 'the other end breaks off' }],
-  ['client-abort', { cause: 'the caller gives up before the response' }],
-])
-
-/** The peer, or the other partition, that has the called service. */
-export interface Owner {
-  peer: string
-  partition?: string | undefined
-}
-
-export function explainFailures({ reason, detail }: Failures, { peer, partition }: Owner = { peer: '' }): Explained {
-  // The proxy cannot tell these apart, and neither may its operator.
-  if (reason === 'no-endpoint' && partition) {
-    const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh (${reason})`
-    return { cause, advice: 'Ask its operator to export it, or remove the upstream.' }
+/** For a target in another partition. Its name comes from a proxy, so nothing but the exports is read unless they open it to this partition. */
+export function explainUnreached(reason: string, target: Target, tables: Tables, datacenter: string): Explained | undefined {
+  const { service, partition, throughGateways } = target
+  if (!partition || !unreached.has(reason)) return undefined
+  const foreign = tables.foreign(partition)
+  const callers = foreign.read(each => callingPartitions(each, service, { datacenter, trustDomain: '' })).value
+  if (!callers.includes(tables.partitionName)) {
+    const advice = 'Ask its operator to export it, or remove it from the upstreams and routes.'
+    return { cause: `partition ${partition} does not export ${service} to this one`, advice }
   }
-  // The gateway of a peer answers alike if it has no instance for a request.
-  if (reason === 'app-unreachable' && peer !== '')
-    return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
-  const { cause = 'the proxy fails them', ...rest } = causes.get(reason) ?? {}
-  return { ...rest, cause: `${cause} (${detail === '' ? reason : `${reason}, ${detail}`})` }
+  const hasGateway = servingInstances(foreign.gateways().value).healthy > 0
+  // With a gateway there, only that of mode `local` can be missing.
+  const lacksOwn = reason === 'no-gateway' && tables.gateways().value.length === 0
+  if (throughGateways && (!hasGateway || lacksOwn)) {
+    const lacking = hasGateway ? tables.partitionName : partition
+    const advice = `Its operator starts one with: isthmus gateway --partition ${shellWord(lacking)}`
+    return { cause: `partition ${lacking} has no healthy mesh gateway`, advice }
+  }
+  const { healthy, lost } = servingInstances(foreign.connectInstances(service).value)
+  const advice = 'Tell its operator; isthmus top there names the cause.'
+  if (healthy === 0) return { cause: `partition ${partition} has no healthy instance of ${service} in the mesh`, advice }
+  if (lost === healthy) return { cause: `no host of ${service} in partition ${partition} answers, nor does its agent`, advice }
+  return undefined
 }
 
 export function explainClosed({ service, peer, reason }: ClosedUpstream): Required<Explained> {

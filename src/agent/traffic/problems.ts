@@ -1,6 +1,7 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
+import { explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
 import { shown } from '../../mesh/service-name.ts'
 import {
   problemKinds,
@@ -11,7 +12,9 @@ import {
   type ProxyCondition,
   type Rates,
 } from '../../mesh/traffic-summary.ts'
-import { explainClosed, explainFailures, type Owner } from './failure-causes.ts'
+import type { Target } from '../../wire/traffic-report.ts'
+import { proxyNodeLimits } from '../catalog/proxy-nodes.ts'
+import { explainClosed } from './failure-causes.ts'
 import type { Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 
@@ -98,14 +101,17 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
       advice: `Give it a token with service:write for ${service}.`,
     }
   }
-  const lost = proxies.filter(({ isAgentLost, isRefused }) => isAgentLost && !isRefused)
+  const silent = proxies.filter(({ isAgentLost, isRefused }) => isAgentLost && !isRefused)
+  const asLost = { kind: kind === 'sidecar' ? 'agent-lost' : 'gateway-down', severity: proxiesUp === 0 ? 'critical' : 'warning' } as const
+  const lost = silent.filter(({ isOwnNode }) => !isOwnNode)
   if (lost.length > 0) {
-    yield {
-      kind: kind === 'sidecar' ? 'agent-lost' : 'gateway-down',
-      severity: proxiesUp === 0 ? 'critical' : 'warning',
-      text: `The agent on ${nodesOf(lost)} does not answer. If the ${proxy} still runs there, it gets no changes.`,
-      advice: 'Start the agent, or remove a host that is gone: isthmus force-leave',
-    }
+    const text = `The agent on ${nodesOf(lost)} does not answer. If the ${proxy} still runs there, it gets no changes.`
+    yield { ...asLost, text, advice: 'Start the agent, or remove a host that is gone: isthmus force-leave' }
+  }
+  const ended = silent.filter(({ isOwnNode }) => isOwnNode)
+  if (ended.length > 0) {
+    const text = `The process with the ${proxy} on ${nodesOf(ended)} has ended, or reaches no server. If it still runs, it gets no changes.`
+    yield { ...asLost, text, advice: `Start it again; otherwise its node is removed after ${shortTime(proxyNodeLimits.removeMs)}.` }
   }
   const down = proxies.filter(({ state, isRefused, isAgentLost }) => state === 'down' && !isRefused && !isAgentLost)
   if (down.length > 0) {
@@ -134,7 +140,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   }
   const detached = proxies.filter(({ state, isRefused }) => state === 'detached' && !isRefused)
   if (detached.length > 0) {
-    const text = `The ${proxy} on ${nodesOf(detached)} reaches no server, so it gets no changes and no new certificate.`
+    const text = `The ${proxy} on ${nodesOf(detached)} reaches no server, or its agent refuses its token, so it gets no changes and no new certificate.`
     yield { kind: 'proxy-detached', text, advice }
   }
 }
@@ -150,7 +156,8 @@ function* ofApp({ traffic: all, failures, isEdge }: ServiceRows): Generator<Foun
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   if (share > problemLimits.errorShare) {
     const text = `${service} fails ${percent(share)} of its ${traffic.requests > 0 ? 'requests' : 'connections'}`
-    yield { kind: 'app-failing', severity: severityOf(share), advice, ...withCause(text, traffic, failures.inbound) }
+    const cause = isByProxy(traffic, failures.inbound) ? withCause(text, explainFailures(failures.inbound)) : { text: `${text}.` }
+    yield { kind: 'app-failing', severity: severityOf(share), advice, ...cause }
   }
 }
 
@@ -180,26 +187,43 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
 function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows): Generator<Found> {
   for (const each of upstreams) {
     const destination = shown(each)
-    const { requests, connections, partition } = each
-    const peer = partition ? '' : each.peer || (redirects.get(each.service) ?? '')
+    const { requests, connections } = each
     const known = failures.upstreams.get(destination)!
+    const { only, denials, failovers } = known.targets
+    // Proxies of earlier releases name no target.
+    const owner = only ?? { partition: each.partition, peer: each.partition ? '' : each.peer || (redirects.get(each.service) ?? '') }
+    const { peer, partition } = owner
     const calls =
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
     const between = `from ${source} to ${destination}`
+    const at = (target: Target | undefined) => (target && shown(target) !== destination ? ` at ${shown(target)}` : '')
     const share = failedShare(each, known, connections + known.rate)
     if (share > problemLimits.errorShare) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
-      yield { ...calls, kind: 'upstream-failing', severity: severityOf(share), ...withCause(text, each, known, { peer, partition }) }
+      const { target, explained } = known
+      const cause = isByProxy(each, known)
+        ? withCause(`${text}${at(target)}`, explained ?? explainFailures(known, target ?? owner))
+        : { text: `${text}${at(only)}.` }
+      yield { ...calls, peer: target?.peer ?? peer, kind: 'upstream-failing', severity: severityOf(share), ...cause }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
+    for (const { target, rate } of denials.values()) {
+      const denied = rate / Math.max(rate, requests)
+      const text = `${denied < 0.01 ? 'Some' : percent(denied)} of the calls ${between} are denied${at(target)}, by the intentions of ${ownerName(target)}.`
+      yield { ...calls, peer: target.peer, kind: 'upstream-refusing', severity: severityOf(denied), text }
+    }
+    if (failovers.size > 0) {
+      const text = `Calls ${between} have failed over to ${[...failovers].join(', ')}: the preferred target is not healthy, or cannot be reached.`
+      yield { ...calls, kind: 'upstream-failover', text }
+    }
     // A service of this partition reports these itself.
     if (peer === '' && !partition) continue
-    const owner = partition ? `partition ${partition}` : 'the peer'
-    if (isSlow(each)) yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow: ${slowness(each)}.` }
-    if (requests > 0 && each.clientErrors === requests)
-      yield { ...calls, kind: 'upstream-refusing', text: `All calls ${between} get a 4xx status; ${owner} may lack an intention for them.` }
+    const lacks = `${partition ? `partition ${partition}` : 'the peer'} may lack an intention for them`
+    if (isSlow(each)) yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow${at(only)}: ${slowness(each)}.` }
+    if (requests > 0 && each.clientErrors === requests && denials.size === 0)
+      yield { ...calls, kind: 'upstream-refusing', text: `All calls ${between} get a 4xx status${at(only)}; ${lacks}.` }
     if (known.unanswered > connections * problemLimits.unansweredShare) {
-      const text = `Connections ${between} are closed without a response; ${owner} may lack an intention for them, or its app is down.`
+      const text = `Connections ${between} are closed without a response${at(only)}; ${lacks}, or its app is down.`
       yield { ...calls, kind: 'upstream-refusing', text }
     }
   }
@@ -210,10 +234,13 @@ function failedShare({ errors, requests }: Rates, { rate }: Failures, connection
   return requests > 0 ? errors / requests : rate === 0 ? 0 : rate / Math.max(rate, connections)
 }
 
-/** Ends the sentence. The proxies know no cause if most errors are responses of the app. */
-function withCause(text: string, { errors }: Rates, failures: Failures, owner?: Owner): { text: string; advice?: string } {
-  if (failures.rate === 0 || failures.rate * 2 < errors) return { text: `${text}.` }
-  const { cause, ...advice } = explainFailures(failures, owner)
+/** The proxies know no cause if most errors are responses of the app. */
+function isByProxy({ errors }: Rates, { rate }: Failures): boolean {
+  return rate > 0 && rate * 2 >= errors
+}
+
+/** Ends the sentence. */
+function withCause(text: string, { cause, ...advice }: Explained): { text: string; advice?: string } {
   return { text: `${text}: ${cause}.`, ...advice }
 }
 

@@ -1,6 +1,6 @@
 /** Adds up the counts of reports with different windows, as rates. Percentiles come from the merged histograms: those of single proxies cannot be averaged. */
 import type { Rates } from '../../mesh/traffic-summary.ts'
-import type { CallCounts, TrafficReport } from '../../wire/traffic-report.ts'
+import type { CallCounts, Target, TrafficReport } from '../../wire/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 
@@ -11,6 +11,7 @@ export interface Failures {
   /** Of the process with the most failures; empty without any. */
   reason: string
   detail: string
+  target?: Target | undefined
   unanswered: number
 }
 
@@ -29,7 +30,7 @@ export class RateSum {
     this.failures.unanswered += (unanswered * 1000) / windowMs
     if (cause && failed > this.#mostFailures) {
       this.#mostFailures = failed
-      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail })
+      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, target: cause.target })
     }
     counts.buckets.forEach((count, i) => {
       if (count === 0) return

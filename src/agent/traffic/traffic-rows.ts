@@ -1,12 +1,19 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
+import type { Explained } from '../../mesh/failure-words.ts'
 import { otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import { type DeniedCaller, type PeerCondition, type ProxyCondition, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
+import {
+  type DeniedCaller,
+  type PeerCondition,
+  type ProxyCondition,
+  type ServiceTraffic,
+  type UpstreamTraffic,
+} from '../../mesh/traffic-summary.ts'
 import {
   proxyKey,
   reportLimits,
@@ -16,13 +23,17 @@ import {
   type TrafficReport,
 } from '../../wire/traffic-report.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
+import { isProxyNode } from '../catalog/proxy-nodes.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
+import { explainUnreached } from './failure-causes.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
 import { gatewaysOf, isAppDown, isProxyDown, proxyNames, registeredProxies } from './registered-proxies.ts'
+import { TargetSum } from './target-sum.ts'
 
 export interface TrafficScene {
   tables: Tables
+  datacenter: string
   peerings: readonly Peering[]
   /** By peering id: the time since the last message on its open stream. A change of the wall clock does not affect it. */
   silentMs: (id: string) => number | undefined
@@ -33,11 +44,17 @@ export interface TrafficScene {
   nowMs: number
 }
 
+export interface UpstreamFailures extends Failures {
+  targets: TargetSum
+  /** Set if the catalog knows the cause. */
+  explained: Explained | undefined
+}
+
 export interface ServiceRows {
   traffic: ServiceTraffic
   proxies: ProxyCondition[]
   /** Of the calls that it receives, and by the qualified names of its upstreams. */
-  failures: { inbound: Failures; upstreams: Map<string, Failures> }
+  failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
   closed: ClosedUpstream[]
   /** Qualified names of the denied callers for which an intention has permissions. */
   withPermissions: Set<string>
@@ -89,7 +106,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
   for (const instance of registeredProxies(tables)) add(proxyNames(instance.node.node, instance.service), instance)
   for (const { refused } of known.values()) if (refused) add(refused, undefined)
   const toPeers = new Map<string, RateSum>()
-  const services = [...groups.values()].map(group => serviceRows(group, tables, by, toPeers))
+  const services = [...groups.values()].map(group => serviceRows(group, scene, by, toPeers))
   const peers = by.allows('peering', 'read') ? peerings.map(each => peerRow(each, toPeers.get(each.name), scene)) : []
   return { services, peers }
 }
@@ -126,11 +143,13 @@ function proxyRow(
   // Its stream may still look open. Of several servers, one that has restarted since may have signed a later one.
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
+  const isAgentLost = !follows && instance !== undefined && instance.checks.some(check => isOfLostAgent(check, false))
   return {
     ...names,
     state,
     isRefused,
-    isAgentLost: !follows && (instance?.checks.some(check => isOfLostAgent(check, false)) ?? false),
+    isAgentLost,
+    ...(isAgentLost && isProxyNode(instance.node) && { isOwnNode: true }),
     isAppDown: instance !== undefined && isAppDown(instance, tables),
     workers: reports.length,
     certificateSeconds: leftMs === null ? null : Math.floor(leftMs / 1000),
@@ -140,20 +159,22 @@ function proxyRow(
 /** Also adds the calls to peers to `toPeers`. */
 function serviceRows(
   { proxies, reports, closed, isEdge = false }: Group,
-  tables: Tables,
+  { tables, datacenter }: TrafficScene,
   by: Authorizer,
   toPeers: Map<string, RateSum>,
 ): ServiceRows {
   const { service, kind } = proxies[0]!
   const inbound = new RateSum()
-  const upstreams = new Map<string, OtherEnd & { sum: RateSum }>()
+  const upstreams = new Map<string, OtherEnd & { sum: RateSum; targets: TargetSum }>()
   const redirects = new Map<string, string>()
   for (const report of reports) {
     inbound.add(report.inbound, report)
     for (const each of report.upstreams) {
       if (isEdge) inbound.add(asReceived(each), report)
       if (!mayRead(by, each)) continue
-      entryOf(upstreams, shown(each), () => ({ ...otherEnd(each), sum: new RateSum() })).sum.add(each, report)
+      const { sum, targets } = entryOf(upstreams, shown(each), () => ({ ...otherEnd(each), sum: new RateSum(), targets: new TargetSum() }))
+      sum.add(each, report)
+      targets.add(each, report.windowMs)
       // A gateway passes on what a sidecar has counted.
       if (kind !== 'sidecar' || each.partition) continue
       const peer = each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables))
@@ -171,23 +192,33 @@ function serviceRows(
     denied: rounded(reports.reduce((sum, { denied, windowMs }) => sum + (denied * 1000) / windowMs, 0)),
     deniedCallers: by.allows('intention', 'read', service) ? deniedCallers(reports, each => mayName(each, service, tables, by)) : [],
     upstreams: [...upstreams.values()]
-      .map(({ sum, ...name }) => ({ ...name, ...sum.rates }))
+      .map(each => ({ ...otherEnd(each), ...each.sum.rates, ...ofTargets(each.targets) }))
       .sort((a, b) => b.requests - a.requests)
       .slice(0, reportLimits.upstreams),
   }
   // A detail may name the address or the identity of any instance.
   const seesDetails = by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
   const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: '' })
+  const ofUpstream = ({ sum, targets }: { sum: RateSum; targets: TargetSum }): UpstreamFailures => {
+    const { reason, target } = sum.failures
+    const explained = target && mayRead(by, target) ? explainUnreached(reason, target, tables, datacenter) : undefined
+    return { ...failuresOf(sum), targets, explained }
+  }
   const unbound = reports.flatMap(each => each.unbound ?? []).map(each => ({ ...each, reason: 'unbound' as const }))
   return {
     traffic,
     proxies,
-    failures: { inbound: failuresOf(inbound), upstreams: new Map([...upstreams].map(([name, { sum }]) => [name, failuresOf(sum)])) },
+    failures: { inbound: failuresOf(inbound), upstreams: new Map([...upstreams].map(([name, each]) => [name, ofUpstream(each)])) },
     closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [shown(each), each])).values()],
     withPermissions: new Set(traffic.deniedCallers.filter(each => hasPermissions(each, service, tables)).map(shown)),
     isEdge,
     redirects,
   }
+}
+
+function ofTargets({ denials, failovers }: TargetSum): Pick<UpstreamTraffic, 'denied' | 'failovers'> {
+  const denied = rounded([...denials.values()].reduce((sum, { rate }) => sum + rate, 0))
+  return { ...(denied > 0 && { denied }), ...(failovers.size > 0 && { failovers: [...failovers] }) }
 }
 
 /** A dial stands for a connection of a client only if the protocol has no requests. */

@@ -127,6 +127,7 @@ export class Traffic {
       return {
         scene: {
           tables,
+          datacenter: this.#options.datacenter,
           peerings: peerings.list().value,
           silentMs: id => peerings.silentMs(id),
           heard: [...told.values()],

@@ -14,7 +14,7 @@ import { explainIntentions, type AuthorizedCall } from './why-intentions.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 import { explainRoute, type ReachedTarget } from './why-route.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
-import { endpointViews, explainTarget } from './why-target.ts'
+import { endpointViews, explainTarget, lostSteps } from './why-target.ts'
 
 function exportCommand(service: string, from: string, to: string): string {
   return `isthmus services export --name ${shellWord(service)} --consumer-partitions ${shellWord(to)} --partition ${shellWord(from)}`
@@ -76,18 +76,19 @@ export function protocolAt({ service, partition }: ServiceName, scene: WhyScene)
 /** The rest of the path to a target in another partition. */
 export function explainForeignTarget(plan: UpstreamPlan, call: AuthorizedCall, scene: WhyScene): WhyStep[] {
   const { service, partition = '', throughGateways, endpoints } = plan.resource
-  const { isExported, inside } = scene.foreign(partition)
+  const { isExported, instances, inside } = scene.foreign(partition)
   if (endpoints === '' && !isExported(service)) return [importStep(service, partition, scene)]
   const called = inside?.calledSidecar(service)
   const health = (each: Endpoint) =>
     inside && !throughGateways ? inside.health(service, '', { ...each, id: each.id.replace(/^[^/]*\//, '') }) : ''
   const certificates = (pems: readonly string[]) => scene.certificates(pems)
   const facts = { target: undefined, health, imported: undefined, served: called?.plan.self.protocol, certificates, nowMs: scene.nowMs }
-  const steps = explainTarget(plan, facts).map(step => {
+  const steps = explainTarget(plan, facts).flatMap(step => {
     if (step.step !== 'endpoints') return step
-    return throughGateways
+    const reached = throughGateways
       ? gatewayStep(plan, scene)
       : { ...step, ...(step.next && { next: `in the partition ${partition}, ${step.next}` }) }
+    return reached.state === 'ok' ? [reached, ...lostSteps(plan, instances(service))] : reached
   })
   const caller = { ...call.caller, partition: scene.partition }
   if (inside) return called ? [...steps, explainIntentions(called, { ...call, caller }, inside)] : steps
@@ -116,6 +117,6 @@ function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {
     }
   }
   const lacking = hasGateway() ? scene.partition : partition
-  const next = `start one: isthmus gateway --partition ${shellWord(lacking)}; or call directly, with the mesh gateway mode none`
+  const next = `start one: isthmus gateway --partition ${shellWord(lacking)}; or call directly, with the mesh gateway mode none (a mode in the registration of the caller's upstream or proxy wins over service-defaults and proxy-defaults)`
   return { step: 'gateway', state: 'failed', code: 'no-gateway', text: `the partition ${lacking} has no healthy mesh gateway`, next }
 }

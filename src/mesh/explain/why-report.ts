@@ -207,7 +207,11 @@ function verdictOf(steps: readonly WhyStep[]): { verdict: Verdict; decisive: Why
   const unknown = steps.find(({ state }) => state === 'unknown')
   // A fault that is known here comes before what only the other side knows.
   const down = steps.find(
-    ({ step, code }) => code === 'sidecar-down' || code === 'peering-stale' || (step === 'handshake' && code !== undefined),
+    ({ step, code }) =>
+      code === 'sidecar-down' ||
+      code === 'peering-stale' ||
+      code === 'endpoint-unreachable' ||
+      (step === 'handshake' && code !== undefined),
   )
   if (unknown !== undefined) return { verdict: 'unknown', decisive: down ?? unknown }
   return { verdict: 'allow', decisive: steps.find(({ state }) => state === 'warning') ?? steps.at(-1) }

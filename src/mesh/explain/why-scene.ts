@@ -10,7 +10,7 @@ import type { EdgeFacts } from './why-edge.ts'
 import type { CalledSidecar } from './why-intentions.ts'
 import type { LinkFacts } from './why-linked.ts'
 import type { Provenance, ServiceName, WhyCertificate } from './why-report.ts'
-import type { ImportedFacts } from './why-target.ts'
+import type { ImportedFacts, ServingInstances } from './why-target.ts'
 
 /** The sidecar of a local caller. */
 export interface CallerFacts {
@@ -49,6 +49,8 @@ export interface PartitionFacts {
   /** As the proxies here get it; not ok for a name that is not exported. */
   chain: (service: string) => CompiledChain
   hasGateway: () => boolean
+  /** Of a service that is open to this partition. */
+  instances: (service: string) => ServingInstances
   /** Set if the reader may see that partition, too. */
   inside: WhyScene | undefined
 }

@@ -8,11 +8,16 @@ import type { UpstreamPlan } from '../plan.ts'
 import type { Endpoint } from '../snapshot.ts'
 import type { WhyCertificate, WhyEndpoint, WhyStep } from './why-report.ts'
 
+export interface ServingInstances {
+  healthy: number
+  /** Those of the healthy ones whose agent no server hears. They still get calls. */
+  lost: number
+}
+
 /** What is known of a service of a peer. */
-export interface ImportedFacts {
+export interface ImportedFacts extends ServingInstances {
   /** Number of plain instances. */
   instances: number
-  healthy: number
   freshness: Freshness
 }
 
@@ -34,8 +39,19 @@ const soonMs = 3 * 86_400_000
 export function explainTarget(plan: UpstreamPlan, facts: TargetFacts): WhyStep[] {
   const identitySteps = [tlsStep(plan), trustStep(plan.rootPems, ownerOf(plan), facts)]
   // An upstream that the proxy refuses has no endpoints.
-  const steps = plan.problem === undefined ? [endpointsStep(plan, facts), protocolStep(plan, facts), ...identitySteps] : identitySteps
+  const steps =
+    plan.problem === undefined
+      ? [endpointsStep(plan, facts), ...lostSteps(plan, facts.imported), protocolStep(plan, facts), ...identitySteps]
+      : identitySteps
   return facts.target === undefined ? steps : steps.map(step => ({ ...step, target: facts.target }))
+}
+
+/** For a service of a peer or of another partition, whose checks the reader does not see. */
+export function lostSteps({ resource: { service, peer, partition } }: UpstreamPlan, instances: ServingInstances | undefined): WhyStep[] {
+  if (!instances?.lost) return []
+  const text = `the agent of ${instances.lost} of ${instances.healthy} instances of ${service} does not answer; they count as healthy, but calls to them time out if their host is down`
+  const next = `ask the operator of ${partition ?? peer} whether the hosts of ${service} run; isthmus top there names them`
+  return [{ step: 'endpoints', state: 'warning', code: 'endpoint-unreachable', text, next }]
 }
 
 function ownerOf({ resource: { peer } }: UpstreamPlan): string {

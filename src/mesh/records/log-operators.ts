@@ -19,6 +19,7 @@ const flags: Partial<Record<Reason, string>> = {
   'gateway-route-missing': 'NR',
   'no-endpoint': 'UH',
   'no-healthy-endpoint': 'UH',
+  'no-gateway': 'UH',
   'no-trust-bundle': 'UH',
   'wrong-sni': 'UH',
   'unreachable-target': 'UH',

@@ -1,6 +1,7 @@
 /**
  * Reports the traffic of this process while the agent asks for it. It has no timer: the `sync` lines of the snapshot stream drive it. While
- * nothing is asked it sends nothing and keeps a few samples, so that the first report already covers a whole window.
+ * nothing is asked it sends nothing and keeps a few samples, so that the first report already covers a whole window. The warnings about
+ * upstreams come from the same samples.
  */
 import { randomUUID } from 'node:crypto'
 import type { AgentAddress } from '../../lib/agent-address.ts'
@@ -13,6 +14,7 @@ import { durationBoundsMs } from '../durations.ts'
 import type { ProxyMetrics } from '../metrics.ts'
 import { AgentClient } from './agent-client.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
+import { UpstreamWarnings } from './upstream-warnings.ts'
 
 export interface TrafficReporterOptions {
   agent: AgentAddress
@@ -31,6 +33,7 @@ export class TrafficReporter {
   readonly #process = randomUUID().slice(0, 13)
   /** Oldest first. The first one is the start of the window. */
   readonly #samples: TrafficSample[]
+  readonly #warnings: UpstreamWarnings
   #round: string | undefined
   #dueMs = 0
   #isSending = false
@@ -38,6 +41,7 @@ export class TrafficReporter {
   constructor(options: TrafficReporterOptions) {
     const { agent, metrics, signal } = options
     this.#options = options
+    this.#warnings = new UpstreamWarnings(options.logger)
     // A kept connection saves a TLS handshake for each report, but counts against the limit that the proxies of an agent's host share.
     this.#agent = new AgentClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
@@ -56,6 +60,8 @@ export class TrafficReporter {
     if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs.unasked) return
     samples.push(takeSample(this.#options.metrics, nowMs))
     while (nowMs - samples[1]!.atMs >= trafficWindowMs) samples.shift()
+    const { plan } = this.#options.state
+    if (plan?.self.kind === 'sidecar') this.#warnings.check(plan.self, countedBetween(samples[0]!, samples.at(-1)!, plan).upstreams, nowMs)
     if (!isDue) return
     this.#dueMs = nowMs + Math.max(ask.everyMs, sampleMs.asked)
     void this.#send(this.#report(ask))

@@ -1,8 +1,8 @@
 /** Copies the counters of a proxy, and says what was counted between two copies. Requests pay nothing for it. */
 import type { Plan } from '../../mesh/plan.ts'
-import { names, type UpstreamName } from '../../mesh/snapshot.ts'
 import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
 import type { ProxyMetrics } from '../metrics.ts'
+import { deniedBetween, missingTarget, namesOf, remoteTarget, shortened, targetsInUse } from './traffic-targets.ts'
 
 export interface TrafficSample {
   atMs: number
@@ -14,6 +14,9 @@ export interface TrafficSample {
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
   unbound: readonly string[]
+  remoteDenials: ProxyMetrics['remoteDenials']
+  /** By chain and resolver: the index of the target in use. */
+  failovers: Map<string, number>
 }
 
 const inbound = ''
@@ -39,9 +42,10 @@ export function takeSample(metrics: ProxyMetrics, atMs: number): TrafficSample {
   for (const [{ upstream, outcome }, count] of metrics.counted('isthmus_proxy_dials_total'))
     if (upstream) row(upstream)[outcome === 'ok' ? 'connections' : 'failedConnections'] += count
   const failures: TrafficSample['failures'] = new Map()
-  for (const [{ door, upstream = '', reason = '' }, count, detail] of metrics.failures()) {
+  for (const [{ door, upstream = '', reason = '' }, count, { detail, target }] of metrics.failures()) {
     row(upstream)
-    failures.set(upstream, (failures.get(upstream) ?? new Map()).set(`${door} ${reason}`, { reason, detail, count }))
+    const cause = { reason, detail, count, ...remoteTarget(target) }
+    failures.set(upstream, (failures.get(upstream) ?? new Map()).set(`${door} ${reason}`, cause))
   }
   const unanswered: TrafficSample['unanswered'] = new Map()
   for (const [{ upstream = '' }, count] of metrics.counted('isthmus_proxy_unanswered_connections_total')) {
@@ -49,7 +53,9 @@ export function takeSample(metrics: ProxyMetrics, atMs: number): TrafficSample {
     unanswered.set(upstream, count)
   }
   const denials = new Map(metrics.counted('isthmus_proxy_denials_total'))
-  return { atMs, counts, denials, failures, unanswered, unbound: metrics.gauges.unbound() }
+  const remoteDenials = new Map([...metrics.remoteDenials].map(([upstream, byTarget]) => [upstream, new Map(byTarget)]))
+  const failovers = new Map([...metrics.gauges.failover].map(([resolver, read]) => [resolver, read()]))
+  return { atMs, counts, denials, failures, unanswered, unbound: metrics.gauges.unbound(), remoteDenials, failovers }
 }
 
 /** Beyond the limits of a report, failing and busy upstreams are kept. */
@@ -63,7 +69,7 @@ export function countedBetween(
     const unanswered = (after.unanswered.get(name) ?? 0) - (before.unanswered.get(name) ?? 0)
     return {
       ...difference(after.counts.get(name), before.counts.get(name)),
-      ...(cause && { cause }),
+      ...(cause && { cause: cause.reason === 'unreachable-target' ? { ...missingTarget(name, plan), ...cause } : cause }),
       ...(unanswered > 0 && { unanswered }),
     }
   }
@@ -72,7 +78,12 @@ export function countedBetween(
   )
   const upstreams = [...after.counts.keys()]
     .filter(name => name !== inbound)
-    .map(name => ({ ...namesOf(chainOf.get(name) ?? name), ...since(name) }))
+    .map(name => ({
+      ...namesOf(chainOf.get(name) ?? name),
+      ...since(name),
+      ...targetsInUse(name, plan, after.failovers),
+      ...deniedBetween(before.remoteDenials.get(name), after.remoteDenials.get(name)),
+    }))
     .filter(each => !isEmpty(each))
     .sort((a, b) => failed(b) - failed(a) || b.requests - a.requests)
   const callers = [...after.denials]
@@ -114,7 +125,7 @@ function mainCause(after?: Map<string, FailureCause>, before?: Map<string, Failu
     .filter(({ count, reason }) => count > 0 && reason !== 'malformed-request')
     .sort((a, b) => isAbort(a) - isAbort(b) || b.count - a.count)
   const [main] = causes
-  return main && { reason: main.reason, detail: shortened(main.detail), count: causes.reduce((sum, { count }) => sum + count, 0) }
+  return main && { ...main, detail: shortened(main.detail), count: causes.reduce((sum, { count }) => sum + count, 0) }
 }
 
 function difference(after = noCounts(), before = noCounts()): Counts {
@@ -134,13 +145,4 @@ function added(buckets: ArrayLike<number>, others: readonly number[], sign: 1 | 
 
 function noCounts(): Counts {
   return { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0, buckets: [] }
-}
-
-function namesOf(upstream: string): UpstreamName {
-  const { service, peer, partition } = names.parse(upstream)
-  return { service: shortened(service), peer: shortened(peer), ...(partition && { partition: shortened(partition) }) }
-}
-
-function shortened(name: string): string {
-  return name.slice(0, reportLimits.nameLength)
 }

@@ -9,7 +9,7 @@ import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
 import { names } from '../../mesh/snapshot.ts'
 import { noWebSockets } from '../http1/request-handler.ts'
 import { callerOf, denied, denyHeader } from '../inbound/inbound-authorizer.ts'
-import type { Cause, RequestRecord } from './request-record.ts'
+import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
 /** Descriptions that are kept, and how many of them for one endpoint and kind of connection. */
 const limits = { all: 1024, alike: 16 } as const
@@ -35,7 +35,7 @@ export class Calls {
   of(record: RequestRecord): CallFacts {
     const { decision, xfcc, upstream, cause, route, head } = record
     const { status, grpcStatus, source, reason, retried } = record.outcome
-    const told = status === 403 || grpcStatus === 7 ? toldDenial(record) : undefined
+    const told = mayBeDenial(record.outcome) ? toldDenial(record) : undefined
     const alike = this.#alike(record)
     for (const known of alike) {
       const { call } = known

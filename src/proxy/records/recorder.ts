@@ -87,10 +87,12 @@ export class Recorder {
       if (outcome.source === 'upstream' && connection.door !== 'inbound' && metrics.gauges.leafExpirySeconds() < 0)
         record.cause = ownLeafExpired
       const call = this.#calls.of(record)
+      const target = record.upstream?.resource
       if (outcome.source !== 'app' && !record.isRefusal) {
         if (call.decision === 'deny') this.#logDenial(call, record)
-        else metrics.countFailure(call.door, connection.upstream, call)
-      }
+        else metrics.countFailure(call.door, connection.upstream, call, target)
+      } else if (call.decision === 'deny' && target && (target.peer || target.partition))
+        metrics.countRemoteDenial(connection.upstream, target)
       if (this.#writer !== undefined && (this.#logsRefusals || !record.isRefusal)) this.#writer.write(this.#lines!.line(call, record))
       if (record.span !== undefined) this.tracer?.end(record.span, call, record)
       if (this.#taps?.isActive === true) this.#taps.add(call, record)

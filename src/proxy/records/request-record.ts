@@ -44,6 +44,11 @@ const noOutcome: Outcome = {
   retried: false,
 }
 
+/** Status 403, or PERMISSION_DENIED of gRPC. */
+export function mayBeDenial({ status, grpcStatus }: Outcome): boolean {
+  return status === 403 || grpcStatus === 7
+}
+
 /** What the handshake has told about a connection. */
 export interface TlsFacts {
   peerUri?: string
@@ -170,7 +175,7 @@ export class RequestRecord implements RequestFacts {
   end(outcome: Outcome): void {
     this.outcome = outcome
     const { recorder } = this.connection
-    if (recorder.isActive || this.span !== undefined || outcome.source !== 'app') recorder.record(this)
+    if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)
   }
 
   get startMs(): number {

@@ -21,6 +21,8 @@ export interface DialFailure {
   reset: 'remote connection failure' | 'connection timeout'
   /** The error code of the system, such as `ECONNREFUSED`. */
   cause?: string | undefined
+  /** The other end accepted the connection, and then did not finish the handshake in time. */
+  wasAccepted?: boolean
   /** Set if the server's certificate is refused for its dates. */
   dateFault?: DateFault | undefined
 }
@@ -127,7 +129,7 @@ function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, c
     }
     const onError = (error: NodeJS.ErrnoException) => finish({ ...refused, cause: error.code })
     const onClose = () => finish(refused)
-    const timer = setTimeout(() => finish(timedOut), timerDelay(timeoutMs))
+    const timer = setTimeout(() => finish(socket.connecting ? timedOut : { ...timedOut, wasAccepted: true }), timerDelay(timeoutMs))
     socket.once(event, () => {
       const outcome = check()
       // Without a listener, an error before the caller adds its own would be thrown.

@@ -12,14 +12,15 @@ export interface FailedDial {
 
 export function unreachedCause({ problem, endpoints, picker, resource }: UpstreamPlan, last: FailedDial | undefined): Cause {
   if (problem !== undefined) return { reason: problem.code, detail: problem.text }
+  if (resource.throughGateways && endpoints.length === 0) return { reason: 'no-gateway', detail: '' }
   if (picker.size === 0) return { reason: endpoints.length === 0 ? 'no-endpoint' : 'no-healthy-endpoint', detail: '' }
   const unreachable = isBehindGateways(resource) ? 'gateway-unreachable' : 'endpoint-unreachable'
   if (last === undefined) return { reason: unreachable, detail: '' }
-  const { reason, cause = reason, dateFault } = last.failure
+  const { reason, cause = reason, dateFault, wasAccepted } = last.failure
   const address = hostPort(last.endpoint.address, last.endpoint.port)
   if (dateFault)
     return { reason: dateFault.early ? 'certificate-not-yet-valid' : 'certificate-expired', detail: `${address} ${dateFault.text}` }
-  // A gateway resets a connection for which it reaches no instance.
-  const other = cause === 'ECONNRESET' ? 'endpoint-unreachable' : unreachable
+  // A gateway resets a connection for which it reaches no instance, and is silent while it waits for one.
+  const other = cause === 'ECONNRESET' || wasAccepted ? 'endpoint-unreachable' : unreachable
   return { reason: reason === 'identity' ? 'wrong-identity' : other, detail: `${address}: ${cause}` }
 }

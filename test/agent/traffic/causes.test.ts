@@ -66,7 +66,7 @@ t.test('calls across a peering', async t => {
   const [east, west] = [await startCluster(keep, { datacenter: 'east' }), await startCluster(keep, { datacenter: 'west' })]
   const { PeeringToken } = (await west.api('POST', '/v1/peering/token', { PeerName: 'east' })).json as { PeeringToken: string }
   await east.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })
-  const ports = await freePorts(14)
+  const ports = await freePorts(16)
   const port = () => ports.pop()!
   const [gatewayPort, nothing] = [port(), port()]
   const taken = keep(createServer().listen(0, '127.0.0.1'))
@@ -86,8 +86,16 @@ t.test('calls across a peering', async t => {
   await west.api('PUT', '/v1/agent/service/register', { Name: 'gateway', Kind: 'mesh-gateway', Address: '127.0.0.1', Port: gatewayPort })
   const gateway = keep(await startGateway({ proxyId: 'gateway', agent: { url: west.url }, cacheDir: '', logger }))
   for (const name of ['api', 'db', 'queue']) await start(west, name)
-  const local = Object.fromEntries([...exported, 'private', 'far', 'absent'].map(name => [name, port()]))
-  const peerOf: Record<string, string> = { far: 'north', absent: '' }
+  const local = Object.fromEntries([...exported, 'private', 'far', 'absent', 'front', 'back'].map(name => [name, port()]))
+  const peerOf: Record<string, string> = { far: 'north', absent: '', front: '', back: '' }
+  await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
+  for (const entry of [
+    { Kind: 'service-defaults', Name: 'absent', Protocol: 'tcp' },
+    { Kind: 'service-resolver', Name: 'front', Failover: { '*': { Targets: [{ Service: 'api', Peer: 'west' }] } } },
+    { Kind: 'service-resolver', Name: 'hidden', Redirect: { Service: 'private', Peer: 'west' } },
+    { Kind: 'service-splitter', Name: 'back', Splits: ['front', 'hidden'].map(Service => ({ Service, Weight: 50 })) },
+  ])
+    await east.api('PUT', '/v1/config', entry)
   await start(east, 'web', [
     ...Object.entries(local).map(([name, LocalBindPort]) => ({
       DestinationName: name,
@@ -96,7 +104,11 @@ t.test('calls across a peering', async t => {
     })),
     { DestinationName: 'other', LocalBindPort: (taken.address() as AddressInfo).port },
   ])
-  const callAll = () => Promise.allSettled([call(local['api']!, '/'), ...['db', 'queue', 'absent'].map(name => send(local[name]!))])
+  const callAll = () =>
+    Promise.allSettled([
+      ...['api', 'front', 'back'].map(name => call(local[name]!, '/')),
+      ...['db', 'queue', 'absent'].map(name => send(local[name]!)),
+    ])
 
   const atCaller = [
     /^upstream-closed: web has no port for its upstream private@west: west does not export private to this cluster/m,
@@ -104,6 +116,9 @@ t.test('calls across a peering', async t => {
     /^upstream-closed: .* far@north: there is no peering north/m,
     /^upstream-closed: .* other: its sidecar cannot bind the port/m,
     /^upstream-refusing: Connections from web to db@west are closed without a response/m,
+    /^upstream-refusing: 100% of the calls from web to front are denied at api@west, by the intentions of peer west/m,
+    /^upstream-failover: Calls from web to front have failed over to api@west/m,
+    /^upstream-failing: .* from web to back fail at private@west: west does not export the service/m,
     /^upstream-failing: 100% of the connections from web to absent fail: the service has no instance in the mesh/m,
   ]
   t.ok(await east.shows(atCaller, callAll))

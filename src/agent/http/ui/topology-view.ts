@@ -9,6 +9,7 @@ import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import type { Neighbour, TopologyView } from '../../../wire/ui-views.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
+import { failoversOf } from './failovers.ts'
 import { backendName, VisibleGateways } from './gateway-views.ts'
 import { nameIn, readRegistrations, upstreamsOf } from './registrations.ts'
 import type { ViewCall } from './view.ts'
@@ -33,6 +34,16 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     const names = targets.map(each => each.target)
     const isRouted = names.some(each => !isSameName(each, shown(destination)))
     return { verdict, isPerRequest: isPerRequest(entries, source, destination), targets: isRouted ? names : [] }
+  }
+  const judgeUpstream = (destination: ServiceName): Omit<Neighbour, keyof ServiceName> => {
+    const judged = judge(self, destination)
+    const failovers = isLocal(destination) ? failoversOf(destination.service, call, reads) : undefined
+    const preferred = judged.targets.length > 0 ? judged.targets : [destination.service]
+    const used = preferred.map(each => failovers?.get(each))
+    if (used.every(each => each === undefined)) return judged
+    const verdicts = new Set(used.map(each => (each ? judge(self, each.to) : judged).verdict))
+    const targets = preferred.map((each, i) => (used[i] ? `${used[i].name} (failover)` : each))
+    return { ...judged, verdict: verdicts.size === 1 ? [...verdicts][0]! : 'depends', targets }
   }
   const visible = <Name extends ServiceName>(names: Name[]) => {
     const distinct = [...new Map(names.map(each => [nameKey(shown(each)), each])).values()]
@@ -62,7 +73,7 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     callers: callers
       .slice(0, maxNeighbours)
       .map(each => ({ ...each, ...judge(each, each.calls === undefined ? self : { service: each.calls, peer: '' }) })),
-    upstreams: upstreams.slice(0, maxNeighbours).map(each => ({ ...each, ...judge(self, each), exits: exitsOf(each) })),
+    upstreams: upstreams.slice(0, maxNeighbours).map(each => ({ ...each, ...judgeUpstream(each), exits: exitsOf(each) })),
     exits: exitsOf(self),
     omitted: Math.max(0, callers.length - maxNeighbours) + Math.max(0, upstreams.length - maxNeighbours),
   }

@@ -1,0 +1,41 @@
+/** The failovers that proxies make for a name, by the health in the catalog. A proxy also leaves a target that it cannot reach, which is not known here. */
+import { allowsImported } from '../../../mesh/acl/authorizer.ts'
+import { targetName } from '../../../mesh/explain/why-route.ts'
+import type { ServiceName } from '../../../mesh/explain/why-report.ts'
+import { otherPartition } from '../../../mesh/partition-name.ts'
+import type { ChainTarget } from '../../../mesh/routing/discovery-chain.ts'
+import { readChain } from '../../catalog/chains.ts'
+import type { ReadSet } from '../../catalog/read-set.ts'
+import { subsetEndpoints } from '../../snapshots/endpoints.ts'
+import type { ViewCall } from './view.ts'
+
+/** The targets in use, by the names of the preferred ones. A target that the token may not read counts as healthy. */
+export function failoversOf(service: string, call: ViewCall, reads: ReadSet): Map<string, { name: string; to: ServiceName }> {
+  const { agent, unfiltered, caller } = call
+  const found = new Map<string, { name: string; to: ServiceName }>()
+  const compiled = reads.read(readChain(unfiltered, { service, datacenter: agent.config.datacenter, trustDomain: '' }))
+  if (!compiled.ok) return found
+  const { chain } = compiled
+  const nameOf = (target: ChainTarget): ServiceName => ({
+    service: target.service,
+    peer: target.peer ?? '',
+    partition: target.peer ? undefined : otherPartition(target.partition, chain.partition),
+  })
+  const isUsable = (target: ChainTarget) => {
+    const { service, peer, partition } = nameOf(target)
+    // Another partition resolves the name by its own entries.
+    if (partition) return reads.read(unfiltered.foreign(partition).exports(service))
+    if (peer === '' && target.datacenter !== chain.datacenter) return false
+    return subsetEndpoints(reads.read(unfiltered.connectInstances(service, peer)), target.subset).endpoints.some(each => each.healthy)
+  }
+  const mayRead = ({ service, peer, partition }: ServiceName) =>
+    peer === '' && !partition ? caller.may('service', 'read', service) : allowsImported(caller.authorizer, 'service')
+  for (const { resolver } of Object.values(chain.nodes)) {
+    if (!resolver?.failover) continue
+    const targets = [resolver.target, ...resolver.failover.targets].flatMap(id => chain.targets[id] ?? [])
+    const used = targets.find(each => !mayRead(nameOf(each)) || isUsable(each))
+    if (used && used.id !== resolver.target)
+      found.set(targetName(chain, resolver.target), { name: targetName(chain, used.id), to: nameOf(used) })
+  }
+  return found
+}

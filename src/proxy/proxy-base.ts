@@ -186,15 +186,13 @@ export abstract class ProxyBase implements RunningProxy {
     await this.#waitUntilIdle(beganMs + accepting, drainTimes.quietMs, direction)
     stop()
     await this.#waitUntilIdle(beganMs + limitMs, 0, direction)
+    if (limitMs > 0 && !this.closed) this.#warnOfCutCallers()
+  }
+
+  #warnOfCutCallers(): void {
     const open = this.metrics.gauges.open.get('inbound')?.() ?? 0
-    if (
-      open === 0 ||
-      limitMs === 0 ||
-      this.closed ||
-      this.control.plan?.self.protocol !== 'tcp' ||
-      this.control.plan.self.kind !== 'sidecar'
-    )
-      return
+    const self = this.control.plan?.self
+    if (open === 0 || self?.kind !== 'sidecar' || self.protocol !== 'tcp') return
     const text =
       'the drain time is over, and open connections are cut: with the protocol tcp, callers cannot be told to leave. If the app speaks HTTP or gRPC, set Protocol in its service-defaults'
     this.logger.warn({ open }, text)

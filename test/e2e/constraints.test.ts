@@ -20,9 +20,9 @@ t.test('the constraints have clear errors', async t => {
     await east.api('DELETE', '/v1/peering/myself')
   })
 
-  await t.test('partitions', async t => {
+  await t.test('a partition that does not exist', async t => {
     const answer = await east.api('POST', '/v1/peering/token', { PeerName: 'other', Partition: 'team-a' }, true)
-    t.match(answer, { status: 500, text: /^Partitions are a Consul Enterprise feature/ })
+    t.match(answer, { status: 400, text: /^Partition does not exist/ })
   })
 
   await t.test('a service over 8 MB is not exported, both sides say so, and no other is hurt', async t => {

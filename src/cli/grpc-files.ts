@@ -13,6 +13,7 @@ import { compile, type Plan } from '../mesh/plan.ts'
 import { AgentClient } from '../proxy/control/agent-client.ts'
 import { Leaf } from '../proxy/control/leaf.ts'
 import { SnapshotClient } from '../proxy/control/snapshot-client.ts'
+import { joinedPems } from '../lib/pem.ts'
 
 export interface GrpcFilesOptions {
   directory: string
@@ -77,7 +78,7 @@ export class GrpcFiles {
   #write(): void {
     const { identity } = this.#leaf
     if (identity === undefined || this.#plan === undefined) return
-    const roots = new Map([...this.#plan.roots.values()].map(({ peer, pems }) => [peer, pems.map(pem => `${pem.trim()}\n`).join('')]))
+    const roots = new Map([...this.#plan.roots.values()].map(({ peer, pems }) => [peer, joinedPems(pems)]))
     const peers = [...new Set([...roots.keys(), ...this.#options.peers])].sort()
     try {
       // One file, so that a certificate is not read with the key of another.

@@ -4,6 +4,7 @@ import type { EdgeCertificate } from '../edge/listener.ts'
 import type { RootsPlan } from '../plan.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, sameStream, type Json } from './forms.ts'
+import { joinedPems } from '../../lib/pem.ts'
 
 export interface EnvoyLeaf {
   certPem: string
@@ -19,7 +20,7 @@ export interface EnvoyKeys {
 }
 
 export const secret = (name: string): Json => ({ name, sds_config: sameStream })
-const bundle = ({ pems }: Pick<RootsPlan, 'pems'>) => ({ inline_string: pems.map(pem => `${pem.trim()}\n`).join('') })
+const bundle = ({ pems }: Pick<RootsPlan, 'pems'>) => ({ inline_string: joinedPems(pems) })
 
 export function addLeaf(into: Configuration, name: string, leaf: EnvoyLeaf): void {
   const tls_certificate = { certificate_chain: { inline_string: leaf.certPem }, private_key: { inline_string: leaf.keyPem } }

@@ -119,9 +119,10 @@ function registerDelete(config: Command, context: CliContext): void {
     const wasMissing = await isMissing(call.client, entryPath(kind, name))
     const answer = await doing(
       `deleting config entry ${kind}/${name}`,
-      call.client.json<unknown>('DELETE', entryPath(kind, name), { query: { cas } }),
+      call.client.call('DELETE', entryPath(kind, name), { query: { cas } }),
     )
-    if (answer === false) throw new CliError(`Config entry not deleted: ${kind}/${name}`)
+    if (call.client.parse(answer.body) === false) throw new CliError(`Config entry not deleted: ${kind}/${name}`)
+    warnOf(answer, `${kind}/${name}`, context)
     say(context, `Config entry deleted: ${kind}/${name}`)
     if (kind === 'service-intentions') await warnOfDetached(call, [name])
     if (wasMissing)

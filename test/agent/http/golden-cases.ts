@@ -242,6 +242,12 @@ export const differences: ReadonlyMap<string, Difference> = new Map([
   ...because(partitions, 'config', '58-resolver-partition', answer),
   ...because(partitions, 'general', 'partition-header-ce', 'body'),
   ...because(partitions, 'general', 'partition-query-ce', `${answer} ${ofRead} headers.x-consul-effective-consistency`),
+  ...because(
+    'the default namespace may be named',
+    'general',
+    'ns-default-query-ce',
+    `${answer} ${ofRead} headers.x-consul-effective-consistency`,
+  ),
   ...because(partitions, 'peering', '08-token-partition', 'status body'),
   ...because(partitions, 'peering', '31-read-partition', `${answer} ${ofRead}`),
   ...because(tells, 'general', 'token-unknown-acl-disabled', ofSelf),

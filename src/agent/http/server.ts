@@ -507,10 +507,10 @@ class ApiServer {
   }
 }
 
-/** The parts of a partition, with tables of what the caller may read. They are inherited, as copying all of them for each request would take longer. */
+/** The parts of a partition, with tables of what the caller may read. The agent's own are inherited, which is faster than a copy. */
 function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
   const { tables, config } = parts
-  // A prototype for each partition would give each its own class, which slows every handler.
+  // A prototype for each other partition would give each its own class, which slows every handler.
   const agent = (config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }) as { tables: ReadTables }
   agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
   return agent as Call['agent']

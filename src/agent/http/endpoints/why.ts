@@ -117,7 +117,7 @@ export const whyRoutes: Route[] = [
     // It knows how fresh the data of peers is.
     atLeader: true,
     needs: permissions(everythingRead),
-    what: 'explains a call step by step: source to destination (SERVICE, SERVICE@PEER or PARTITION/default/SERVICE), or gateway to url',
+    what: 'explains a call step by step: source to destination, named as for `isthmus why`, or gateway to url',
     handler: why,
     takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url'],
   },

@@ -12,7 +12,8 @@ import type { Verdict, WhyCode, WhyProbe, WhyReport } from '../mesh/explain/why-
 import { dateFault, authenticate, presentedChain, readBundle, spiffeUriOf } from '../proxy/identity/peer-identity.ts'
 
 /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
-const limits = { requestMs: 30_000, handshakeMs: 5000, quietMs: 500, endpoints: 16, bodyBytes: 4096 } as const
+/** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. */
+const limits = { requestMs: 30_000, handshakeMs: 5000, quietMs: 1000, endpoints: 16, bodyBytes: 4096 } as const
 
 /** Body with which a sidecar answers after a timeout. */
 const timeout = 'upstream request timeout'

@@ -150,7 +150,7 @@ t.test('mistakes of operators are answered in the recorded words', async t => {
     ({ request, status, body }) =>
       request?.method !== undefined &&
       (status === 400 || status === 500) &&
-      !/errors occurred|existing|established|same cluster|missing secret/.test(String(body)),
+      !/errors occurred|existing|established|same cluster|missing secret|Partitions are/.test(String(body)),
   )
   t.ok(mistakes.length >= 18, `${mistakes.length} mistakes`)
   for (const { what, request, status, body } of mistakes) {

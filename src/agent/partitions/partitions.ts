@@ -74,7 +74,10 @@ export class Partitions implements PartitionList, Duty {
     const { tables: all } = this.#options
     const tables = all.partitionRecord(name).value && all.partition(name)
     let found = this.#open.get(name)
-    if (found && found.wired.parts.tables !== tables) found = void this.#close(name, found)
+    if (found && found.wired.parts.tables !== tables) {
+      this.#close(name, found)
+      found = undefined
+    }
     if (found || !tables || !this.#cluster) return found?.wired
     const closing = new Closing()
     found = { wired: this.#cluster.wire(tables, closing), closing, work: Promise.resolve() }

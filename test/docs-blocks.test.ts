@@ -184,10 +184,12 @@ function startDev(t: Test): Promise<Map<string, string>> {
 
 let lastStart: Promise<unknown> = Promise.resolve()
 
-async function startDevNow(t: Test): Promise<Map<string, string>> {
+async function startDevNow(t: Test, attempts = 3): Promise<Map<string, string>> {
   const dev: Running = start(process.execPath, [cliPath, 'dev'])
   t.teardown(() => dev.stop())
   await until('isthmus dev is ready', () => Promise.resolve(/Ctrl-C/.test(dev.log()) || dev.child.exitCode !== null), 60_000)
+  // The agent of another page may give away a port that was free a moment ago.
+  if (dev.child.exitCode !== null && attempts > 1 && /EADDRINUSE/.test(dev.log())) return startDevNow(t, attempts - 1)
   // Without its ports, the page would talk to whatever has the usual ones.
   if (dev.child.exitCode !== null) throw new Error(`isthmus dev has ended: ${dev.log()}`)
   const find = (pattern: RegExp) => pattern.exec(dev.log())?.[1] ?? ''

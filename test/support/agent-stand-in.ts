@@ -14,6 +14,8 @@ interface ProxyState {
 
 export class AgentStandIn {
   readonly #mint: Mint
+  /** `stop` waits for them, because the files of the mint are removed next. */
+  readonly #signings: Promise<void>[] = []
   readonly #server: Server
   readonly #proxies = new Map<string, ProxyState>()
   #version = 1
@@ -43,7 +45,7 @@ export class AgentStandIn {
       if (what === 'sign') {
         const chunks: Buffer[] = []
         request.on('data', (chunk: Buffer) => chunks.push(chunk))
-        request.on('end', () => void this.#sign(proxyId, Buffer.concat(chunks).toString(), response))
+        request.on('end', () => void this.#signings.push(this.#sign(proxyId, Buffer.concat(chunks).toString(), response)))
         return
       }
       if (what === 'way') return void request.toArray().then(chunks => this.ways.push(JSON.parse(chunks.join(''))) && response.end('{}'))
@@ -84,7 +86,7 @@ export class AgentStandIn {
   async stop(): Promise<void> {
     const closed = new Promise(resolve => this.#server.close(resolve))
     this.#server.closeAllConnections()
-    await closed
+    await Promise.all([closed, ...this.#signings.splice(0)])
   }
 
   #send(stream: ServerResponse, lines: Resource[]): void {

@@ -3,7 +3,7 @@
  * data, never computed, and there is no listener until it is imported.
  */
 import { aggregateStatus } from '../../mesh/check.ts'
-import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { Locality } from '../../mesh/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/service.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot.ts'
@@ -111,13 +111,21 @@ export function listenOf(upstream: Upstream): { address: string; port: number; s
   }
 }
 
-/** The mesh gateway mode; the first one set counts. The exporter's modes do not matter. */
 export function gatewayMode({ upstream, proxy, client }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext): string {
-  const global = builder.read(tables.configEntry('proxy-defaults', 'global'))
+  return chosenGatewayMode(client, builder.read(tables.configEntry('proxy-defaults', 'global')), upstream, proxy.proxy)
+}
+
+/** The mesh gateway mode; the first one set counts. The exporter's modes do not matter. Without `upstream` and `proxy`, that of the entries alone. */
+export function chosenGatewayMode(
+  client: ServiceDefaults | undefined,
+  global: ProxyDefaults | undefined,
+  upstream?: Upstream,
+  proxy?: NodeService['proxy'],
+): string {
   return (
-    upstream.meshGateway.mode ||
-    overrideFor(upstream, client)?.meshGateway.mode ||
-    proxy.proxy.meshGateway.mode ||
+    upstream?.meshGateway.mode ||
+    (upstream && overrideFor(upstream, client)?.meshGateway.mode) ||
+    proxy?.meshGateway.mode ||
     client?.upstreamConfig?.defaults?.meshGateway.mode ||
     client?.meshGateway.mode ||
     global?.meshGateway.mode ||

@@ -7,7 +7,8 @@ import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import { leadsToService, type CheckServiceNode, type Upstream } from '../../../mesh/service.ts'
 import { mayReadImported } from '../../catalog/visible-tables.ts'
 import { lanEndpoints } from '../../snapshots/endpoints.ts'
-import { overrideFor, upstreamIn } from '../../snapshots/traffic.ts'
+import { upstreamIn } from '../../snapshots/traffic.ts'
+import { chosenGatewayMode } from '../../snapshots/upstreams.ts'
 import type { Call } from '../route.ts'
 import { nameIn, upstreamsOf } from '../ui/registrations.ts'
 
@@ -67,23 +68,22 @@ export class RemoteCalls {
     return instances.map(each => each.service).filter(({ kind }) => kind === 'connect-proxy')
   }
 
-  /** The modes of the caller's sidecars, in the order of precedence of `gatewayMode` (snapshots/upstreams.ts). */
+  /** The modes of the caller's sidecars. */
   #modesOf(entries: EntrySet, { source, destination }: CallEnds): Set<string> {
     const key = JSON.stringify([entries === this.#sets[0], source.service, shown(destination)])
     const known = this.#modes.get(key)
     if (known) return known
     const client = entries.serviceDefaults(source.service)
-    const general = client?.upstreamConfig?.defaults?.meshGateway.mode || client?.meshGateway.mode
-    const fallback = general || entries.proxyDefaults()?.meshGateway.mode || ''
+    const global = entries.proxyDefaults()
     const isAsked = ({ destinationName, destinationPeer, destinationPartition }: Upstream) =>
       isSameName(shown(nameIn(entries.partition, destinationName, destinationPeer, destinationPartition)), shown(destination))
     const modes = this.#sidecars(source.service).flatMap(({ proxy }) =>
       (proxy.upstreams ?? [])
         .filter(each => leadsToService(each) && isAsked(each))
         .map(each => upstreamIn(each, entries.partition))
-        .map(each => each.meshGateway.mode || overrideFor(each, client)?.meshGateway.mode || proxy.meshGateway.mode || fallback),
+        .map(each => chosenGatewayMode(client, global, each, proxy)),
     )
-    const found = new Set(modes.length > 0 ? modes : [fallback])
+    const found = new Set(modes.length > 0 ? modes : [chosenGatewayMode(client, global)])
     this.#modes.set(key, found)
     return found
   }

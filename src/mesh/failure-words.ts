@@ -65,3 +65,6 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   const { cause = 'the proxy fails them', ...rest } = causes.get(reason) ?? {}
   return { ...rest, cause: `${cause} ${code}` }
 }
+
+/** Above these shares of its calls, an upstream is a problem in the traffic summary, and a warning in the log of its proxy. */
+export const faultShares = { errorShare: 0.05, unansweredShare: 0.5 } as const

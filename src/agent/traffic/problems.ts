@@ -1,7 +1,7 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
+import { faultShares, explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
 import { shown } from '../../mesh/service-name.ts'
 import {
   problemKinds,
@@ -21,9 +21,9 @@ import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 export const problemLimits = {
   /** Of the 90th percentile. */
   slowMs: 500,
-  errorShare: 0.05,
+  errorShare: faultShares.errorShare,
   /** Of the TCP connections to a peer. */
-  unansweredShare: 0.5,
+  unansweredShare: faultShares.unansweredShare,
   /** A leaf certificate lives at least an hour, and is renewed with more than this left. */
   leafSeconds: 300,
   rootSeconds: 30 * 86_400,

@@ -5,13 +5,13 @@
 import { visible } from '../../lib/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { explainFailures, ownerName } from '../../mesh/failure-words.ts'
+import { faultShares, explainFailures, ownerName } from '../../mesh/failure-words.ts'
 import { shown } from '../../mesh/service-name.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
-/** The shares are those of the problems in the traffic summary. A fault is logged again only after `quietMs` without it. */
-export const warningLimits = { errorShare: 0.05, unansweredShare: 0.5, quietMs: 60_000 } as const
+/** A fault is logged again only after `quietMs` without it. */
+export const warningLimits = { ...faultShares, quietMs: 60_000 } as const
 
 export class UpstreamWarnings {
   readonly #logger: Logger

@@ -8,6 +8,7 @@ import { fileURLToPath } from 'node:url'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
 import { buildProgram } from './build-program.js'
+import { buildTap } from './build-tap.js'
 import { buildUi } from './build-ui.js'
 import { warmUp } from './warm-up.js'
 
@@ -26,7 +27,8 @@ function prune(folder) {
   }
 }
 
-const project = process.argv.includes('--package') ? 'tsconfig.package.json' : 'tsconfig.json'
+const isPackage = process.argv.includes('--package')
+const project = isPackage ? 'tsconfig.package.json' : 'tsconfig.json'
 const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
 for (const each of [project, join('src', 'ui')]) {
   const tsc = spawnSync(process.execPath, [compiler, '-p', each], { cwd: root, stdio: 'inherit' })
@@ -38,5 +40,5 @@ buildEnvoyApi(dist)
 rmSync(bin, { recursive: true, force: true })
 mkdirSync(join(bin, 'ui'), { recursive: true })
 for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
-await Promise.all([buildProgram(dist), buildInProcess(dist)])
+await Promise.all([buildProgram(dist), buildInProcess(dist), ...(isPackage ? [] : [buildTap(root)])])
 await warmUp(dist)

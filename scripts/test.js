@@ -2,7 +2,7 @@
 // Arguments without a dash are test files under dist/test. --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --changed runs the tests for
 // files that differ from the last commit. FILE@in-process runs a test of sidecars over the mesh inside an app (test/support/sidecars.ts). tap's own runner is not used, because loading its coverage into each process takes longer than most tests.
 import { execFileSync, spawn } from 'node:child_process'
-import { readdirSync, readFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -52,7 +52,8 @@ const failedFiles = []
 
 async function run(file) {
   const beganMs = performance.now()
-  const env = { ...process.env, TAP_TIMEOUT: String(timeoutS), ...(deep ? { ISTHMUS_DEEP: '1' } : {}) }
+  // tap would remove a `testdir` before the teardowns have stopped what writes to it, and skips them if that fails.
+  const env = { ...process.env, TAP_TIMEOUT: String(timeoutS), TAP_SAVE_FIXTURE: '1', ...(deep ? { ISTHMUS_DEEP: '1' } : {}) }
   if (file.endsWith(inProcess)) env.ISTHMUS_TEST_PLANE = 'in-process'
   // With this variable, each Node process parses all root certificates before it starts.
   if (!usesRegistry.test(file)) delete env.NODE_EXTRA_CA_CERTS
@@ -125,8 +126,17 @@ function besideChanges() {
   return beside
 }
 
+/** Only those of these files, because others may be running. */
+function removeTestdirs(members) {
+  const folder = join(root, '.tap', 'fixtures')
+  const names = members.map(file => file.replace(inProcess, '').replaceAll('/', '-'))
+  for (const entry of existsSync(folder) ? readdirSync(folder) : [])
+    if (names.some(name => entry.startsWith(name))) rmSync(join(folder, entry), { recursive: true, force: true })
+}
+
 await runTogether(chosen.filter(file => !alone.test(file)))
 for (const file of chosen.filter(each => alone.test(each))) await run(file)
+removeTestdirs(chosen)
 if (failedFiles.length > 0) {
   const command = ['npm', deep ? 'run test:deep --' : 'test --', ...failedFiles].join(' ')
   console.log(`\nFailed files:\n${failedFiles.map(file => `  ${file}`).join('\n')}\nRun them again: ${command}`)

@@ -3,19 +3,18 @@
  * set. Both have the same services and are queried in turns. The agent runs on the measured core, the clients on the other.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname } from 'node:path'
 import { parseArgs } from 'node:util'
 import { messageOf } from '../../src/lib/errors.ts'
 import { consulBin, ConsulProcess } from '../../test/interop/consul-process.ts'
-import { call, until } from '../../test/support/processes.ts'
 import { cpuMicros, hasProc } from '../machine/process.ts'
-import { pinned, runOn, versionOf, which } from '../machine/programs.ts'
+import { pinned, runOn, versionOf } from '../machine/programs.ts'
 import { endsWithUs, scratchDirectory } from '../machine/scratch.ts'
-import { loadHttp } from '../path/load.ts'
 import { Mesh, thisBuild } from '../path/pairs/isthmus.ts'
 import { thisMachine } from '../path/report.ts'
 import { pairedRatio, summarise } from '../path/statistics.ts'
 import { aligned, machineLine } from '../path/table.ts'
+import { fill, questions, type Question } from './questions.ts'
 import { measureReplication, replicationTable, type Finding as ReplicationFinding } from './replication.ts'
 
 const usage = `npm run bench:control -- [--rounds 10] [--seconds 3] [--services 100] [--instances 5] [--json bench/results/control.json]
@@ -44,13 +43,8 @@ interface Subject {
   pid: number
   http: number
   dns: number
+  api: (method: string, path: string, body?: unknown) => Promise<unknown>
   stop(): Promise<void>
-}
-
-interface Question {
-  name: string
-  /** Sends queries for this many seconds and returns the number of responses. */
-  ask(subject: Subject, seconds: number, directory: string): Promise<number>
 }
 
 function readArguments(): Wish {
@@ -97,9 +91,9 @@ function readArguments(): Wish {
 }
 
 async function startIsthmus(directory: string): Promise<Subject> {
-  const mesh = await Mesh.start(thisBuild, directory, 'dc1', 'measured')
-  const { agent, http, dns } = mesh
-  return { name: 'isthmus', version: `Node ${process.version}`, pid: agent.child.pid!, http, dns, stop: () => mesh.stop() }
+  const mesh = await Mesh.start(thisBuild, { directory }, 'dc1', 'measured')
+  const { pid, http, dns, api } = mesh.agent
+  return { name: 'isthmus', version: `Node ${process.version}`, pid, http, dns, api, stop: () => mesh.stop() }
 }
 
 async function startConsul(consul: string): Promise<Subject> {
@@ -109,60 +103,8 @@ async function startConsul(consul: string): Promise<Subject> {
   // Consul was started without pinning: move all its threads to the measured core.
   if (pinned) await runOn('load', 'taskset', ['-a', '-c', '-p', '0', String(pid)])
   const { http, dns } = server.ports
-  return { name: 'consul', version: versionOf(consul, '--version'), pid, http, dns, stop: () => server.stop() }
-}
-
-/** The catalog of both agents: passing instances of services, each on its own node. */
-async function fill({ http }: Subject, { services, instances }: Wish): Promise<void> {
-  for (let i = 0; i < services; i++) {
-    for (let n = 0; n < instances; n++) {
-      const Service = { ID: `service-${i}`, Service: `service-${i}`, Port: 8000 + n }
-      const Check = { Name: 'alive', CheckID: `service-${i}`, ServiceID: `service-${i}`, Status: 'passing' }
-      const body = { Node: `node-${n}`, Address: `10.0.0.${n + 1}`, Service, Check }
-      const answer = await call(http, '/v1/catalog/register', { method: 'PUT', body })
-      if (answer.status !== 200) throw new Error(`register: ${answer.status} ${answer.text}`)
-    }
-  }
-  await until('the catalog is there', async () => {
-    const health = await call(http, `/v1/health/service/service-${services - 1}?passing`)
-    return (health.json as unknown[]).length === instances
-  })
-}
-
-function questions({ services }: Wish, absent: (name: string, reason: string) => void): Question[] {
-  const health: Question[] = [
-    {
-      name: 'GET /v1/health/service/X?passing',
-      async ask({ http }, seconds, directory) {
-        const { requests, errors } = await loadHttp(
-          { port: http, path: '/v1/health/service/service-0?passing', seconds, connections: 16 },
-          directory,
-        )
-        if (errors > 0) throw new Error(`${errors} errors in ${requests} requests`)
-        return requests
-      },
-    },
-  ]
-  const dnsperf = which('dnsperf')
-  if (dnsperf !== undefined) return [...['A', 'SRV'].map(type => dnsQuestion(dnsperf, type, services)), ...health]
-  absent('DNS', 'install dnsperf')
-  return health
-}
-
-function dnsQuestion(dnsperf: string, type: string, services: number): Question {
-  return {
-    name: `DNS ${type}`,
-    async ask({ dns }, seconds, directory) {
-      const path = join(directory, `queries-${type}`)
-      writeFileSync(path, Array.from({ length: services }, (_, i) => `service-${i}.service.consul ${type}\n`).join(''))
-      const args = ['-s', '127.0.0.1', '-p', String(dns), '-d', path, '-l', String(seconds), '-c', '8', '-q', '100', '-e']
-      const { stdout, stderr } = await runOn('load', dnsperf, args)
-      const answered = Number(/Queries completed:\s+(\d+)/.exec(stdout)?.[1] ?? 0)
-      const good = Number(/NOERROR (\d+)/.exec(stdout)?.[1] ?? 0)
-      if (answered === 0 || good < answered) throw new Error(`dnsperf: ${good} good answers of ${answered}: ${stderr || stdout}`)
-      return answered
-    },
-  }
+  const api: Subject['api'] = async (...request) => (await server.api(...request)).json
+  return { name: 'consul', version: versionOf(consul, '--version'), pid, http, dns, api, stop: () => server.stop() }
 }
 
 /** Responses per CPU second, for each kind of query and round. */
@@ -190,7 +132,7 @@ async function answers(wish: Wish, directory: string, missing: (name: string, re
   const subjects = [await startIsthmus(directory)]
   try {
     if (consulBin) subjects.push(await startConsul(consulBin))
-    for (const subject of subjects) await fill(subject, wish)
+    for (const subject of subjects) await fill(subject.api, wish)
     const findings: AnswersFinding[] = []
     for (const question of questions(wish, missing)) {
       const results = await measure(question, subjects, wish, directory)

@@ -58,8 +58,8 @@ export async function measureReplication(name: 'isthmus' | 'consul', wish: Wish,
 
 async function startSides(name: 'isthmus' | 'consul', directory: string): Promise<[Side, Side]> {
   const isthmus = async (datacenter: string, core: 'load' | 'measured'): Promise<Side> => {
-    const mesh = await Mesh.start(thisBuild, directory, datacenter, core)
-    return { http: mesh.http, pid: mesh.agent.child.pid!, stop: () => mesh.stop() }
+    const mesh = await Mesh.start(thisBuild, { directory }, datacenter, core)
+    return { http: mesh.agent.http, pid: mesh.agent.pid, stop: () => mesh.stop() }
   }
   const consul = async (datacenter: string): Promise<Side> => {
     if (!consulBin) throw new Error('name a Consul with CONSUL_BIN')

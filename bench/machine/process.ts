@@ -30,6 +30,10 @@ export function cpuMicros(pid: number): number {
   return tree(pid).reduce((sum, each) => sum + (scheduledMicros(each) ?? ((statOf(each)?.ticks ?? 0) * 1e6) / ticksPerSecond), 0)
 }
 
+export function isNode(pid: number): boolean {
+  return /^(?:node|isthmus|MainThread)/.test(read(`/proc/${pid}/comm`) ?? '')
+}
+
 /** Resident memory of a process and its descendants. */
 export function residentBytes(pid: number): number {
   return tree(pid).reduce((sum, each) => {

@@ -6,6 +6,7 @@ import { mintCertificates } from './certificates.ts'
 import { measureMemory } from './memory.ts'
 import { fieldOf, type Wish as FieldWish } from './contenders.ts'
 import type { Absent, Ground } from './pair.ts'
+import { Records } from './records.ts'
 import { scenarioReport, thisMachine, type Report, type ScenarioReport } from './report.ts'
 import { runRounds, type Standing } from './rounds.ts'
 import type { Hop, Scenario } from './scenarios.ts'
@@ -14,6 +15,8 @@ export interface Wish extends FieldWish {
   scenarios: readonly Scenario[]
   /** Also measure resident memory. */
   memory: boolean
+  /** With everything on: see `Ground.production`. */
+  isProduction?: boolean
   rounds: number
   seconds: number
   progress(text: string): void
@@ -28,6 +31,7 @@ export async function benchPath(wish: Wish): Promise<Report> {
   const backend = await startBackend(directory)
   try {
     const certificates = await mintCertificates(directory)
+    const production = wish.isProduction ? await Records.start(directory) : undefined
     const { rounds, seconds } = wish
     const report: Report = {
       machine: thisMachine(),
@@ -47,13 +51,14 @@ export async function benchPath(wish: Wish): Promise<Report> {
     for (const hop of ['http', 'grpc', 'gateway', 'edge', 'nat', 'app'] as const) {
       const mine = wish.scenarios.filter(each => each.hop === hop)
       if (mine.length === 0) continue
-      const ground: Ground = { directory, certificates, backend, protocol: hop === 'grpc' ? 'grpc' : 'http' }
+      const ground: Ground = { directory, certificates, backend, protocol: hop === 'grpc' ? 'grpc' : 'http', production }
       report.scenarios.push(...(await benchHop(hop, mine, ground, wish, missing)))
     }
     if (wish.memory) {
-      const ground: Ground = { directory, certificates, backend, protocol: 'http' }
+      const ground: Ground = { directory, certificates, backend, protocol: 'http', production }
       report.memory = await measureMemory(ground, { ...wish, missing })
     }
+    for (const name of production?.close() ?? []) missing(`the cost of recording (${name})`, 'nothing has arrived')
     return report
   } finally {
     await backend.stop()
@@ -77,7 +82,9 @@ async function benchHop(hop: Hop, scenarios: readonly Scenario[], ground: Ground
     }
     const reports: ScenarioReport[] = []
     for (const scenario of scenarios) {
-      const { results, failed } = await runRounds(scenario, standings, { ...wish, directory: ground.directory })
+      // The direct call is needed for latencies, and for what apps cost by themselves.
+      const taking = standings.filter(({ name }) => !wish.isProduction || (name === 'direct' ? scenario.open : name !== 'node-tls'))
+      const { results, failed } = await runRounds(scenario, taking, { ...wish, directory: ground.directory })
       failed.forEach((reason, name) => missing(`${name} (${scenario.name})`, reason))
       const answering = standings.filter(({ name }) => results.has(name))
       const report = scenarioReport(scenario, answering, results)

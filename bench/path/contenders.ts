@@ -13,7 +13,7 @@ import { startGatewayForIsthmus, startGatewayForNginx, startHaproxyForNginx, sta
 import { startHttpProxyPair } from './pairs/http-proxy.ts'
 import type { Absent, Contender, Ground, Pair } from './pair.ts'
 import type { Hop } from './scenarios.ts'
-import { recordings, type Recording } from './pairs/recording.ts'
+import { startRecordingPair, type Recording } from './pairs/recording.ts'
 
 export const others = ['nginx', 'haproxy', 'envoy', 'consul', 'http-proxy'] as const
 type Other = (typeof others)[number]
@@ -108,7 +108,7 @@ function pairs(field: FieldOf, wish: Wish, hop: Hop): void {
       version,
       ours: true,
       isVariant: true,
-      start: ground => recordings[name](build, ground),
+      start: ground => startRecordingPair(name, build, ground),
     })
   }
   field.contenders.push({

@@ -14,14 +14,15 @@ import { chosen, memory, scenarios } from './scenarios.ts'
 import { heading, memoryTable, missingLine, scenarioTable } from './table.ts'
 
 const usage = `npm run bench:path -- [--rounds 15] [--seconds 3] [--only small-64,open-1000] [--against nginx,haproxy,envoy]
-    [--node PATH]... [--build DIST]... [--logs] [--traces] [--json bench/results/path.json] [--svg FILE]
+    [--node PATH]... [--build DIST]... [--logs] [--traces] [--production] [--json bench/results/path.json] [--svg FILE]
 
 --only     scenarios: ${[...scenarios.map(({ name }) => name), memory].join(', ')}; small* for all that begin so
 --against  ${others.join(', ')}, or none; all of them without
 --node     run isthmus with this Node; give it again to have several in the table
 --build    measure this dist folder of isthmus too
 --logs     also measure isthmus with the default access log of both sidecars in a file
---traces   also measure isthmus with 1 % of the requests traced`
+--traces   also measure isthmus with 1 % of the requests traced
+--production  everything on, as in npm run bench: ACLs, access logs, traces, three servers and a client agent`
 
 interface Arguments extends Omit<Wish, 'progress' | 'missing' | 'done'> {
   json: string
@@ -39,6 +40,7 @@ function readArguments(): Arguments {
       build: { type: 'string', multiple: true, default: [] },
       logs: { type: 'boolean', default: false },
       traces: { type: 'boolean', default: false },
+      production: { type: 'boolean', default: false },
       json: { type: 'string', default: 'bench/results/path.json' },
       svg: { type: 'string' },
       help: { type: 'boolean', short: 'h', default: false },
@@ -59,6 +61,7 @@ function readArguments(): Arguments {
     nodes: values.node,
     builds: values.build,
     recordings: (['logs', 'traces'] as const).filter(name => values[name]),
+    isProduction: values.production,
     json: values.json,
     svg: values.svg,
   }

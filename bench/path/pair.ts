@@ -4,6 +4,7 @@
  */
 import type { Running } from '../../test/support/processes.ts'
 import type { Certificates } from './certificates.ts'
+import type { Records } from './records.ts'
 
 export type Protocol = 'http' | 'grpc'
 
@@ -15,6 +16,8 @@ export interface Ground {
   /** Ports of the application: HTTP/1.1, and HTTP/2 without TLS. */
   backend: Record<Protocol, number>
   protocol: Protocol
+  /** Everything is on, as in production: proxies log and trace to this, and those of isthmus have a cluster with three servers and ACLs. */
+  production?: Records | undefined
 }
 
 export interface Pair {

@@ -3,7 +3,7 @@
  * pair's processes divided by the number of responses.
  */
 import { messageOf } from '../../src/lib/errors.ts'
-import { cpuMicros } from '../machine/process.ts'
+import { cpuMicros, isNode } from '../machine/process.ts'
 import type { Loaded } from './load.ts'
 import type { Pair } from './pair.ts'
 import type { Scenario } from './scenarios.ts'
@@ -74,11 +74,11 @@ export async function runRounds(
 }
 
 async function warmedUp(scenario: Scenario, pair: Pair, plan: Plan): Promise<void> {
+  if (!pair.processes.some(({ pid }) => isNode(pid))) return void (await measure(scenario, pair, { ...plan, seconds: 1 }))
   let best = Infinity
   for (let run = 0; run < warmUp.runs; run++) {
-    const seconds = pair.processes.length > 0 ? warmUp.seconds : 1
-    const { cpuMicros: cost } = await measure(scenario, pair, { ...plan, seconds })
-    if (cost === 0 || cost > best * (1 - warmUp.settled)) return
+    const { cpuMicros: cost } = await measure(scenario, pair, { ...plan, seconds: warmUp.seconds })
+    if (cost > best * (1 - warmUp.settled)) return
     best = cost
   }
 }

@@ -6,6 +6,7 @@ import { Samples, type Latency } from '../load/recorder.ts'
 import { cpuMicros } from '../machine/process.ts'
 
 export interface Writes {
+  count: number
   perSecond: number
   /** CPU of all processes of the cluster for a write, etcd's included. */
   cpuMicros: number
@@ -71,6 +72,7 @@ export async function measureWrites({ http, servers, etcd }: Cluster, writers: n
   const [ofServers, ofEtcd] = [cpu(servers) - before[0], cpu(etcd) - before[1]]
   all.forEach(writer => writer.close())
   return {
+    count: samples.count,
     perSecond: (samples.count / tookMs) * 1000,
     cpuMicros: (ofServers + ofEtcd) / samples.count,
     etcdMicros: ofEtcd / samples.count,

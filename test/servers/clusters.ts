@@ -20,8 +20,9 @@ export interface Cluster extends Etcd {
   http: number
   /** The key with which other hosts join; empty for Consul. */
   encrypt: string
-  /** Port for agents of other hosts; 0 for Consul. */
+  /** Port at which agents of other hosts join. */
   nodePort: number
+  token: string | undefined
   /** Starts one more server. */
   add(host: Host): HostedProcess
 }
@@ -33,13 +34,15 @@ export interface ClusterOptions {
   directory: string
   /** Further settings of each server, such as its datacenter. */
   settings?: Record<string, unknown>
+  /** For the requests of `ask`, if the settings turn ACLs on. */
+  token?: string
 }
 
 export const etcdBin = process.env['ETCD_BIN'] ?? 'etcd'
 
 /** Calls the API of a server. */
-export function ask({ http }: Cluster, server: HostedProcess, path: string, options: Call = {}): Promise<Answer> {
-  return call(http, path, { host: server.host.address, ...options })
+export function ask({ http, token }: Cluster, server: HostedProcess, path: string, options: Call = {}): Promise<Answer> {
+  return call(http, path, { host: server.host.address, ...(token && { headers: { 'X-Consul-Token': token } }), ...options })
 }
 
 interface EtcdOptions extends ClusterOptions {
@@ -115,12 +118,12 @@ export async function startIsthmus(options: IsthmusOptions): Promise<Cluster> {
     return servers.at(-1)!
   }
   hosts.forEach(add)
-  const cluster: Cluster = { name: 'isthmus', servers, ...members, http, encrypt, nodePort: server, add }
+  const cluster: Cluster = { name: 'isthmus', servers, ...members, http, encrypt, nodePort: server, token: options.token, add }
   await allReady(cluster)
   return cluster
 }
 
-export async function startConsul(consulBin: string, { hosts, directory, settings }: ClusterOptions): Promise<Cluster> {
+export async function startConsul(consulBin: string, { hosts, directory, settings, token }: ClusterOptions): Promise<Cluster> {
   mkdirSync(directory, { recursive: true })
   const [http, dns, grpcTls, server, serfLan, serfWan] = (await freePorts(6)) as [number, number, number, number, number, number]
   const servers: HostedProcess[] = []
@@ -153,7 +156,7 @@ export async function startConsul(consulBin: string, { hosts, directory, setting
     return servers.at(-1)!
   }
   hosts.forEach(add)
-  const cluster: Cluster = { name: 'consul', servers, etcd: [], etcdPort: 0, http, encrypt: '', nodePort: 0, add }
+  const cluster: Cluster = { name: 'consul', servers, etcd: [], etcdPort: 0, http, encrypt: '', nodePort: serfLan, token, add }
   await allReady(cluster)
   return cluster
 }

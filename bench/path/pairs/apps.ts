@@ -61,20 +61,20 @@ export async function startAppsWithProxies(ground: Ground, startProxies: (ground
 
 export async function startAppsWithMesh(build: Build, ground: Ground): Promise<Pair> {
   const [port, calleePort, upstreamPort] = (await freePorts(3)) as [number, number, number]
-  const mesh = await Mesh.start(build, ground.directory, 'dc1')
-  const settings = (service: string): AppSettings => ({
+  const mesh = await Mesh.start(build, ground, 'dc1')
+  const settings = async (service: string): Promise<AppSettings> => ({
     node: build.node,
     flags: ['--import', pathToFileURL(join(build.dist, 'bin', 'in-process', 'register.js')).href],
-    env: { ISTHMUS_SERVICE: service, ISTHMUS_HTTP_ADDR: `127.0.0.1:${mesh.http}`, ISTHMUS_REQUIRED: 'true', ISTHMUS_WAIT: '10s' },
+    env: { ...(await mesh.environmentOf(service)), ISTHMUS_SERVICE: service, ISTHMUS_REQUIRED: 'true', ISTHMUS_WAIT: '10s' },
   })
   await mesh.serve('api', calleePort, 'http', [{ Name: 'web', Action: 'allow' }])
   await mesh.calls([{ DestinationName: 'api', LocalBindPort: upstreamPort }])
-  const callee = await startApp('callee', [calleePort], settings('api'))
+  const callee = await startApp('callee', [calleePort], await settings('api'))
   await mesh.passes('api')
-  const caller = await startApp('caller', [port, upstreamPort], settings('web'))
+  const caller = await startApp('caller', [port, upstreamPort], await settings('web'))
   return pairOfApps(port, caller, callee, {
     processes: [],
-    beside: [{ role: 'agent', pid: mesh.agent.child.pid! }],
+    beside: [{ role: 'agent', pid: mesh.agent.pid }],
     stop: () => mesh.stop(),
   })
 }

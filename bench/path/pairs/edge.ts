@@ -15,10 +15,11 @@ function measured(port: number, gateway: Running, behind: { stop(): Promise<void
   }
 }
 
-export async function startIsthmusEdge(build: Build, { directory, backend, certificates: { web } }: Ground): Promise<Pair> {
-  const mesh = await Mesh.start(build, directory, 'dc1')
+export async function startIsthmusEdge(build: Build, ground: Ground): Promise<Pair> {
+  const { web } = ground.certificates
+  const mesh = await Mesh.start(build, ground, 'dc1')
   const [port, health] = (await freePorts(2)) as [number, number]
-  await mesh.serve('api', backend.http, 'http', [{ Name: 'api-gateway', Action: 'allow' }])
+  await mesh.serve('api', ground.backend.http, 'http', [{ Name: 'api-gateway', Action: 'allow' }])
   const listener = { Name: 'https', Port: port, Protocol: 'http', TLS: { Certificates: [{ Name: 'site' }] } }
   for (const entry of [
     { Kind: 'file-system-certificate', Name: 'site', Certificate: web.certPath, PrivateKey: web.keyPath },
@@ -61,7 +62,7 @@ backend mesh
   server api 127.0.0.1:${between} ssl crt ${web.bothPath} ca-file ${rootPath} verify required verifyhost ${api.dnsName} sni str(${api.dnsName})`
   return measured(
     port,
-    await startHaproxy(haproxy, 'measured', join(ground.directory, `haproxy-${port}.cfg`), 'http', config, port),
+    await startHaproxy(haproxy, 'measured', join(ground.directory, `haproxy-${port}.cfg`), 'http', config, port, ground.production),
     inbound,
   )
 }

@@ -4,12 +4,14 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { defaultLogFormat } from '../../../src/mesh/envoy/filters.ts'
 import { freePorts } from '../../../test/support/free-ports.ts'
 import { bulkPorts } from '../../machine/bulk-ports.ts'
 import { startOn } from '../../machine/programs.ts'
 import type { Running } from '../../../test/support/processes.ts'
 import { listening } from '../listening.ts'
 import { pairOf, type Ground, type Pair, type Protocol } from '../pair.ts'
+import { tracedPercent, type Records } from '../records.ts'
 
 const extension = (path: string) => `type.googleapis.com/envoy.extensions.${path}`
 const address = (port: number) => ({ socket_address: { address: '127.0.0.1', port_value: port } })
@@ -43,7 +45,34 @@ const certificateOf = (identity: { certPath: string; keyPath: string }) => [
   { certificate_chain: { filename: identity.certPath }, private_key: { filename: identity.keyPath } },
 ]
 
-function connectionManager(name: string, target: string, protocol: Protocol, filters: unknown[], more: Record<string, unknown>): unknown {
+/** Members of a connection manager: Consul's default access log, and traces by OTLP/HTTP. */
+function recording(records: Records): Record<string, unknown> {
+  const log = {
+    '@type': extension('access_loggers.file.v3.FileAccessLog'),
+    path: records.logOf('envoy'),
+    log_format: { json_format: defaultLogFormat },
+  }
+  const http_uri = { uri: records.collectorOf('envoy'), cluster: 'collector', timeout: '5s' }
+  const tracer = {
+    '@type': 'type.googleapis.com/envoy.config.trace.v3.OpenTelemetryConfig',
+    service_name: 'bench',
+    http_service: { http_uri },
+  }
+  return {
+    access_log: [{ name: 'envoy.access_loggers.file', typed_config: log }],
+    tracing: { random_sampling: { value: tracedPercent }, provider: { name: 'envoy.tracers.opentelemetry', typed_config: tracer } },
+  }
+}
+
+const collector = ({ production }: Ground) => (production ? [cluster('collector', production.port, 'http')] : [])
+
+function connectionManager(
+  name: string,
+  target: string,
+  { protocol, production }: Ground,
+  filters: unknown[],
+  more: Record<string, unknown>,
+): unknown {
   return {
     name: 'envoy.filters.network.http_connection_manager',
     typed_config: {
@@ -60,6 +89,7 @@ function connectionManager(name: string, target: string, protocol: Protocol, fil
       tracing: { random_sampling: {} },
       upgrade_configs: [{ upgrade_type: 'websocket' }],
       ...(protocol === 'grpc' ? { http2_protocol_options: {} } : {}),
+      ...(production && recording(production)),
       ...more,
     },
   }
@@ -110,17 +140,17 @@ export function outboundConfig(ground: Ground, upstreams: UpstreamWish[]): unkno
       listeners: upstreams.map(({ name, port }) => ({
         name: `${name}:127.0.0.1:${port}`,
         address: address(port),
-        filter_chains: [{ filters: [connectionManager(`upstream.${name}`, name, ground.protocol, [], {})] }],
+        filter_chains: [{ filters: [connectionManager(`upstream.${name}`, name, ground, [], {})] }],
         traffic_direction: 'OUTBOUND',
       })),
-      clusters: upstreams.map(({ name, next }) => cluster(name, next, ground.protocol, transport)),
+      clusters: [...upstreams.map(({ name, next }) => cluster(name, next, ground.protocol, transport)), ...collector(ground)],
     },
   }
 }
 
 function inboundConfig(ground: Ground, port: number): unknown {
   const { web, api, rootPath } = ground.certificates
-  const manager = connectionManager('public_listener', 'local_app', ground.protocol, [intentions(web.spiffeId)], {
+  const manager = connectionManager('public_listener', 'local_app', ground, [intentions(web.spiffeId)], {
     forward_client_cert_details: 'APPEND_FORWARD',
     set_current_client_cert_details: { subject: true, cert: true, dns: true, uri: true, chain: true },
   })
@@ -143,7 +173,7 @@ function inboundConfig(ground: Ground, port: number): unknown {
           traffic_direction: 'INBOUND',
         },
       ],
-      clusters: [cluster('local_app', ground.backend[ground.protocol], ground.protocol)],
+      clusters: [cluster('local_app', ground.backend[ground.protocol], ground.protocol), ...collector(ground)],
     },
   }
 }

@@ -46,7 +46,7 @@ async function nginxThrough(nginx: string, ground: Ground, gateway: (inboundPort
 /** isthmus as gateway, in front of a service with another sidecar. */
 export function startGatewayForNginx(build: Build, nginx: string, ground: Ground): Promise<Pair> {
   return nginxThrough(nginx, ground, async inboundPort => {
-    const mesh = await Mesh.start(build, ground.directory, 'west')
+    const mesh = await Mesh.start(build, ground, 'west')
     const proxy = { Kind: 'connect-proxy', Name: 'foreign-proxy', Port: inboundPort, Proxy: { DestinationServiceName: 'foreign' } }
     await mesh.api('PUT', '/v1/agent/service/register', { Name: 'foreign', Port: ground.backend.http })
     await mesh.api('PUT', '/v1/agent/service/register', proxy)
@@ -82,7 +82,7 @@ export function startGatewayForIsthmus(build: Build, ground: Ground): Promise<Pa
 /** The same with a gateway of east before that of west; both are measured. For the reverse way, west publishes an address that no connection reaches. */
 export function startTwoGateways(build: Build, ground: Ground, way: PeerWay): Promise<Pair> {
   return peered(build, ground, async (west, east) => {
-    await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', MeshGateway: { Mode: 'local' } })
+    await east.addDefaults({ MeshGateway: { Mode: 'local' } })
     const gateways = [
       await exportThrough(west, 'api', ...(way === 'reverse' ? ['--wan-address', '224.0.0.1:8443'] : [])),
       await startGateway(east),
@@ -94,8 +94,8 @@ export function startTwoGateways(build: Build, ground: Ground, way: PeerWay): Pr
 }
 
 async function peered(build: Build, ground: Ground, gateways: (west: Mesh, east: Mesh) => Promise<{ pid: number }[]>): Promise<Pair> {
-  const west = await Mesh.start(build, ground.directory, 'west')
-  const east = await Mesh.start(build, ground.directory, 'east')
+  const west = await Mesh.start(build, ground, 'west')
+  const east = await Mesh.start(build, ground, 'east')
   const { PeeringToken } = (await east.api('POST', '/v1/peering/token', { PeerName: 'west' })) as { PeeringToken: string }
   await west.api('POST', '/v1/peering/establish', { PeerName: importer, PeeringToken })
   await west.serve('api', ground.backend.http, 'http', [{ Name: 'web', Peer: importer, Action: 'allow' }])
@@ -121,7 +121,7 @@ async function startGateway(mesh: Mesh, ...flags: string[]): Promise<{ port: num
   return { port, pid: gateway.child.pid! }
 }
 
-const agentsOf = (mesh: Mesh) => [{ role: 'agent', pid: mesh.agent.child.pid! }]
+const agentsOf = (mesh: Mesh) => [{ role: 'agent', pid: mesh.agent.pid }]
 
 async function answers(port: number): Promise<void> {
   await until('a request passes the gateway', async () => (await call(port, '/small', { timeoutMs: 1000 })).status === 200, 30_000)

@@ -1,4 +1,4 @@
-/** A pair of HAProxy processes: one thread, server connections shared by all callers (`http-reuse always`), mTLS in both directions, no logs. */
+/** A pair of HAProxy processes: one thread, server connections shared by all callers (`http-reuse always`), mTLS in both directions. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { freePorts } from '../../../test/support/free-ports.ts'
@@ -6,7 +6,34 @@ import type { Running } from '../../../test/support/processes.ts'
 import { startOn, type Core } from '../../machine/programs.ts'
 import { listening } from '../listening.ts'
 import { pairOf, type Ground, type Pair } from '../pair.ts'
+import type { Records } from '../records.ts'
 
+/** What it knows of the members of Consul's default log, as JSON. */
+const logged = {
+  start_time: 'tr',
+  method: 'HM',
+  path: 'HU',
+  protocol: 'HV',
+  response_code: 'ST',
+  upstream_service_time: 'Tr',
+  duration: 'Ta',
+  bytes_received: 'U',
+  bytes_sent: 'B',
+  response_flags: 'ts',
+  upstream_cluster: 'b',
+  upstream_host: 'si',
+  upstream_port: 'sp',
+  local_address: 'fi',
+  local_port: 'fp',
+  remote_address: 'ci',
+  remote_port: 'cp',
+  headers: 'hr',
+  server_name: '[ssl_fc_sni]',
+}
+const logFormat = JSON.stringify(Object.fromEntries(Object.entries(logged).map(([name, variable]) => [name, `%${variable}`])))
+const captures = ['host', 'user-agent', 'x-forwarded-for'].map(name => `  http-request capture req.hdr(${name}) len 128\n`).join('')
+
+/** With `records`, each request is logged to stdout, which is a file. */
 export async function startHaproxy(
   haproxy: string,
   core: Core,
@@ -14,6 +41,7 @@ export async function startHaproxy(
   mode: 'http' | 'tcp',
   text: string,
   port: number,
+  records?: Records,
 ): Promise<Running> {
   const head = `
 global
@@ -27,8 +55,10 @@ defaults
   timeout server 1h
   ${mode === 'http' ? 'timeout http-keep-alive 1h\n  http-reuse always' : ''}
 `
-  writeFileSync(path, `${head}${text}\n`)
-  const running = startOn(core, haproxy, ['-db', '-f', path])
+  const logs = `$&  log stdout len 4096 format raw local0\n  log-format '${logFormat}'\n${captures}`
+  writeFileSync(path, `${head}${records ? text.replace(/^frontend .*\n/, logs) : text}\n`)
+  const output = records?.logOf('haproxy') ?? '/dev/null'
+  const running = startOn(core, 'sh', ['-c', 'exec "$0" -db -f "$1" >>"$2"', haproxy, path, output])
   await listening(running, port)
   return running
 }
@@ -48,6 +78,7 @@ export async function startHaproxyPair(haproxy: string, ground: Ground): Promise
 backend app
   server app 127.0.0.1:${ground.backend.http}`,
     between,
+    ground.production,
   )
   const outbound = await startHaproxy(
     haproxy,
@@ -60,6 +91,7 @@ backend app
 backend mesh
   server api 127.0.0.1:${between} ssl crt ${web.bothPath} ca-file ${rootPath} verify required verifyhost ${api.dnsName} sni str(${api.dnsName})`,
     port,
+    ground.production,
   )
   return pairOf(port, outbound, inbound)
 }

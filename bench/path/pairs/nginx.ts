@@ -1,5 +1,5 @@
 /**
- * A pair of nginx processes, tuned as its documentation recommends for a proxy between services: one worker, kept-alive upstreams, no logs, unbuffered bodies. It
+ * A pair of nginx processes, tuned as its documentation recommends for a proxy between services: one worker, kept-alive upstreams, unbuffered bodies. It
  * verifies certificate chains, but cannot check SPIFFE ids.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -41,6 +41,20 @@ export async function startNginx(nginx: string, core: Core, directory: string, h
 const upstream = (port: number) => `
   upstream next { server 127.0.0.1:${port}; keepalive 1024; keepalive_requests ${forever}; keepalive_timeout 3600s; keepalive_time 24h; }`
 
+const logged =
+  `time_iso8601 request_method request_uri status host request_id http_user_agent http_x_forwarded_for upstream_response_time request_time
+  request_length bytes_sent server_protocol upstream_addr upstream_status proxy_host server_addr server_port remote_addr remote_port ssl_server_name
+  ssl_client_s_dn request_completion`.split(/\s+/)
+
+/** What it knows of the members of Consul's default log, as JSON, and written in batches as the others do. */
+function accessLog({ production }: Ground): string {
+  if (!production) return ''
+  const format = JSON.stringify(Object.fromEntries(logged.map(name => [name, `$${name}`])))
+  return `log_format mesh escape=json '${format}';`
+}
+
+const logTo = ({ production }: Ground) => (production ? `access_log ${production.logOf('nginx')} mesh buffer=256k flush=500ms;` : '')
+
 /** Both proxies stream bodies without buffering on disk. */
 const passing = `
       proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $host;
@@ -49,8 +63,8 @@ const passing = `
 /** Takes plain HTTP on `port` and forwards it with the caller's certificate. */
 export function outboundHttp(ground: Ground, port: number, next: number, server = ground.certificates.api): string {
   const { web, rootPath } = ground.certificates
-  return `${upstream(next)}
-  server {
+  return `${upstream(next)} ${accessLog(ground)}
+  server { ${logTo(ground)}
     listen 127.0.0.1:${port} backlog=4096;
     location / {${passing}
       proxy_pass https://next;
@@ -64,8 +78,8 @@ export function outboundHttp(ground: Ground, port: number, next: number, server 
 /** Terminates TLS on `port` for clients with a certificate of the root, and forwards to the application. */
 export function inboundHttp(ground: Ground, port: number, server = ground.certificates.api): string {
   const { rootPath } = ground.certificates
-  return `${upstream(ground.backend.http)}
-  server {
+  return `${upstream(ground.backend.http)} ${accessLog(ground)}
+  server { ${logTo(ground)}
     listen 127.0.0.1:${port} ssl backlog=4096;
     ssl_certificate ${server.certPath}; ssl_certificate_key ${server.keyPath};
     ssl_client_certificate ${rootPath}; ssl_verify_client on; ssl_verify_depth 2;

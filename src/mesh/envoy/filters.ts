@@ -75,7 +75,7 @@ function logsOf({ accessLogs }: Self): Json[] {
   const known = (format: string) => format.replace(/%(?:ISTHMUS_[A-Z_]+|TRACE_ID)(?::\d+)?%/g, '-')
   const log_format = textFormat
     ? { text_format_source: { inline_string: `${known(textFormat).replace(/\n$/, '')}\n` } }
-    : { json_format: jsonFormat ? (JSON.parse(known(jsonFormat)) as unknown) : defaultFormat }
+    : { json_format: jsonFormat ? (JSON.parse(known(jsonFormat)) as unknown) : defaultLogFormat }
   if (type === 'file') return [extension('envoy.access_loggers.file', 'access_loggers.file.v3.FileAccessLog', { path, log_format })]
   const stream = type === 'stderr' ? 'Stderr' : 'Stdout'
   return [extension(`envoy.access_loggers.${stream.toLowerCase()}`, `access_loggers.stream.v3.${stream}AccessLog`, { log_format })]
@@ -86,7 +86,7 @@ const operators =
   upstream_cluster upstream_local_address upstream_transport_failure_reason downstream_local_address downstream_remote_address requested_server_name
   connection_termination_details`.split(/\s+/)
 
-const defaultFormat = {
+export const defaultLogFormat = {
   ...Object.fromEntries(operators.map(name => [name, `%${name.toUpperCase()}%`])),
   method: '%REQ(:METHOD)%',
   path: '%REQ(X-ENVOY-ORIGINAL-PATH?:PATH)%',

@@ -2,6 +2,9 @@
  * The header by which a sidecar tells an isthmus client that it answers 503 because it could not reach its app. Nothing was sent to the
  * app, so the client may repeat the request elsewhere, whatever its method. The header is sent and accepted only on connections whose
  * ALPN protocol shows that both sides are isthmus. On all others it is dropped, so that no app can see or forge it.
+ *
+ * If an earlier attempt may have reached an app, the proxy breaks the stream off instead. The client then retries only as after any broken
+ * connection: a request that crashes an app must not be carried to all of its instances.
  */
 
 export const unreachedHeader = 'x-isthmus-app-unreached'

@@ -83,6 +83,8 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   /** Such a stream between two requests. */
   private privateStream: UpstreamStream | undefined
   private sent = false
+  /** An app may have received an earlier attempt. */
+  private mayHaveRun = false
   private readonly replay: ReplayBuffer
   private closesConnection = false
 
@@ -103,7 +105,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.generation++
     this.startedAt = this.owner.nowMs()
     this.requestBody.begin(request.framing, request.contentLength, true)
-    this.sent = false
+    this.sent = this.mayHaveRun = false
     this.completeAt = 0
     this.replay.begin()
     this.relay.begin()
@@ -354,7 +356,15 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   /** Answers a request without an upstream connection. Tells an isthmus client if no app was reached. */
   private connectFailed(status: number, body: string, reason: string): void {
     const told = this.opened!.reportUnreached === true && isAppUnreached(status, reason)
-    this.fail(status, body, 'upstream', reason, told ? unreachedFields : undefined)
+    if (told && this.mayHaveRun) this.breakOff()
+    else this.fail(status, body, 'upstream', reason, told ? unreachedFields : undefined)
+  }
+
+  /** In place of a report that no app was reached, which would be false: see app-unreached.ts. */
+  private breakOff(): void {
+    this.outcome.status = 503
+    this.abort('upstream', 'upstream-reset')
+    this.owner.abort(true)
   }
 
   /** Answers the client with an error if nothing was sent yet. Otherwise, aborts its connection. */
@@ -385,6 +395,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private mayRetry(end: AttemptEnd): boolean {
     const { request, sent } = this
     const isSafe = !sent || (request.framing === 'none' && request.idempotent)
+    this.mayHaveRun ||= sent
     return this.opened!.attempts.retryAfter(end, isSafe, isSafe)
   }
 
@@ -406,6 +417,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     if (head.unreached && upstream!.appUnreached !== undefined) {
       if (attempts.failoverAfterUnreached(upstream!.appUnreached(), this.replay.isWhole)) {
         this.retry(false)
+        return true
+      }
+      if (reportUnreached === true && this.mayHaveRun) {
+        this.breakOff()
         return true
       }
       if (reportUnreached === true) head.append(unreachedHeader, '1')

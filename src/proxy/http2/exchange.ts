@@ -71,6 +71,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private requestSensitive: ReadonlySet<string> | undefined
   /** The final response head was sent: the app's or a local one. */
   private answered = false
+  /** An app may have received an earlier attempt. */
+  private mayHaveRun = false
   /** The response has a length. One without may be an event stream, which is silent between events. */
   private hasLength = false
   /** The upstream ended its response before the request ended. Whether it is complete is decided when the stream closes. */
@@ -314,6 +316,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   }
 
   private mayRetry(end: AttemptEnd): boolean {
+    this.mayHaveRun ||= end !== 'refused' && end !== 'draining'
     return this.request.attempts.retryAfter(end, !this.hasBody && this.fields.idempotent, this.canReplay)
   }
 
@@ -424,16 +427,27 @@ export class Exchange implements StreamOwner, AttemptOwner {
   /** Answers a request that reached no app. Tells an isthmus client so. */
   private connectFailed({ status = 503, reset, body = resetText(reset) }: ConnectFailure): void {
     const told = this.handler.reportUnreached === true && isAppUnreached(status, reset)
-    this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : undefined)
+    if (told && this.mayHaveRun) this.breakOff()
+    else this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : undefined)
   }
 
-  /** Returns true if the request is repeated instead of forwarding this response. */
+  /** In place of a report that no app was reached, which would be false: see http1/app-unreached.ts. */
+  private breakOff(): void {
+    this.outcome.status = 503
+    this.reset('upstream', 'upstream-reset', errorCode.internalError)
+  }
+
+  /** Returns true if the request is repeated or broken off instead of forwarding this response. */
   private retriesInstead(attempt: Attempt, { status, fields }: ResponseHead, unreached: boolean, end: boolean): boolean {
     const { attempts } = this.request
     if (unreached) {
       const isFirstReport = attempt.channel.appUnreached() || attempt.isLastResort
       if (attempts.failoverAfterUnreached(isFirstReport, this.canReplay)) {
         this.retry(false)
+        return true
+      }
+      if (this.handler.reportUnreached === true && this.mayHaveRun) {
+        this.breakOff()
         return true
       }
     }
@@ -454,10 +468,11 @@ export class Exchange implements StreamOwner, AttemptOwner {
 
   /** Answers the client with an error if nothing was sent yet. Otherwise, resets its stream with `code`. */
   private fail(status: number, body: string, source: Outcome['source'], reason: string, code: number, headers?: readonly string[]): void {
-    if (!this.answered) {
-      this.sendLocalReply(status, body, source, reason, headers)
-      return
-    }
+    if (this.answered) this.reset(source, reason, code)
+    else this.sendLocalReply(status, body, source, reason, headers)
+  }
+
+  private reset(source: Outcome['source'], reason: string, code: number): void {
     this.outcome.source = source
     this.outcome.reason = reason
     this.finish()

@@ -49,6 +49,8 @@ export class Leaf {
   #dueMs = Infinity
   /** Fires when the certificate has to be renewed or expires. */
   #watch: DueTimer | undefined
+  /** When it has to be renewed (wall clock). */
+  #renewAtMs = 0
   /** A new certificate is wanted although the current one is still valid. */
   #renewalWanted = false
   #isSigning = false
@@ -147,8 +149,11 @@ export class Leaf {
 
   async #renew(): Promise<void> {
     this.#dueMs = Infinity
-    // A certificate that was not valid yet when this request was scheduled may be valid now.
-    if (this.#isUsable() && !this.#renewalWanted) return this.#backoff.reset()
+    if (this.#isUsable() && !this.#renewalWanted) {
+      // It was out of date by a clock that has been set since, or not valid yet. That ended its watch.
+      this.#watchUntil(this.#identity!, this.#renewAtMs)
+      return this.#backoff.reset()
+    }
     this.#isSigning = true
     this.#signAgain = false
     try {
@@ -208,7 +213,8 @@ export class Leaf {
     if (this.#abort.signal.aborted) return
     this.#identity = identity
     this.#renewalWanted = false
-    this.#watchUntil(identity, pointOfLife(identity, 0.6 + 0.3 * this.#random()))
+    this.#renewAtMs = pointOfLife(identity, 0.6 + 0.3 * this.#random())
+    this.#watchUntil(identity, this.#renewAtMs)
     this.#options.onLeaf(identity)
   }
 

@@ -179,6 +179,23 @@ t.test('a leaf that was made while the clock was ahead is replaced when the cloc
   t.equal(leaf.problem, undefined)
 })
 
+t.test('a leaf that seemed expired while the clock was ahead is still renewed in time', async t => {
+  const { leaf, taken, uri, roots, pass, clock, agent } = await scene(t, 0.5)
+  leaf.setIdentity(uri, roots())
+  await pass(1)
+  await eventually(() => taken.length === 1)
+  agent.up = false
+  clock.setWallClock(clock.nowMs() + 96 * hour)
+  await pass(16_000)
+  t.ok(agent.asked > 1)
+  clock.setWallClock(clock.nowMs() - 96 * hour)
+  await pass(60_000)
+  agent.up = true
+  clock.setWallClock(clock.nowMs() + 60 * hour)
+  await pass(16_000)
+  await eventually(() => taken.length === 2, 10_000)
+})
+
 t.test("where the agent's clock is two minutes ahead, the first leaf is kept until it is valid", async t => {
   const { leaf, taken, uri, roots, pass, clock } = await scene(t, 0.5)
   const real = clock.nowMs.bind(clock)

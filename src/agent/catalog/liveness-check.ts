@@ -11,9 +11,12 @@ export function livenessCheck(isAlive: boolean): Pick<HealthCheck, 'checkId' | '
   return { checkId: livenessId, name: 'Serf Health Status', ...(isAlive ? alive : lost) }
 }
 
-/** True for a check that fails only because no server hears the agent of its node. */
-export function isOfLostAgent({ checkId, status, output }: HealthCheck, isImported: boolean): boolean {
-  return status === lost.status && (isImported ? output === lost.output : checkId === livenessId)
+/** Of that check on the node of a proxy without an agent. */
+export const proxyLivenessName = 'Proxy Alive'
+
+/** True for a check that fails only because no server hears the agent of its node. Its sidecars may still answer; a lost proxy gets no calls. */
+export function isOfLostAgent({ checkId, name, status, output }: HealthCheck, isImported: boolean): boolean {
+  return status === lost.status && (isImported ? output === lost.output : checkId === livenessId && name !== proxyLivenessName)
 }
 
 /** The output of the one check that peers get for an instance. It is empty, as in Consul, unless only the agent is lost. */

@@ -15,7 +15,7 @@ import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { Catalog } from './catalog.ts'
-import { livenessId } from './liveness-check.ts'
+import { livenessId, proxyLivenessName } from './liveness-check.ts'
 import type { Tables } from './tables.ts'
 
 /** Metadata of such a node: the server that judges it, if several share the store. */
@@ -143,7 +143,7 @@ export class ProxyNodes {
       this.#refuseTaken(node)
       const { node: name, address } = node
       const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
-      const health = { checkId: livenessId, name: 'Proxy Alive', status: 'passing', output: 'The proxy is connected to a server' }
+      const health = { checkId: livenessId, name: proxyLivenessName, status: 'passing', output: 'The proxy is connected to a server' }
       await this.#options.catalog.change({
         register: [
           { ...base, check: health },

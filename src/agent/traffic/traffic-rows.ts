@@ -22,7 +22,7 @@ import {
   type RefusedProxy,
   type TrafficReport,
 } from '../../wire/traffic-report.ts'
-import { isOfLostAgent } from '../catalog/liveness-check.ts'
+import { livenessId } from '../catalog/liveness-check.ts'
 import { isProxyNode } from '../catalog/proxy-nodes.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
@@ -143,7 +143,8 @@ function proxyRow(
   // Its stream may still look open. Of several servers, one that has restarted since may have signed a later one.
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
-  const isAgentLost = !follows && instance !== undefined && instance.checks.some(check => isOfLostAgent(check, false))
+  const isAgentLost =
+    !follows && instance !== undefined && instance.checks.some(({ checkId, status }) => checkId === livenessId && status === 'critical')
   return {
     ...names,
     state,

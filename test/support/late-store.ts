@@ -16,9 +16,9 @@ export class LateStore extends StoreLayer {
     this.#lateMs = lateMs
   }
 
-  /** From now on the store does not answer this server. */
-  cut(): void {
-    this.#cutAtMs = performance.now()
+  /** The store does not answer this server, and has not for `sinceMs`. */
+  cut(sinceMs = 0): void {
+    this.#cutAtMs = performance.now() - sinceMs
   }
 
   heal(): void {

@@ -6,9 +6,10 @@ import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { partitionManagement } from '../../mesh/acl/builtin-policies.ts'
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
-import type { AclMode, AclSettings } from '../../mesh/acl/settings.ts'
+import { maxExtendedMs, type AclMode, type AclSettings } from '../../mesh/acl/settings.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
+import { cutOffMs } from '../catalog/table-feed.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
 import type { Op, Store } from '../store/store.ts'
 import { aclModeTopic, type AclTables } from './acl-tables.ts'
@@ -56,7 +57,10 @@ export class PartitionAccess {
     this.logins = new Logins({ ...options, tokens: this.tokens })
     const denials = (this.denials = new Denials({ ...options, mode: () => this.mode }))
     const catchUp = hasOtherServers ? () => tables.catchUp() : undefined
-    this.resolver = new TokenResolver({ ...options, agentTokens, denials, catchUp, configuredDefault: settings.defaultPolicy })
+    const { downPolicy, ttlMs } = settings.remote
+    const trustedMs = downPolicy === 'deny' ? Math.max(ttlMs, cutOffMs) : maxExtendedMs
+    const isOutdated = hasOtherServers ? () => tables.lagMs > trustedMs : undefined
+    this.resolver = new TokenResolver({ ...options, agentTokens, denials, catchUp, isOutdated, configuredDefault: settings.defaultPolicy })
   }
 
   get mode(): AclMode {

@@ -35,6 +35,8 @@ export interface TokenResolverOptions {
   denials: Denials
   /** Waits for what other servers wrote; undefined if there are none. */
   catchUp?: (() => Promise<void> | undefined) | undefined
+  /** True while the records may be too old to judge by. */
+  isOutdated?: (() => boolean) | undefined
 }
 
 /** A token with more policies than this waits on all of them. */
@@ -56,6 +58,12 @@ const parsedPolicies = new WeakMap<AclPolicy, ParsedRules>()
 const management = ruleSource(partitionManagement.name, partitionManagement.rules)
 
 const noRights = ruleSource('no rights', noRightsRules)
+
+const outdated = () =>
+  new MeshError(
+    'invalid',
+    'No cluster leader: this server is cut off from the store, and its acl.down_policy refuses all tokens by now; ask another server',
+  )
 
 export class TokenResolver implements Resolver {
   readonly #options: TokenResolverOptions
@@ -95,7 +103,8 @@ export class TokenResolver implements Resolver {
   }
 
   resolve(secret: string): Resolved | MeshError {
-    const { records, agentTokens, clock } = this.#options
+    const { records, agentTokens, clock, isOutdated } = this.#options
+    if (isOutdated?.()) return agentTokens.isRecovery(secret) ? this.#recovery() : outdated()
     if (secret === '' || secret === 'anonymous') return this.#anonymous()
     const home = records.holderOf(secret)
     const token = home?.token(secret)

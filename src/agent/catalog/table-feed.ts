@@ -6,6 +6,9 @@ import { placeOf } from '../store/partition-store.ts'
 import { baseFloor, earlyFloor, floorPrefix, type Store, type Watch, type WatchBatch, type WatchEvent } from '../store/store.ts'
 import { keys } from './keys.ts'
 
+/** A server that the store has not answered for so long is cut off. Requests wait no longer for it. */
+export const cutOffMs = 7000
+
 /** The part of the store that the tables need. An archive has nothing to catch up with. */
 export type Source = Pick<Store, 'revision' | 'list' | 'watch'> & Partial<Pick<Store, 'catchUp' | 'lagMs'>>
 

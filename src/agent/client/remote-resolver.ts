@@ -7,7 +7,7 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { anonymousAccessorId, managementAuthorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import type { AclMode, DownPolicy } from '../../mesh/acl/settings.ts'
+import { maxExtendedMs, type AclMode, type DownPolicy } from '../../mesh/acl/settings.ts'
 import type { ClusterAcl } from '../../wire/token-rules.ts'
 import { aclModeTopic } from '../acl/acl-tables.ts'
 import type { AgentTokens } from '../acl/agent-tokens.ts'
@@ -34,8 +34,6 @@ export interface RemoteResolverOptions {
   onChange: (cluster: ClusterAcl | undefined) => void
 }
 
-/** After that long without its agent, a node is removed from the catalog. */
-export const maxExtendedMs = 72 * 3_600_000
 const maxSecretLength = 256
 
 /** Until a server has told the mode, nothing is open. */

@@ -3,6 +3,7 @@
  * server is cut off from the store, such reads fail, and those that wait for a change end.
  */
 import { MeshError } from '../../lib/errors.ts'
+import { cutOffMs } from '../catalog/table-feed.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import { noLeader } from './other-servers.ts'
@@ -10,8 +11,6 @@ import type { Reply } from './reply.ts'
 import type { ReadOptions } from './request.ts'
 import type { Route } from './route.ts'
 
-/** A server that the store has not answered for so long is cut off. Requests wait no longer for it. */
-export const cutOffMs = 7000
 const beatMs = 1000
 /** Without a beat for this time, the process stood still. */
 const pauseMs = 4 * beatMs

@@ -15,6 +15,9 @@ export type AclMode = (typeof aclModes)[number]
 export const downPolicies = ['extend-cache', 'async-cache', 'deny', 'allow'] as const
 export type DownPolicy = (typeof downPolicies)[number]
 
+/** How long tokens are extended at most. After that long without its agent, a node is removed from the catalog. */
+export const maxExtendedMs = 72 * 3_600_000
+
 export interface AclSettings {
   /** Sets the mode of a new cluster: `enforce` if true, else `off`. Undefined if it is not configured. */
   enabled: boolean | undefined
@@ -22,7 +25,7 @@ export interface AclSettings {
   defaultPolicy: DefaultPolicy | undefined
   /** Listing keys needs `list` for their prefix. */
   enableKeyListPolicy: boolean
-  /** Only for agents that are not servers: how long a server's word about a token counts, and what does while none answers. */
+  /** How long a server's word about a token counts, and what does while none answers. To a server that is cut off from the store, only `deny` matters. */
   remote: { ttlMs: number; downPolicy: DownPolicy }
   /** Tokens of the agent itself, by their keys in a configuration file. */
   tokens: Partial<Record<AgentTokenName, string>> & { initialManagement?: string }

@@ -103,6 +103,29 @@ t.test('a new token is known to every server, and a deleted one to none', async 
   }
 })
 
+t.test('a server that is cut off hands out no key, and judges tokens as long as down_policy says', async t => {
+  const root = '7f0f4ab5-0a52-4a0b-8a19-b4f9a8f9a1f2'
+  for (const [down_policy, limitMs] of [
+    ['deny', 30_000],
+    ['extend-cache', 72 * 3_600_000],
+  ] as const) {
+    const acl = { enabled: true, default_policy: 'deny' as const, down_policy, tokens: { initial_management: root } }
+    const cluster = await severalServers({ settings: { acl } })
+    t.teardown(() => cluster.close())
+    const { url, view } = await cluster.start('one')
+    const ask = (path: string) => call('GET', url + path, undefined, root)
+    const [stale, leaf] = ['/v1/catalog/nodes?stale', '/v1/agent/connect/ca/leaf/api']
+    t.equal((await ask(leaf)).status, 200)
+    view.cut(limitMs - 20_000)
+    t.equal((await ask(stale)).status, 200, down_policy)
+    t.match(await ask(leaf), { status: 500, body: /^No cluster leader/ })
+    view.cut(limitMs + 1)
+    t.match(await ask(stale), { status: 500, body: /down_policy refuses all tokens/ })
+    view.heal()
+    t.equal((await ask(leaf)).status, 200)
+  }
+})
+
 t.test('a server that is cut off answers what it can', async t => {
   const cluster = await severalServers()
   t.teardown(() => cluster.close())

@@ -4,8 +4,10 @@ import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import { CaConfiguration } from '../../ca/configuration.ts'
 import type { CaRoot } from '../../catalog/tables.ts'
+import { cutOffMs } from '../../catalog/table-feed.ts'
 import { blockingRead, waitParams } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
+import { noLeader } from '../other-servers.ts'
 import { parseJson } from '../json.ts'
 import { bytes, empty, json, metaHeaders, type Reply } from '../reply.ts'
 import { parseBool } from '../request.ts'
@@ -57,6 +59,8 @@ async function leaf(call: Call): Promise<Reply> {
     index > 0
       ? await whileAllowed(call, signal => ca.waitForLeaf(call.rest, index, waitMs * (1 + Math.random() / 16), signal, call.partition))
       : await ca.issueLeaf(call.rest, call.partition)
+  if (call.agent.servers.lagMs >= cutOffMs)
+    throw noLeader('a server that is cut off from the store hands out no key: the token may be deleted')
   const wire = {
     SerialNumber: issued.serialNumber,
     CertPEM: issued.certPem,

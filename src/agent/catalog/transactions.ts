@@ -18,6 +18,7 @@ import type { KvRecord, Tables } from './tables.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { meshTarget } from './instances-table.ts'
 import { withVirtualAddress, VirtualIps } from './virtual-ips.ts'
+import { nodeIdAfter } from './node-id.ts'
 
 export interface KvOperation {
   verb: string
@@ -254,7 +255,7 @@ class Attempt {
       case 'set':
       case 'cas': {
         if (verb === 'cas' && (given.modifyIndex ?? 0) !== (current?.modifyIndex ?? 0)) throw stale()
-        const node = checkedNode(given, this.#datacenter)
+        const node = checkedNode({ ...given, id: current ? nodeIdAfter(this.#tables, name, given.id) : given.id }, this.#datacenter)
         this.#nodes.put(key, node)
         return done(node)
       }

@@ -68,7 +68,11 @@ export class NodeRecords {
       refuseOlder(set, newest)
       const node = describe(set, from)
       checkName(node.node)
-      const reserved = boundProblem(member, node.node) ?? nameProblem(this.#options.tables, node.node, from.id)
+      const { tables } = this.#options
+      // Earlier builds let a registration over the API erase the id.
+      const isErased =
+        member.name === node.node && tables.node(node.node).value?.id === '' && tables.checkOf(node.node, livenessId) !== undefined
+      const reserved = boundProblem(member, node.node) ?? (isErased ? undefined : nameProblem(tables, node.node, from.id))
       if (reserved !== undefined) throw new MeshError('conflict', reserved)
       const { refused, ...change } = this.#difference.of(set, node)
       change.deregister.push(...this.#formerNames(from.id, node.node))

@@ -118,6 +118,33 @@ t.test('an exported service is seen with ?peer= on every endpoint of catalog and
   )
 })
 
+t.test('a write that names a peer is refused, and leaves the own record of that name', async t => {
+  const Service = { ID: 'billing', Service: 'billing' }
+  await call(west, 'PUT', '/v1/catalog/register', { Node: 'beta', Address: '10.0.0.9', Service })
+  for (const [path, body] of [
+    ['/v1/catalog/deregister', { Node: 'beta', PeerName: 'east' }],
+    ['/v1/catalog/deregister?peer=east', { Node: 'beta' }],
+    ['/v1/txn', [{ Node: { Verb: 'delete', Node: { Node: 'beta', PeerName: 'east' } } }]],
+    ['/v1/txn', [{ Service: { Verb: 'delete', Node: 'beta', Service: { ...Service, PeerName: 'east' } } }]],
+  ] as const)
+    t.match((await call(west, 'PUT', path, body)).body.toString(), /peer/i, path)
+  t.match(json(await call(west, 'GET', '/v1/catalog/node/beta')), { Services: { billing: Service } })
+  await call(west, 'PUT', '/v1/catalog/deregister', { Node: 'beta' })
+  t.equal((await call(west, 'GET', '/v1/catalog/gateway-services/any?peer=east')).status, 400)
+})
+
+t.test("a registration on an agent's node leaves its id", async t => {
+  const idOf = async () => (json(await call(west, 'GET', '/v1/catalog/node/alpha')) as { Node: { ID: string } }).Node.ID
+  const before = await idOf()
+  const node = { Node: 'alpha', Address: '127.0.0.1' }
+  t.equal((await call(west, 'PUT', '/v1/catalog/register', node)).status, 200)
+  t.equal(await idOf(), before)
+  t.match(json(await call(west, 'PUT', '/v1/txn', [{ Node: { Verb: 'set', Node: node } }])), { Results: [{ Node: { ID: before } }] })
+  const other = { ...node, ID: '11111111-2222-3333-4444-555555555555' }
+  t.match((await call(west, 'PUT', '/v1/catalog/register', other)).body.toString(), `reserved by node ${before}`)
+  t.match((await call(west, 'PUT', '/v1/txn', [{ Node: { Verb: 'set', Node: other } }])).body.toString(), `reserved by node ${before}`)
+})
+
 t.test("a peer's datacenter is no datacenter of ours, and the answer says where its services are", async t => {
   for (const [dc, hint] of [
     ['dc2', ': services of peer "east" are read with ?peer=east on /v1/health/service and /v1/health/connect'],

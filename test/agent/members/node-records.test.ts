@@ -182,6 +182,16 @@ t.test('what other programs register on a node is removed, and what they change 
   t.equal(made.store.revision, revision)
 })
 
+t.test('a node whose id was erased gets it back', async t => {
+  const made = await scene(t)
+  const from = await made.admit('app-1')
+  await made.records.apply(nodeSet('app-1', [1, 1], web), from)
+  const before = shown(made, 'app-1')
+  await made.catalog.register({ node: 'app-1', address: '10.9.9.9', service: { service: 'foreign' } })
+  await made.records.apply(nodeSet('app-1', [1, 2], web), from)
+  t.strictSame([made.tables.node('app-1').value?.id, shown(made, 'app-1')], [from.id, before])
+})
+
 t.test('a check may move from a service that goes to another one', async t => {
   const made = await scene(t)
   const from = await made.admit('app-1')

@@ -14,9 +14,10 @@ import { encodeNode, encodeService, encodeServiceNode, ServiceNode, serviceNodeO
 import { badRequest } from '../errors.ts'
 import { applyFilter, compileFilter } from '../filter.ts'
 import { encodeGatewayService, gatewayServices } from './gateway-services.ts'
+import { nodeIdAfter } from '../../catalog/node-id.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { cacheHeaders, json, type Reply } from '../reply.ts'
-import { checkDatacenter, decodeBody } from '../request.ts'
+import { checkDatacenter, decodeBody, refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { importedNodes, instancesOf } from './ui-summary.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../needs.ts'
@@ -55,15 +56,23 @@ const Deregistration = z.object({
 const decodeTexts = { prefix: 'Request decode failed', namespaceHint: true } as const
 
 async function register(call: Call): Promise<Reply> {
+  refusePeer(call, 'only its own cluster registers a service')
   const { writeRequest: _ignored, ...request } = decodeBody(call.body, Registration, decodeTexts)
   checkDatacenter(request.datacenter ?? '', call.agent.config.datacenter, call.agent.tables)
   call.caller.demandAll(registerPermissions(request, call.unfiltered))
-  await call.agent.catalog.register(request)
+  const id = request.skipNodeUpdate ? request.id : nodeIdAfter(call.unfiltered, request.node, request.id)
+  await call.agent.catalog.register({ ...request, id })
   return json(true)
 }
 
 async function deregister(call: Call): Promise<Reply> {
-  const { node, serviceId, checkId, datacenter } = decodeBody(call.body, Deregistration, decodeTexts)
+  const { node, serviceId, checkId, datacenter, peerName } = decodeBody(call.body, Deregistration, decodeTexts)
+  if (peerName)
+    throw new MeshError(
+      'invalid',
+      'cannot deregister requests with PeerName in them; what is imported ends with its export, or with the peering',
+    )
+  refusePeer(call, 'what is imported ends with its export')
   checkDatacenter(datacenter ?? '', call.agent.config.datacenter, call.agent.tables)
   if (!call.caller.may('node', 'write', node)) call.caller.demandAll(deregisterPermissions({ node, serviceId, checkId }, call.unfiltered))
   await call.agent.catalog.deregister({ node, serviceId: serviceId || undefined, checkId: checkId || undefined })
@@ -172,6 +181,7 @@ async function nodeServices(call: Call): Promise<Reply> {
 }
 
 async function servicesOfGateway(call: Call): Promise<Reply> {
+  refusePeer(call, 'gateways are of this cluster')
   if (call.rest === '') throw badRequest('Missing gateway name')
   const reading = await blockingRead(call, () => readTogether(reads => gatewayServices(call.unfiltered, call.rest, reads)))
   const readable = call.caller.only(reading.value, row => call.caller.may('service', 'read', row.service))

@@ -122,6 +122,8 @@ function operationOf({ kv, node, service, check }: TxnOp, flags: string): Operat
     if (value !== null) checkBase64(value)
     return [{ kind: 'kv', verb, key, value: value === '' ? null : value, flags, index, session }]
   }
+  if (node?.node.peerName || service?.service.peerName || check?.check.peerName)
+    throw badRequest('an operation has a PeerName; transactions are not shared between peers, so leave it out')
   if (node) return [{ kind: 'node', ...node }]
   if (service) return [{ kind: 'service', ...service }]
   return check ? [{ kind: 'check', ...check }] : []

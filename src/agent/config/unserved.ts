@@ -239,7 +239,7 @@ const besideServed = {
     cacheMaxAge: noted(span, 'answers come from memory'),
     preferNamespace: noted(flag, enterprise, false),
   }).optional(),
-  httpConfig: block({ maxHeaderBytes: noted(whole, 'headers may have 16 KiB in all') }).optional(),
+  httpConfig: block({ maxHeaderBytes: noted(whole, 'headers may have 64 KiB in all') }).optional(),
   connect: block({
     caProvider: z.string(),
     enableMeshGatewayWanFederation: noted(flag, federation, false),

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { proxyNodeLimits, ProxyNodes } from '../../../src/agent/catalog/proxy-nodes.ts'
 import { checkedCheck, checkedNode, checkedService } from '../../../src/agent/catalog/catalog.ts'
+import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
 import { aggregateStatus } from '../../../src/mesh/check.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { agentParts } from '../../support/agent-parts.ts'
@@ -94,6 +95,7 @@ t.test('a proxy that closed its stream is lost at once, one that opened another 
   nodes.streaming('api--h1').end(true)
   await clock.advance(proxyNodeLimits.reconnectMs)
   await becomes([['api--h1', 'critical']])
+  t.same(tables.instances('api').value.map(servingStatus), ['critical'], 'unlike a sidecar whose agent is lost, it gets no calls')
   await nodes.report(set(ids[0]))
   t.same(state(), [['api--h1', 'passing']], 'it lives after all')
   await nodes.leave({ node: 'api--h1', id: ids[0] })

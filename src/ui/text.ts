@@ -56,6 +56,9 @@ export function duration(ms: number | null | undefined): string {
   return `${(ms / size).toFixed(ms < 10 * size ? 1 : 0)} ${unit}`
 }
 
+/** The API has Go's zero time for what has not happened on a stream yet. */
 export function date(text: string | null | undefined): string {
-  return text ? new Date(text).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'medium' }) : 'Never'
+  return text && !text.startsWith('0001-')
+    ? new Date(text).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'medium' })
+    : 'Never'
 }

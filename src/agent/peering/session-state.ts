@@ -47,6 +47,7 @@ export interface SessionStatus {
   /** Some received resources are not durable yet, though readers may see them. */
   storing: boolean
   lastHeartbeatMs: number | undefined
+  /** Of the last heartbeat or resource. Unlike in Consul, a stream that fails does not set it. */
   lastReceiveMs: number | undefined
   lastSendMs: number | undefined
   /** The last refusal by the peer; cleared when it accepts a resource of the same type. */

@@ -346,6 +346,5 @@ function close(state: SessionState, effects: Effect[], now: Now, status: Status,
   state.phase = 'closed'
   state.status.connected = false
   state.status.error = error === undefined ? undefined : { atMs: now.wallMs, message: error }
-  if (error !== undefined) state.status.lastReceiveMs = now.wallMs
   effects.push({ type: 'close', status })
 }

@@ -274,6 +274,15 @@ void t.test('dates follow a wall clock that is set back', async t => {
   t.equal(state.status.lastHeartbeatMs, 6 * dayMs + 1000, 'four seconds ago, by either clock')
 })
 
+void t.test('a stream that fails has received nothing', async t => {
+  const hand = new Hand('dialer')
+  hand.now = 1000
+  hand.do({ type: 'message', message: heartbeat })
+  hand.now = 5000
+  hand.do({ type: 'ended', error: { code: 14, message: 'no answer' } })
+  t.equal(hand.state.status.lastReceiveMs, hand.state.status.lastHeartbeatMs)
+})
+
 void t.test('a peer that takes nothing for five minutes is dialled anew', async t => {
   const hand = new Hand('dialer')
   hand.do({ type: 'drained' })

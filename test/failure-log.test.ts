@@ -1,6 +1,6 @@
 // A call that fails leaves a log line: at warn where a sidecar does not reach its own app, with the limit and its setting where time ran out.
 import { createServer, type RequestListener } from 'node:http'
-import type { AddressInfo } from 'node:net'
+import { connect, type AddressInfo } from 'node:net'
 import { mock } from 'node:test'
 import { pino } from 'pino'
 import t from 'tap'
@@ -13,6 +13,7 @@ interface Line {
   level: number
   msg: string
   count: number
+  detail?: string
 }
 
 const [info, warn] = [30, 40]
@@ -73,6 +74,17 @@ t.test('failed calls are logged once for each cause, with what to look at', asyn
     await call()
     return said('web').some(([, , text]) => text === expected)
   })
+  t.equal(lines['web']!.find(({ msg }) => msg === expected)!.detail, '100ms: RequestTimeout of its service-router or service-resolver')
+
+  for (const bytes of ['PING\r\n', 'GET / HTTP/1.1\r\n\r\n'])
+    await new Promise(resolve => connect(port, '127.0.0.1').resume().once('close', resolve).write(bytes))
+  t.match(
+    said('web').filter(([, , text]) => String(text).startsWith('refused')),
+    [
+      [warn, 1, /^refused a connection to api: the caller does not speak the protocol .* Protocol = "tcp"/],
+      [info, 1, 'refused a malformed request to api: missing host'],
+    ],
+  )
 })
 
 t.test('failures of the next ten seconds are counted and logged together', t => {

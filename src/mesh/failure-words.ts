@@ -10,6 +10,36 @@ export interface Explained {
 const checkNetwork = 'Check that it runs, and that the network lets the caller reach this address.'
 const checkCertificates = 'Check the token and the clock of both proxies.'
 
+/** The first words of details that change what a reason means. */
+export const detailMarks = { ownGateway: 'own gateway', subset: 'subset' } as const
+
+/** What is left of a detail for a reader that may not see the addresses and identities of instances. */
+export function publicDetail({ reason, detail }: { reason: string; detail: string }): string {
+  if (reason === 'timeout' || reason === 'protocol-mismatch') return detail
+  return Object.values(detailMarks).find(mark => detail.startsWith(mark)) ?? ''
+}
+
+/** For an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
+const ownGatewayCauses = new Map<string, Explained>([
+  ['no-gateway', { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway' }],
+  ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
+  [
+    'endpoint-unreachable',
+    {
+      cause: 'the local mesh gateway accepts connections, but it does not reach the remote gateway, or that one reaches no sidecar',
+      advice: 'Read the log of the local gateway: it names each address that it cannot reach. If it names none, ask the remote operator.',
+    },
+  ],
+])
+
+const subsetCauses = new Map<string, Explained>([
+  [
+    'no-endpoint',
+    { cause: 'no instance in the mesh matches the subset', advice: 'Compare its Filter in the service-resolver with the sidecars.' },
+  ],
+  ['no-healthy-endpoint', { cause: 'no instance of the subset is healthy, or no gateway before it' }],
+])
+
 const causes = new Map<string, Explained>([
   ['gateway-unreachable', { cause: 'the mesh gateway cannot be reached', advice: checkNetwork }],
   ['endpoint-unreachable', { cause: 'no sidecar of the service can be reached', advice: checkNetwork }],
@@ -23,6 +53,13 @@ const causes = new Map<string, Explained>([
   ['certificate-expired', { cause: 'a certificate has expired', advice: checkCertificates }],
   ['certificate-not-yet-valid', { cause: 'a certificate is not valid yet', advice: checkCertificates }],
   ['wrong-identity', { cause: 'the certificate of the other end is not accepted' }],
+  [
+    'protocol-mismatch',
+    {
+      cause: 'the caller does not speak the protocol that is configured for the service',
+      advice: 'If the service is not HTTP, set Protocol = "tcp" in its service-defaults, which wins over proxy-defaults.',
+    },
+  ],
   ['no-route', { cause: 'no route matches' }],
   ['token-needed', { cause: 'they lack the token that a rule of the gateway asks for' }],
   ['timeout', { cause: 'a time limit is reached', advice: 'Look at the called app, or raise the timeout.' }],
@@ -58,6 +95,13 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   // The gateway of a peer answers alike if it has no instance for a request.
   if (reason === 'app-unreachable' && peer !== '')
     return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
+  const marked = detail.startsWith(detailMarks.ownGateway)
+    ? ownGatewayCauses
+    : detail.startsWith(detailMarks.subset)
+      ? subsetCauses
+      : undefined
+  const special = marked?.get(reason)
+  if (special) return { ...special, cause: `${special.cause} ${code}` }
   if (reason === 'endpoint-unreachable' && (peer !== '' || throughGateways)) {
     const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways.`
     return { cause: `the mesh gateway accepts connections, but no sidecar of the service answers through it ${code}`, advice }

@@ -1,7 +1,7 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { faultShares, explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
+import { detailMarks, faultShares, explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
 import { shown } from '../../mesh/service-name.ts'
 import {
   problemKinds,
@@ -15,7 +15,7 @@ import {
 import type { Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../catalog/proxy-nodes.ts'
 import { explainClosed } from './failure-causes.ts'
-import type { Failures } from './rate-sum.ts'
+import { rounded, type Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 
 export const problemLimits = {
@@ -49,8 +49,10 @@ const denialWords = new Map([
 
 export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
   const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
+  const cutOff = cutOffTargets(services)
+  const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
-    for (const of of [ofProxies, ofApp, ofDenials, ofClosed, ofUpstreams])
+    for (const of of [ofProxies, ofApp, ofDenials, ofClosed, ofCalls])
       for (const each of of(rows)) found.push({ ...each, service: rows.traffic.service })
   return found
     .map(each => ({ severity: 'warning' as const, service: '', peer: '', source: '', destination: '', ...each }))
@@ -184,7 +186,28 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
   }
 }
 
-function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows): Generator<Found> {
+/** The qualified names of the services for which every dial of the local mesh gateways fails. */
+function cutOffTargets(services: readonly ServiceRows[]): Set<string> {
+  const dialled = services.flatMap(({ traffic }) => (traffic.kind === 'mesh-gateway' ? traffic.upstreams : []))
+  const names = new Set(dialled.filter(each => each.failedConnections > 0).map(shown))
+  for (const each of dialled) if (each.connections > 0) names.delete(shown(each))
+  return names
+}
+
+/** The caller's sidecar cannot tell which part fails behind the local gateway. The report of that gateway can. */
+function explainCutOff({ reason, detail, target }: Failures, cutOff: ReadonlySet<string>): Explained | undefined {
+  if (reason !== 'endpoint-unreachable' || !detail.startsWith(detailMarks.ownGateway) || !target || !cutOff.has(shown(target)))
+    return undefined
+  return {
+    cause: `the local mesh gateway cannot reach the gateways of ${ownerName(target)}`,
+    advice: 'Its log names their addresses: check the network between the gateways, and that the remote ones run.',
+  }
+}
+
+function* ofUpstreams(
+  { traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows,
+  cutOff: ReadonlySet<string>,
+): Generator<Found> {
   for (const each of upstreams) {
     const destination = shown(each)
     const { requests, connections } = each
@@ -202,13 +225,17 @@ function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures,
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
       const { target, explained } = known
       const cause = isByProxy(each, known)
-        ? withCause(`${text}${at(target)}`, explained ?? explainFailures(known, target ?? owner))
+        ? withCause(`${text}${at(target)}`, explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner))
         : { text: `${text}${at(only)}.` }
       yield { ...calls, peer: target?.peer ?? peer, kind: 'upstream-failing', severity: severityOf(share), ...cause }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
+    else if (kind === 'sidecar' && each.failedConnections > 0 && known.rate === 0 && failovers.size === 0) {
+      const text = `${source} cannot connect to some endpoints of ${destination}; its calls go to the others.`
+      yield { ...calls, kind: 'upstream-failing', text, advice: `The log of the sidecar of ${source} names the ejected endpoints.` }
+    }
     for (const { target, rate } of denials.values()) {
-      const denied = rate / Math.max(rate, requests)
+      const denied = shareOf(rate, requests)
       const text = `${denied < 0.01 ? 'Some' : percent(denied)} of the calls ${between} are denied${at(target)}, by the intentions of ${ownerName(target)}.`
       yield { ...calls, peer: target.peer, kind: 'upstream-refusing', severity: severityOf(denied), text }
     }
@@ -231,7 +258,12 @@ function* ofUpstreams({ traffic: { service: source, kind, upstreams }, failures,
 
 /** Of the requests; for TCP, of the `connections`. */
 function failedShare({ errors, requests }: Rates, { rate }: Failures, connections: number): number {
-  return requests > 0 ? errors / requests : rate === 0 ? 0 : rate / Math.max(rate, connections)
+  return requests > 0 ? errors / requests : rate === 0 ? 0 : shareOf(rate, connections)
+}
+
+/** The rates in rows are rounded, so a part that equals the whole may be a little less than it. */
+function shareOf(part: number, whole: number): number {
+  return rounded(part) >= rounded(whole) ? 1 : part / whole
 }
 
 /** The proxies know no cause if most errors are responses of the app. */

@@ -1,7 +1,7 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
-import type { Explained } from '../../mesh/failure-words.ts'
+import { publicDetail, type Explained } from '../../mesh/failure-words.ts'
 import { otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'
@@ -11,6 +11,7 @@ import {
   type DeniedCaller,
   type PeerCondition,
   type ProxyCondition,
+  type Rates,
   type ServiceTraffic,
   type UpstreamTraffic,
 } from '../../mesh/traffic-summary.ts'
@@ -193,13 +194,13 @@ function serviceRows(
     denied: rounded(reports.reduce((sum, { denied, windowMs }) => sum + (denied * 1000) / windowMs, 0)),
     deniedCallers: by.allows('intention', 'read', service) ? deniedCallers(reports, each => mayName(each, service, tables, by)) : [],
     upstreams: [...upstreams.values()]
-      .map(each => ({ ...otherEnd(each), ...each.sum.rates, ...ofTargets(each.targets) }))
+      .map(each => ({ ...otherEnd(each), ...upstreamRates(each.sum), ...ofTargets(each.targets) }))
       .sort((a, b) => b.requests - a.requests)
       .slice(0, reportLimits.upstreams),
   }
   // A detail may name the address or the identity of any instance.
   const seesDetails = by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
-  const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: '' })
+  const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: publicDetail(failures) })
   const ofUpstream = ({ sum, targets }: { sum: RateSum; targets: TargetSum }): UpstreamFailures => {
     const { reason, target } = sum.failures
     const explained = target && mayRead(by, target) ? explainUnreached(reason, target, tables, datacenter) : undefined
@@ -215,6 +216,11 @@ function serviceRows(
     isEdge,
     redirects,
   }
+}
+
+/** A connection that fails at the caller's proxy before any dial counts as failed, too. */
+function upstreamRates({ rates, failures }: RateSum): Rates {
+  return rates.requests > 0 || rates.failedConnections > 0 ? rates : { ...rates, failedConnections: rounded(failures.rate) }
 }
 
 function ofTargets({ denials, failovers }: TargetSum): Pick<UpstreamTraffic, 'denied' | 'failovers'> {
@@ -273,7 +279,6 @@ function deniedCallers(reports: readonly TrafficReport[], isNamed: (caller: Othe
 
 function peerRow({ id, name, state, streamStatus }: Peering, calls: RateSum | undefined, scene: TrafficScene): PeerCondition {
   const { tables, nowMs } = scene
-  // Not `lastReceive`: as in Consul, it is also set when a stream or an attempt to open one fails.
   const { lastHeartbeat, freshness } = streamStatus
   const silentMs =
     (state === 'ACTIVE' ? scene.silentMs(id) : undefined) ?? (lastHeartbeat === null ? null : nowMs - Date.parse(lastHeartbeat))

@@ -114,7 +114,7 @@ export class Gateway {
     this.#limits = { ...gatewayLimits, ...options.limits }
     this.#accepted = options.metrics.connections('gateway')
     this.#terminator = new Terminator(options)
-    this.#dialer = new RouteDialer(options.metrics, this.#limits)
+    this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
     this.#reverse = new ReverseSessions({ hasWorkers: false, reportWay: () => {}, ...options, onStream })
     options.metrics.gauges.open.set('gateway', () => this.#clients.size)

@@ -1,19 +1,24 @@
 /** Chooses and dials an endpoint for a connection that a gateway forwards. Ejects endpoints that cannot be dialed; failures inside a tunnel are not visible here. */
 import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
+import { hostPort } from '../../lib/address.ts'
+import type { Logger } from '../../lib/log.ts'
 import { Outlier } from '../../mesh/balance/outlier.ts'
 import type { Picker } from '../../mesh/balance/picker.ts'
 import type { GatewayRoute } from '../../mesh/plan.ts'
+import { ownerName } from '../../mesh/failure-words.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot.ts'
 import { keepAlive } from '../io/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../metrics.ts'
-import { dialPlain } from '../upstream/dial.ts'
+import { dialPlain, type DialFailure } from '../upstream/dial.ts'
+import { EndpointLog } from '../upstream/endpoint-log.ts'
 
 type Client = EventEmitter & { readonly destroyed: boolean }
 
 export class RouteDialer {
   readonly #metrics: ProxyMetrics
   readonly #limits: { attempts: number; connectMs: number }
+  readonly #log: EndpointLog
   readonly #outlier = new Outlier()
   /** Addresses of endpoints that were healthy in the last plan. */
   #healthy: ReadonlySet<string> = new Set()
@@ -21,7 +26,8 @@ export class RouteDialer {
   readonly #loads = new Map<string, number>()
   readonly #dials = new Map<string, { ok: Tally; failed: Tally; ejected: Tally }>()
 
-  constructor(metrics: ProxyMetrics, limits: { attempts: number; connectMs: number }) {
+  constructor(metrics: ProxyMetrics, limits: { attempts: number; connectMs: number }, logger: Logger) {
+    this.#log = new EndpointLog(logger)
     this.#metrics = metrics
     this.#limits = limits
     metrics.gauges.ejected.set('', () => this.#outlier.ejected)
@@ -56,8 +62,19 @@ export class RouteDialer {
       }
       this.#addLoad(address, -1)
       if (this.#outlier.failed(address)) dials.ejected.count += 1
+      this.#logFailure(route, endpoint, dialed)
     }
     return undefined
+  }
+
+  /** All services of a peer are behind the same gateways, so they share a line. */
+  #logFailure(route: GatewayRoute, { address, port }: Endpoint, { reason, cause: detail = reason }: DialFailure): void {
+    const endpoint = hostPort(address, port)
+    const isRemote = route.scope === 'imported' || route.scope === 'peer-server'
+    const upstream = isRemote ? ownerName(route) : route.service
+    const kind = route.scope === 'imported' ? 'the mesh gateway' : route.scope === 'peer-server' ? 'a server or gateway' : 'an instance'
+    const text = `cannot reach ${kind} of ${upstream} at ${endpoint} (${detail}); check that it runs, and the network from this gateway to it`
+    this.#log.warn({ upstream, endpoint, cause: 'unreachable', detail }, text)
   }
 
   #addLoad(address: string, change: 1 | -1): void {

@@ -4,11 +4,13 @@
  * it, so nothing is authorized here.
  */
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
+import { defaultHttp1Limits } from '../http1/limits.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
@@ -38,6 +40,16 @@ const edgeSettings: TimeSettings = {
 }
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
+
+/** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */
+let lastTimeout: Cause | undefined
+
+function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {
+  const { limit, ms } = attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
+  const detail = `${formatDuration(ms)}: ${setBy[limit]}`
+  if (lastTimeout?.detail !== detail) lastTimeout = { reason: 'timeout', detail }
+  return lastTimeout
+}
 
 /** A request head of HTTP/1.1 or HTTP/2. */
 export interface OutboundHead extends RouteFacts, Hashable, EditableHead {
@@ -188,8 +200,10 @@ export class OutboundRequest<S extends { stream: unknown }> {
     record.endpoint = this.attempts.endpoint
     if (outcome.source === 'upstream' && isUnreached(outcome.reason))
       record.cause = this.wasAppUnreached ? appUnreachable : upstream?.unreachedCause
-    record.end(outcome)
     const { name, failures, admission } = this.options
+    if (outcome.source !== 'app' && outcome.source !== 'downstream' && outcome.reason === 'timeout')
+      record.cause = timeoutCause(this.attempts, admission ? edgeSettings : settings)
+    record.end(outcome)
     // A request that an edge gateway has no rule for is no failure of the mesh.
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)

@@ -129,10 +129,14 @@ function callerName({ connection: { peerUri }, xfcc }: RequestRecord, plan: Plan
     : ''
 }
 
-/** The server name of a subset begins with the subset. */
-function targetName({ resource }: UpstreamPlan): string {
-  const at = resource.peer === '' ? resource.sni.indexOf(`.${resource.service}.default.`) : -1
-  return `${resource.sni.slice(0, at + 1)}${shown(resource)}`
+function targetName(upstream: UpstreamPlan): string {
+  const subset = subsetOf(upstream)
+  return `${subset}${subset && '.'}${shown(upstream.resource)}`
+}
+
+/** Empty for a whole service. The server name of a subset begins with the subset. */
+export function subsetOf({ resource: { peer, sni, service } }: UpstreamPlan): string {
+  return peer === '' ? sni.slice(0, Math.max(0, sni.indexOf(`.${service}.default.`))) : ''
 }
 
 /** By the reason of an outcome. */

@@ -17,6 +17,7 @@ import { FailureLog } from '../failure-log.ts'
 import type { ProxyMetrics } from '../metrics.ts'
 import { Calls } from './call-facts.ts'
 import { LogWriter } from './log-writer.ts'
+import { isMalformedInMesh, isOtherProtocol, malformedText } from './protocol-mismatch.ts'
 import { RecordedConnection, type Cause, type RequestRecord, type RecordedSocket, type TlsFacts } from './request-record.ts'
 import { TapReports } from './tap-reports.ts'
 import { Tracer } from './tracer.ts'
@@ -90,6 +91,7 @@ export class Recorder {
       const target = record.upstream?.resource
       if (outcome.source !== 'app' && !record.isRefusal) {
         if (call.decision === 'deny') this.#logDenial(call, record)
+        else if (record.head === undefined && isMalformedInMesh(call, connection.upstream)) this.#noteMalformed(call, record)
         else metrics.countFailure(call.door, connection.upstream, call, target)
       } else if (call.decision === 'deny' && target && (target.peer || target.partition))
         metrics.countRemoteDenial(connection.upstream, target)
@@ -169,6 +171,14 @@ export class Recorder {
 
   #updateActive(): void {
     this.isActive = this.#writer !== undefined || this.#taps?.isActive === true
+  }
+
+  /** The traffic summary leaves out malformed requests as the caller's fault. Another protocol is a fault of the configuration. */
+  #noteMalformed(call: CallFacts, record: RequestRecord): void {
+    const { upstream } = record.connection
+    const isMismatch = isOtherProtocol(call)
+    this.#options.metrics.countFailure(call.door, upstream, isMismatch ? { reason: 'protocol-mismatch', detail: call.detail } : call)
+    this.#failures.report(isMismatch ? 'warn' : 'info', upstream, malformedText(call), record)
   }
 
   #logDenial({ caller, peerUri, service, intention, reason }: CallFacts, record: RequestRecord): void {

@@ -1,7 +1,9 @@
 /** Says in the words of `why` why an upstream gives no connection. */
 import { hostPort } from '../../lib/address.ts'
+import { detailMarks } from '../../mesh/failure-words.ts'
 import type { UpstreamPlan } from '../../mesh/plan.ts'
 import { isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
+import { subsetOf } from '../records/call-facts.ts'
 import type { Cause } from '../records/request-record.ts'
 import type { DialFailure } from './dial.ts'
 
@@ -10,10 +12,15 @@ export interface FailedDial {
   failure: DialFailure
 }
 
-export function unreachedCause({ problem, endpoints, picker, resource }: UpstreamPlan, last: FailedDial | undefined): Cause {
+export function unreachedCause(plan: UpstreamPlan, last: FailedDial | undefined): Cause {
+  const { problem, endpoints, picker, resource, behind } = plan
   if (problem !== undefined) return { reason: problem.code, detail: problem.text }
   if (resource.throughGateways && endpoints.length === 0) return { reason: 'no-gateway', detail: '' }
-  if (picker.size === 0) return { reason: endpoints.length === 0 ? 'no-endpoint' : 'no-healthy-endpoint', detail: '' }
+  if (behind !== undefined && endpoints.length === 0) return { reason: 'no-gateway', detail: detailMarks.ownGateway }
+  if (picker.size === 0) {
+    const subset = subsetOf(plan)
+    return { reason: endpoints.length === 0 ? 'no-endpoint' : 'no-healthy-endpoint', detail: subset && `${detailMarks.subset} ${subset}` }
+  }
   const unreachable = isBehindGateways(resource) ? 'gateway-unreachable' : 'endpoint-unreachable'
   if (last === undefined) return { reason: unreachable, detail: '' }
   const { reason, cause = reason, dateFault, wasAccepted } = last.failure
@@ -22,5 +29,6 @@ export function unreachedCause({ problem, endpoints, picker, resource }: Upstrea
     return { reason: dateFault.early ? 'certificate-not-yet-valid' : 'certificate-expired', detail: `${address} ${dateFault.text}` }
   // A gateway resets a connection for which it reaches no instance, and is silent while it waits for one.
   const other = cause === 'ECONNRESET' || wasAccepted ? 'endpoint-unreachable' : unreachable
-  return { reason: reason === 'identity' ? 'wrong-identity' : other, detail: `${address}: ${cause}` }
+  const dialled = behind === undefined ? address : `${detailMarks.ownGateway} ${address}`
+  return { reason: reason === 'identity' ? 'wrong-identity' : other, detail: `${dialled}: ${cause}` }
 }

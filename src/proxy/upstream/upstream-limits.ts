@@ -1,14 +1,18 @@
-/** Limits of one upstream: circuit limits, the retry budget and the ejection of endpoints, with their metrics. */
+/** Limits of one upstream: circuit limits, the retry budget and the ejection of endpoints, with their metrics and log lines. */
+import { hostPort } from '../../lib/address.ts'
+import type { Logger } from '../../lib/log.ts'
 import { Circuit } from '../../mesh/balance/circuit.ts'
 import { Outlier, type EjectionCause } from '../../mesh/balance/outlier.ts'
 import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamShare } from '../../mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../mesh/balance/retry-budget.ts'
 import type { UpstreamPlan } from '../../mesh/plan.ts'
+import { shown } from '../../mesh/service-name.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import { resetText } from '../http1/writer.ts'
 import type { CircuitLimit, ProxyMetrics, RetryOutcome, Tally } from '../metrics.ts'
+import { EndpointLog } from './endpoint-log.ts'
 
 /** Minimum number of multiplexed connections to a gateway: it pins each of them to one instance, and an importer does not see instances. */
 export const minGatewayConnections = 4
@@ -18,6 +22,12 @@ export const overflow: ConnectFailure = { reset: 'overflow' }
 /** The same for a request that exceeds the limit on requests. */
 export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: overflow.reset }
 
+const ejectionWords: Readonly<Record<EjectionCause, string>> = {
+  unreachable: 'no connection can be opened',
+  'app-unreached': 'a sidecar there cannot reach its app',
+  responses: 'consecutive requests got a server error or no response',
+}
+
 export class UpstreamLimits implements UpstreamShare {
   readonly circuit: Circuit
   readonly budget: RetryBudget
@@ -25,9 +35,11 @@ export class UpstreamLimits implements UpstreamShare {
   readonly retries: Readonly<Record<RetryOutcome, Tally>>
   readonly #overflows: Readonly<Record<CircuitLimit, Tally>>
   readonly #ejections: Readonly<Record<EjectionCause, Tally>>
+  readonly #log: EndpointLog
   #plan: UpstreamPlan
 
-  constructor(plan: UpstreamPlan, metrics: ProxyMetrics) {
+  constructor(plan: UpstreamPlan, metrics: ProxyMetrics, logger: Logger | undefined) {
+    this.#log = new EndpointLog(logger)
     const { name } = plan
     this.#plan = plan
     this.circuit = new Circuit(plan.limits)
@@ -68,8 +80,8 @@ export class UpstreamLimits implements UpstreamShare {
     return overflow
   }
 
-  failed(address: string, timedOut: boolean): void {
-    if (this.outlier.failed(address, timedOut)) this.#ejections.unreachable.count += 1
+  failed(endpoint: Endpoint, timedOut: boolean, detail: string): void {
+    if (this.outlier.failed(addressOf(endpoint), timedOut)) this.#ejected(endpoint, 'unreachable', detail)
   }
 
   /**
@@ -80,13 +92,24 @@ export class UpstreamLimits implements UpstreamShare {
     const { resource, instances = 1 } = this.#plan
     const reports = !isBehindGateways(resource) || instances < 2 ? 1 : Math.max(minGatewayConnections, instances)
     if (reports > 1 && !isFirstReport) return
-    if (this.outlier.unreached(addressOf(endpoint), reports)) this.#ejections['app-unreached'].count += 1
+    if (this.outlier.unreached(addressOf(endpoint), reports)) this.#ejected(endpoint, 'app-unreached')
   }
 
   /** The instances of a peer are not endpoints here. Each connection to its gateway leads to one of them, and is ejected in its place. */
   erred(endpoint: Endpoint, connection: PooledConnection | undefined): void {
     const { outlier, instances = 1 } = this.#plan
     const ejectsConnection = instances > 1 && connection?.erred(outlier, instances) === true
-    if (this.outlier.erred(endpoint) || ejectsConnection) this.#ejections.responses.count += 1
+    if (this.outlier.erred(endpoint)) this.#ejected(endpoint, 'responses')
+    else if (ejectsConnection) this.#ejected(endpoint, 'responses', undefined, 'an instance behind the gateway')
+  }
+
+  #ejected({ address, port }: Endpoint, cause: EjectionCause, detail?: string, what?: string): void {
+    this.#ejections[cause].count += 1
+    const { name, resource, behind } = this.#plan
+    const endpoint = hostPort(address, port)
+    const subject =
+      what ?? (behind ? 'the way through the local gateway' : isBehindGateways(resource) ? 'the way through the gateway' : 'the endpoint')
+    const text = `ejected ${subject} ${endpoint} for ${shown(resource)}: ${ejectionWords[cause]}${detail ? ` (${detail})` : ''}`
+    this.#log.warn({ upstream: name, endpoint, cause, detail }, `${text}; calls prefer the other endpoints, if there are any`)
   }
 }

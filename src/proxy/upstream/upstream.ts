@@ -85,7 +85,7 @@ export class Upstream {
     this.#key = key
     this.#target = target
     const { name } = plan
-    this.limits = new UpstreamLimits(plan, metrics)
+    this.limits = new UpstreamLimits(plan, metrics, logger)
     const { outlier } = this.limits
     this.#probes = new Probes(outlier, address => void this.#probe(address))
     metrics.gauges.ejected.set(name, () => outlier.ejected)
@@ -237,7 +237,7 @@ export class Upstream {
       beginPending: () => (circuit.beginPending() ? undefined : this.limits.over('pending')),
       endPending: () => circuit.endPending(),
       // Ejects the endpoint before its requests are retried, so that they go elsewhere.
-      lost: endpoint => this.#failed(endpoint, true),
+      lost: endpoint => this.#failed(endpoint, true, 'an open connection went silent'),
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
@@ -328,7 +328,7 @@ export class Upstream {
     this.#cause = undefined
     if (dialled.reason === 'identity') this.#dials.identity.count += 1
     else this.#dials.failed.count += 1
-    this.#failed(endpoint, dialled.reason === 'timeout')
+    this.#failed(endpoint, dialled.reason === 'timeout', dialled.cause ?? dialled.reason)
     return dialled
   }
 
@@ -336,11 +336,11 @@ export class Upstream {
     return this.#plan.picker.size > 0 ? allTimedOut : noEndpoint
   }
 
-  #failed(endpoint: Endpoint, timedOut: boolean): void {
+  #failed(endpoint: Endpoint, timedOut: boolean, detail: string): void {
     const address = addressOf(endpoint)
     // Other connections to the gateway receive data, so something behind it is silent.
     if (timedOut && this.#pool.isHeard(address)) return
-    this.limits.failed(address, timedOut)
+    this.limits.failed(endpoint, timedOut, detail)
     this.#probes.schedule(this.#plan.resource.connectTimeoutMs)
   }
 

@@ -86,8 +86,8 @@ t.test('calls across a peering', async t => {
   await west.api('PUT', '/v1/agent/service/register', { Name: 'gateway', Kind: 'mesh-gateway', Address: '127.0.0.1', Port: gatewayPort })
   const gateway = keep(await startGateway({ proxyId: 'gateway', agent: { url: west.url }, cacheDir: '', logger }))
   for (const name of ['api', 'db', 'queue']) await start(west, name)
-  const local = Object.fromEntries([...exported, 'private', 'far', 'absent', 'front', 'back'].map(name => [name, port()]))
-  const peerOf: Record<string, string> = { far: 'north', absent: '', front: '', back: '' }
+  const local = Object.fromEntries([...exported, 'private', 'far', 'absent', 'front', 'back', 'cache'].map(name => [name, port()]))
+  const peerOf: Record<string, string> = { far: 'north', absent: '', front: '', back: '', cache: '' }
   await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
   for (const entry of [
     { Kind: 'service-defaults', Name: 'absent', Protocol: 'tcp' },
@@ -107,7 +107,7 @@ t.test('calls across a peering', async t => {
   const callAll = () =>
     Promise.allSettled([
       ...['api', 'front', 'back'].map(name => call(local[name]!, '/')),
-      ...['db', 'queue', 'absent'].map(name => send(local[name]!)),
+      ...['db', 'queue', 'absent', 'cache'].map(name => send(local[name]!)),
     ])
 
   const atCaller = [
@@ -120,8 +120,11 @@ t.test('calls across a peering', async t => {
     /^upstream-failover: Calls from web to front have failed over to api@west/m,
     /^upstream-failing: .* from web to back fail at private@west: west does not export the service/m,
     /^upstream-failing: 100% of the connections from web to absent fail: the service has no instance in the mesh/m,
+    /^upstream-failing: 100% of the connections from web to cache fail: the caller does not speak the protocol .* Protocol = "tcp"/m,
   ]
   t.ok(await east.shows(atCaller, callAll))
+  const { upstreams } = (await east.summary()).services.find(each => each.service === 'web')!
+  t.ok(upstreams.find(each => each.service === 'cache')!.failedConnections > 0, 'its row shows the failures')
   const atServer = [
     /^calls-denied: Calls from web@east to api are denied: no permission of their intention matches them/m,
     /^intention-missing: Calls from web@east to db are denied/m,

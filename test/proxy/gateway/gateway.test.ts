@@ -2,12 +2,13 @@
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import t, { type Test } from 'tap'
-import { silentLogger } from '../../../src/lib/log.ts'
+import { createLogger, parseLogLine, silentLogger } from '../../../src/lib/log.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan.ts'
 import { peeringServerName } from '../../../src/mesh/sni.ts'
 import { names, type Endpoint, type Resource } from '../../../src/mesh/snapshot.ts'
 import { Gateway, type GatewayLimits } from '../../../src/proxy/gateway/gateway.ts'
 import { ProxyMetrics } from '../../../src/proxy/metrics.ts'
+import { freePorts } from '../../support/free-ports.ts'
 import { apiSni, dbSni, endpointAt, gatewaySelf, until, westDomain } from '../../support/proxy-scene.ts'
 import { Recorder } from '../../../src/proxy/records/recorder.ts'
 
@@ -46,9 +47,9 @@ async function endpoint(t: Test): Promise<{ port: number; sockets: Socket[]; ser
   return { port: (server.address() as AddressInfo).port, sockets, server, heard: () => Buffer.concat(chunks) }
 }
 
-async function start(t: Test, limits: Partial<GatewayLimits> = {}) {
+async function start(t: Test, limits: Partial<GatewayLimits> = {}, logger = silentLogger()) {
   const metrics = new ProxyMetrics('gateway')
-  const gateway = new Gateway({ metrics, recorder: new Recorder({ metrics, logger: silentLogger() }), logger: silentLogger(), limits })
+  const gateway = new Gateway({ metrics, recorder: new Recorder({ metrics, logger: silentLogger() }), logger, limits })
   t.teardown(() => gateway.close())
   let previous: Plan | undefined
   let version = 0
@@ -117,6 +118,22 @@ t.test('a reset of either side resets the other', async t => {
   await until(() => target.sockets.length === 1)
   target.sockets[0]!.resetAndDestroy()
   t.equal(await client.end, 'ECONNRESET')
+})
+
+t.test('an address that cannot be reached is logged once', async t => {
+  const said: string[] = []
+  const { route, dial } = await start(t, {}, createLogger({ stream: { write: line => void said.push(parseLogLine(line)!.msg) } }))
+  const [port] = await freePorts(1)
+  await route({ [apiSni]: [endpointAt(port!)] })
+  const hello = await helloFor(apiSni)
+  for (const client of [await dial(), await dial()]) {
+    client.socket.write(hello)
+    await client.end
+  }
+  t.same(
+    said.filter(each => each.startsWith('cannot reach')).map(each => each.split(';')[0]),
+    [`cannot reach an instance of api at 127.0.0.1:${port} (ECONNREFUSED)`],
+  )
 })
 
 t.test('a slow reader slows the sender down', async t => {

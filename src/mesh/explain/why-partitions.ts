@@ -14,7 +14,7 @@ import { explainIntentions, type AuthorizedCall } from './why-intentions.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 import { explainRoute, type ReachedTarget } from './why-route.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
-import { endpointViews, explainTarget, lostSteps } from './why-target.ts'
+import { endpointViews, explainTarget, lostSteps, withGatewaySide } from './why-target.ts'
 
 function exportCommand(service: string, from: string, to: string): string {
   return `isthmus services export --name ${shellWord(service)} --consumer-partitions ${shellWord(to)} --partition ${shellWord(from)}`
@@ -86,7 +86,7 @@ export function explainForeignTarget(plan: UpstreamPlan, call: AuthorizedCall, s
   const steps = explainTarget(plan, facts).flatMap(step => {
     if (step.step !== 'endpoints') return step
     const reached = throughGateways
-      ? gatewayStep(plan, scene)
+      ? withGatewaySide(gatewayStep(plan, scene), plan)
       : { ...step, ...(step.next && { next: `in the partition ${partition}, ${step.next}` }) }
     return reached.state === 'ok' ? [reached, ...lostSteps(plan, instances(service))] : reached
   })

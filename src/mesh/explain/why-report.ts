@@ -125,6 +125,8 @@ export const WhyStep = z.object({
   text: z.string(),
   /** The target that this step is about, if the chain has several. */
   target: z.string().optional(),
+  /** Set on a step about the mesh gateways of the cluster or partition that was asked. */
+  isLocalGateway: z.boolean().optional(),
   from: z.array(Provenance).optional(),
   details: z.array(z.string()).optional(),
   endpoints: z.array(WhyEndpoint).optional(),

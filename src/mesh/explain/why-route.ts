@@ -10,8 +10,8 @@ import { forwarded } from '../routing/forwarded.ts'
 import type { ChainPlan, UpstreamPlan } from '../plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
-import type { Provenance, WhyStep } from './why-report.ts'
-import { shown } from '../service-name.ts'
+import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
+import { isSameName, shown } from '../service-name.ts'
 
 export interface RoutePlans {
   chains: ReadonlyMap<string, ChainPlan>
@@ -71,6 +71,17 @@ export function explainRoute(
     targets.push(chosen)
   }
   return { steps, targets }
+}
+
+/** True if a target of the upstream with this resource name is `destination`, or a subset of it. */
+export function leadsTo(name: string, destination: ServiceName, { chains, upstreams }: RoutePlans): boolean {
+  const isIt = (target: ServiceName) => isSameName(shown(target), shown(destination))
+  const chain = chains.get(name)?.resource.chain
+  const only = upstreams.get(name)?.resource
+  if (chain === undefined) return only !== undefined && isIt(only)
+  return Object.values(chain.targets).some(({ service, peer = '', partition }) =>
+    isIt({ service, peer, partition: partition === chain.partition ? undefined : partition }),
+  )
 }
 
 function chainStep({ nodes, startNode, default: isDefault, protocol, startVia, serviceName }: DiscoveryChain, from: From): WhyStep {

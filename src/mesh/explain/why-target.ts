@@ -69,7 +69,7 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
   const { service, peer } = plan.resource
   const endpoints = endpointViews(plan.endpoints, facts.health)
   const healthy = endpoints.filter(each => each.healthy).length
-  if (peer !== '') return gatewayStep(plan, endpoints, healthy, facts.imported)
+  if (peer !== '') return withGatewaySide(gatewayStep(plan, endpoints, healthy, facts.imported), plan)
   if (plan.endpoints.length === 0) {
     return {
       step: 'endpoints',
@@ -83,6 +83,10 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
   if (healthy > 0) return { step: 'endpoints', state: 'ok', text, endpoints }
   const next = `find the failing checks with GET /v1/health/connect/${service}, which has those of its sidecars`
   return { step: 'endpoints', state: 'failed', code: 'no-healthy-endpoint', text, endpoints, next }
+}
+
+export function withGatewaySide(step: WhyStep, { behind }: UpstreamPlan): WhyStep {
+  return behind === undefined ? step : { ...step, isLocalGateway: true }
 }
 
 /** A peer is reached through gateways: its own, or local ones that forward the call. */

@@ -19,7 +19,7 @@ import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
 import { explainLink } from './why-linked.ts'
 import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
 import { explainRequest } from './why-request.ts'
-import { explainRoute, type ReachedTarget } from './why-route.ts'
+import { explainRoute, leadsTo, type ReachedTarget } from './why-route.ts'
 import { endpointViews, explainTarget, trustStep } from './why-target.ts'
 import { explainForeignTarget, explainWay, exportStep, protocolAt } from './why-partitions.ts'
 import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from './why-scene.ts'
@@ -151,6 +151,7 @@ class Explanation {
     } else this.#add({ step: 'export', state: 'ok', text: `${destination.service} is exported to ${source.peer}`, from })
     if (peer?.bundle !== undefined) this.#add(trustStep(peer.bundle.pems, `peer ${source.peer}`, this.#scene))
     const targets = this.#atGateway()
+    for (const step of this.steps) if (step.step === 'gateway') step.isLocalGateway = true
     const { trustDomain = '', exportedPartition = '' } = peer?.bundle ?? {}
     // The caller's datacenter does not affect the decision.
     const id = serviceId(trustDomain, peer?.datacenter || 'unknown', source.service)
@@ -219,6 +220,12 @@ class Explanation {
     if (upstream === undefined && via !== undefined) {
       const text = `the app dials the prepared query ${via[0].slice(by.length)}, which leads to ${shown(destination)} now`
       return this.#add({ step: 'upstream', state: 'ok', text })
+    }
+    const leading = upstream === undefined ? dialled.find(each => leadsTo(resourceName(each), destination, plan)) : undefined
+    if (leading !== undefined) {
+      const text = `the app dials ${shown(leading)}, which can lead to ${shown(destination)} by a route, split, redirect or failover; the following steps are about the calls that go there`
+      const details = [`to see where its calls go now: isthmus why ${shellWord(source.service)} ${shellWord(shown(leading))}`]
+      return this.#add({ step: 'upstream', state: 'ok', text, details })
     }
     if (upstream === undefined) {
       const row = {

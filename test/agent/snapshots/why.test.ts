@@ -94,6 +94,22 @@ t.test('an upstream that leads to a prepared query counts for the service that t
   t.match(upstreamOf(why('web', 'nearest')), { state: 'failed', next: 'ask about that one: isthmus why web api' })
 })
 
+t.test('an upstream counts for the target that it fails over to', async t => {
+  await importApi()
+  await world.meshService('shop', upstreams('api'), 21_002)
+  t.match(why('shop', 'api@east'), { code: 'upstream-missing' })
+  await world.entry(entryOf({ Kind: 'service-resolver', Name: 'api', Failover: { '*': { Targets: [{ Peer: 'east' }] } } }))
+  t.same(amiss(why('shop', 'api@east')), ['intentions exporter-decides'])
+})
+
+t.test('steps say whether they are about the local gateways', async t => {
+  await importApi()
+  const isLocal = (source: string, destination: string) => why(source, destination).steps.some(each => each.isLocalGateway)
+  t.same([isLocal('web', 'api@east'), isLocal('api@east', 'web')], [false, true])
+  await world.entry(entryOf({ Kind: 'proxy-defaults', Name: 'global', MeshGateway: { Mode: 'local' } }))
+  t.equal(isLocal('web', 'api@east'), true)
+})
+
 t.test('a service of a peer: health, age, names and bundle', async t => {
   await importApi()
   const whole = why('web', 'api@east', 'GET', '/x')

@@ -107,7 +107,7 @@ export interface ClusterView {
   unreadable: ListedResource[]
 }
 
-export const listedResources = ['key', 'intention'] as const
+export const listedResources = ['key', 'intention', 'service', 'node'] as const
 export type ListedResource = (typeof listedResources)[number]
 
 /** A value with the keys that it has in the public API. */

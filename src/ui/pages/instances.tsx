@@ -2,7 +2,7 @@
 import type { CheckRow, InstanceRow } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Form, openDialog } from '../parts/dialog.tsx'
-import { Empty, Facts } from '../parts/page.tsx'
+import { Empty, Facts, useIsPartial } from '../parts/page.tsx'
 import { healthRank, Notice, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table, type Column } from '../parts/table.tsx'
 import { href, route } from '../route.ts'
@@ -62,6 +62,7 @@ export function InstanceTable({ rows, of }: { rows: InstanceRow[]; of: 'service'
 
 function Details({ opened }: { opened: InstanceRow }) {
   const rows = useView('instances', { name: opened.service, peer: route.value.get('peer') }).value
+  const none = useIsPartial('service') ? 'None that you may read' : 'None'
   const present = rows?.find(each => each.id === opened.id)
   const { serviceId, node, address, sidecar, tags, meta, checks } = present ?? opened
   return (
@@ -71,7 +72,7 @@ function Details({ opened }: { opened: InstanceRow }) {
         of={{
           Node: node,
           Address: address,
-          Sidecar: sidecar || 'None',
+          Sidecar: sidecar || none,
           Tags: tags.length > 0 && <Tags tags={tags} />,
           Metadata: metaTags(meta),
         }}

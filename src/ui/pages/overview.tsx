@@ -109,10 +109,15 @@ function FailingChecks({ failing, failingCount }: HealthView) {
 }
 
 function Busiest({ Services, WindowSeconds }: TrafficView) {
+  const isCalled = (each: TrafficView['Services'][number]) => each.Denied > 0 || hasTraffic(each)
+  const called = new Set(Services.filter(isCalled).map(each => each.Service))
   const rows = Services.flatMap(each => [
-    ...(each.Denied > 0 || hasTraffic(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
-    // Of calls to a peer or another partition, only the figures of the caller are known here.
-    ...each.Upstreams.filter(({ Peer, Partition }) => (Peer !== '' || Partition) && each.Kind === 'sidecar').map(upstream => ({
+    ...(isCalled(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
+    // Of calls to a peer or another partition, and of calls that all fail on the way, only the figures of the caller are known here.
+    ...each.Upstreams.filter(
+      to =>
+        (to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service))) && each.Kind === 'sidecar',
+    ).map(upstream => ({
       ...upstream,
       Denied: undefined,
       from: each.Service,

@@ -7,7 +7,7 @@ import { editIntention } from '../forms/intention.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
-import { Card, Empty, Page, Show, Tabs } from '../parts/page.tsx'
+import { Card, Empty, Page, Show, Tabs, useIsPartial } from '../parts/page.tsx'
 import { healthRank, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { href, serviceHref, type Route } from '../route.ts'
@@ -19,10 +19,13 @@ import { IntentionTable } from './intentions.tsx'
 import { Routing } from './routing.tsx'
 import { Topology } from './topology.tsx'
 
-const kindText = ({ kind, peer, partition }: ServiceRow) =>
-  peer || partition ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? gatewayLabel(kind) : 'No sidecar'
+const kindOf = ({ kind, peer, partition }: ServiceRow, withoutSidecar: string) =>
+  peer || partition ? 'Imported' : kind === 'mesh' ? 'In the mesh' : kind ? gatewayLabel(kind) : withoutSidecar
 
 export function ServicesPage() {
+  const [lacksServices, lacksNodes] = [useIsPartial('service'), useIsPartial('node')]
+  // A sidecar is a service with a name of its own.
+  const kindText = (row: ServiceRow) => kindOf(row, lacksServices ? 'No sidecar that you may read' : 'No sidecar')
   const about = useHasPartitions()
     ? 'Of this partition, and imported from peers and other partitions.'
     : 'Of this cluster, and imported from peers.'
@@ -38,9 +41,15 @@ export function ServicesPage() {
               sortBy="Health"
               search={row => `${nameText(row)} ${row.status} ${row.kind} ${row.tags.join(' ')}`}
               empty={
-                <Empty title="No services">
-                  Register one with <code>isthmus services register FILE</code>
-                </Empty>
+                lacksServices || lacksNodes ? (
+                  <Empty title="No services that you may read">
+                    A service is listed if you have <code>service:read</code> for it, and <code>node:read</code> for a node of it.
+                  </Empty>
+                ) : (
+                  <Empty title="No services">
+                    Register one with <code>isthmus services register FILE</code>
+                  </Empty>
+                )
               }
               columns={[
                 { title: 'Service', sort: row => row.id, cell: row => <ServiceLink {...row} /> },

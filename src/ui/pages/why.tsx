@@ -32,7 +32,7 @@ export function WhyPage({ get }: Route) {
       <QuestionForm key={JSON.stringify(question)} question={question} headers={headers} ask={ask} />
       {question.source && question.destination ? (
         <>
-          <PresentProblems {...question} />
+          <PresentProblems question={question} headers={headers} />
           <Answer question={question} headers={headers} />
         </>
       ) : (
@@ -52,13 +52,22 @@ export function WhyPage({ get }: Route) {
 }
 
 /** The verdict follows from the configuration. Only the proxies know of a broken network or an expired certificate. */
-function PresentProblems({ source, destination }: Question) {
+function PresentProblems({ question, headers }: { question: Question; headers: string }) {
+  const { source, destination } = question
   const isRequest = isUrl(destination)
   const ends = (isRequest ? [source] : [source, destination]).map(parseName)
-  const name = ends.flatMap(({ service, peer, partition }) => (peer === '' && !partition ? [service] : []))
-  const problems = (useView('traffic', { name }).value?.Problems ?? []).filter(({ Service, Peer, Source, Destination }) => {
+  const local = ends.flatMap(({ service, peer, partition }) => (peer === '' && !partition ? [service] : []))
+  const steps = useReport(question, headers).value?.steps ?? []
+  const passesGateway = steps.some(each => each.isLocalGateway)
+  const services = useView('services').value ?? []
+  const gateways = services.flatMap(each => (passesGateway && each.kind === 'mesh-gateway' && each.peer === '' ? [each.service] : []))
+  const name = [...local, ...gateways]
+  const problems = (useView('traffic', { name }).value?.Problems ?? []).filter(({ Kind, Service, Peer, Source, Destination }) => {
     if (Destination) return isSame(Source, source) && (isRequest || isSame(Destination, destination))
-    return Service ? name.some(each => isSame(each, Service)) : Peer !== '' && ends.some(({ peer }) => isSame(peer, Peer))
+    // The upstreams of a gateway are those of all paths.
+    if (gateways.includes(Service)) return !Kind.startsWith('upstream-')
+    if (Kind === 'gateway-down' && Service === '' && Peer === '') return passesGateway
+    return Service ? local.some(each => isSame(each, Service)) : Peer !== '' && ends.some(({ peer }) => isSame(peer, Peer))
   })
   return problems.length === 0 ? null : (
     <Card title="Present problems on this path">
@@ -127,11 +136,15 @@ function headline({ verdict, code, steps }: WhyReport): string {
 
 const stepLabel = (step: WhyStepName) => (step === 'tls' ? 'TLS' : label(step))
 
-function Answer({ question, headers }: { question: Question; headers: string }) {
+function useReport(question: Question, headers: string) {
   const { source, destination, method } = question
   const asked = isUrl(destination) ? { source, method, url: destination } : question
+  return useView('why', { ...asked, header: headers.split('\n').map(line => line.trim()) })
+}
+
+function Answer({ question, headers }: { question: Question; headers: string }) {
   return (
-    <Show view={useView('why', { ...asked, header: headers.split('\n').map(line => line.trim()) })}>
+    <Show view={useReport(question, headers)}>
       {report => (
         <>
           <section class="card" aria-label="Verdict">

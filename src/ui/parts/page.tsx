@@ -75,9 +75,13 @@ export function Show<Value>({ view: { value, error }, children }: { view: Loaded
   return value === undefined ? <p class="loading">Loading…</p> : <>{children(value)}</>
 }
 
+export function useIsPartial(resource: ListedResource): boolean {
+  return useView('cluster').value?.unreadable.includes(resource) === true
+}
+
 /** The agent leaves out of a list what the token may not read, without an error. */
 export function Unreadable({ resource, what }: { resource: ListedResource; what: string }) {
-  if (!useView('cluster').value?.unreadable.includes(resource)) return null
+  if (!useIsPartial(resource)) return null
   return (
     <Notice tone="info">
       There may be more {what}: you see only those for which you have the permission <code>{resource}:read</code>.

@@ -38,12 +38,17 @@ export function RatesLine({ rates }: { rates: Rates | undefined }) {
 
 type Problem = TrafficView['Problems'][number]
 
-/** Of several problems of one kind, the first is shown and the others are folded, so that other kinds stay in sight. */
+const shownOfKind = 3
+
+/** Further problems of one kind are folded under the names that they are about, so that other kinds stay in sight. */
 export function Problems({ problems }: { problems: Problem[] }) {
   return (
     <ul class="rows">
       {[...new Set(problems.map(each => each.Kind))].map(kind => {
-        const [first, ...more] = problems.filter(each => each.Kind === kind) as [Problem, ...Problem[]]
+        const all = problems.filter(each => each.Kind === kind)
+        const first = all[0]!
+        const more = all.slice(shownOfKind)
+        const about = [...new Set(more.map(each => each.Service || each.Peer).filter(Boolean))].join(', ')
         const tone = toneOf(first.Severity)
         return (
           <li key={kind}>
@@ -52,10 +57,14 @@ export function Problems({ problems }: { problems: Problem[] }) {
             </span>
             <div>
               <h3>{label(kind)}</h3>
-              <ProblemText {...first} />
+              {all.slice(0, shownOfKind).map(each => (
+                <ProblemText {...each} />
+              ))}
               {more.length > 0 && (
                 <details>
-                  <summary>{more.length} more of this kind</summary>
+                  <summary>
+                    {more.length} more of this kind{about && `: ${about}`}
+                  </summary>
                   {more.map(each => (
                     <ProblemText {...each} />
                   ))}

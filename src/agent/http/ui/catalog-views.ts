@@ -169,9 +169,11 @@ export function healthView(call: ViewCall, reads: ReadSet): HealthView {
   const failing = perNode(call, reads, ({ checks }) => checks.filter(each => each.status !== 'passing')).flat()
   failing.sort((a, b) => Number(b.status === 'critical') - Number(a.status === 'critical'))
   return {
-    services: caller.authorizer.allowsAll('service', 'read')
-      ? services.size
-      : caller.only([...services.values()], ({ name }) => caller.may('service', 'read', name)).length,
+    // As in the list of services, one counts only if an instance of it may be read, which needs its node.
+    services:
+      caller.authorizer.allowsAll('service', 'read') && caller.authorizer.allowsAll('node', 'read')
+        ? services.size
+        : [...services.values()].filter(({ name }) => tables.instances(name).value.length > 0).length,
     nodes: reads.read(tables.nodes()).length,
     gateways: reads.read(tables.gateways()).length,
     failingCount: failing.length,

@@ -83,6 +83,13 @@ t.test('a waiting request follows the policy of its token, and ends with the tok
   await Promise.all([t.rejects(view('services', { token, version }), /403 ACL not found/), api('DELETE', `/v1/acl/token/${AccessorID}`)])
 })
 
+t.test('the overview counts the services that the list shows', async t => {
+  const { SecretID: token } = await tokenWith('no-nodes', 'service "payments" { policy = "read" }')
+  t.same((await view('services', { token })).value, [])
+  t.match((await view('health', { token })).value, { services: 0 })
+  t.match((await view('cluster', { token })).value, { unreadable: ['key', 'intention', 'service', 'node'] })
+})
+
 t.test('a server that does not lead has the same views', async t => {
   const cluster = await severalServers()
   t.teardown(() => cluster.close())

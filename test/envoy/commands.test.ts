@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { existsSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { echo } from '../edge/scene.ts'
@@ -12,6 +13,9 @@ import { call, cliPath, isAlive, start, until } from '../support/processes.ts'
 import { envoyBin, skip, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
+
+// The agents inherit it. Their directories are below this one.
+process.env['ISTHMUS_ACCESS_LOG_DIRS'] = tmpdir()
 
 async function startScene(t: Test) {
   const { cluster } = await startHost(t, 'dc1')

@@ -85,9 +85,9 @@ export class EnvoyPlan {
   /** Settings that could not be used, and the lack of a registration. */
   get problems(): number {
     const self = this.#plan?.self
-    return (
-      (this.#configuration?.problems.size ?? 0) + Number(self !== undefined && (self.deregistered || this.#refused.usable(self) !== self))
-    )
+    // A gRPC client has no access log and no listener of an operator.
+    const lacksSettings = self !== undefined && this.#keyring !== undefined && this.#refused.usable(self) !== self
+    return (this.#configuration?.problems.size ?? 0) + Number(self?.deregistered === true || lacksSettings)
   }
 
   listenersAnswered(error: string | undefined): void {

@@ -1,13 +1,17 @@
 /**
  * An Envoy that refuses a listener keeps the former one, with the former intentions. So the listener is sent again without what only the Envoy can check: the format
- * and the file of its access log, and the operator's own JSON.
+ * and the file of its access log, and the operator's own JSON. An access log in a directory that this host does not allow is never sent.
  */
+import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/access-log-directories.ts'
 import type { Logger } from '../../lib/log.ts'
 import { refusedText } from '../../mesh/envoy/own-json.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 
 export class RefusedSettings {
   readonly #logger: Logger
+  readonly #directories: readonly string[]
+  /** The path of the access log, while this host does not allow it. */
+  #forbiddenPath: string | undefined
   /** The settings for access logs, as text. */
   #logs: string | undefined
   #publicListener: string | undefined
@@ -15,13 +19,14 @@ export class RefusedSettings {
   #accepted: string | undefined = refusedText
   #usable: { of: Self; self: Self } | undefined
 
-  constructor(logger: Logger) {
+  constructor(logger: Logger, env: NodeJS.ProcessEnv = process.env) {
     this.#logger = logger
+    this.#directories = accessLogDirectories(env)
   }
 
   /** `self` without what was refused. The same object until either changes. */
   usable(self: Self): Self {
-    const lacksLogs = self.accessLogs !== undefined && JSON.stringify(self.accessLogs) === this.#logs
+    const lacksLogs = this.#isLogForbidden(self) || (self.accessLogs !== undefined && JSON.stringify(self.accessLogs) === this.#logs)
     const lacksListener = this.#publicListener !== undefined && self.envoy?.publicListenerJson === this.#publicListener
     if (!lacksLogs && !lacksListener) return self
     const envoy = lacksListener ? { ...self.envoy, publicListenerJson: this.#accepted } : self.envoy
@@ -43,6 +48,19 @@ export class RefusedSettings {
     if (error === undefined || accessLogs === undefined || /^[^\n]*(?:cannot bind|duplicate address)[^\n]*\n?$/.test(error)) return false
     this.#logs = JSON.stringify(accessLogs)
     return this.#leftOut('this Envoy gets no access log until AccessLogs changes or it connects again, because it has refused a listener')
+  }
+
+  /** Logs a forbidden path once. */
+  #isLogForbidden({ accessLogs }: Self): boolean {
+    const file = accessLogs?.type === 'file' ? (accessLogs.path ?? '') : undefined
+    const path = file === undefined || isAllowedLogPath(file, this.#directories) ? undefined : file
+    if (path !== undefined && path !== this.#forbiddenPath) {
+      const places = this.#directories.join(', ') || 'no directory'
+      const next = `change Path, or start the agent with ${accessLogVariable}=DIRECTORY`
+      this.#logger.error({ path }, `this Envoy gets no access log: this host allows access logs in ${places}; ${next}`)
+    }
+    this.#forbiddenPath = path
+    return path !== undefined
   }
 
   #leftOut(text: string): true {

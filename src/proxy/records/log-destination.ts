@@ -4,8 +4,9 @@
  */
 import { constants, write, writeSync } from 'node:fs'
 import { open, realpath, type FileHandle } from 'node:fs/promises'
-import { basename, delimiter, dirname, isAbsolute, join, sep } from 'node:path'
+import { basename, dirname, isAbsolute, join, sep } from 'node:path'
 import { promisify } from 'node:util'
+import { accessLogDirectories, accessLogVariable } from '../../lib/access-log-directories.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { standardStream } from '../../lib/standard-streams.ts'
 
@@ -19,8 +20,6 @@ export interface LogDestination {
   close(): Promise<void>
 }
 
-const variable = 'ISTHMUS_ACCESS_LOG_DIRS'
-const usualDirectories = ['/var/log/isthmus', '/var/log/consul', '/var/log/envoy']
 const atomicBytes = { pipe: 4096, socket: 32_768, file: Infinity } as const
 const { O_WRONLY, O_APPEND, O_CREAT, O_NOFOLLOW, O_NONBLOCK, O_NOCTTY } = constants
 const writeLater = promisify(write)
@@ -51,15 +50,13 @@ export async function openDestination(path: string, env: NodeJS.ProcessEnv = pro
 
 async function allowedPath(path: string, env: NodeJS.ProcessEnv): Promise<string> {
   if (!isAbsolute(path)) throw new MeshError('invalid', 'write an absolute Path')
-  // systemd sets LOGS_DIRECTORY for a unit with LogsDirectory=.
-  const named = env[variable]?.split(delimiter) ?? [...usualDirectories, ...(env['LOGS_DIRECTORY']?.split(':') ?? [])]
-  const allowed = await Promise.all(named.filter(each => isAbsolute(each)).map(each => realpath(each).catch(() => each)))
+  const allowed = await Promise.all(accessLogDirectories(env).map(each => realpath(each).catch(() => each)))
   const real = join(await realpath(dirname(path)), basename(path))
   if (allowed.some(each => real.startsWith(join(each, sep)))) return real
   const places = allowed.join(', ') || 'no directory'
   throw new MeshError(
     'permission-denied',
-    `this host allows access logs in ${places}; change Path, or start the proxy with ${variable}=DIRECTORY`,
+    `this host allows access logs in ${places}; change Path, or start the proxy with ${accessLogVariable}=DIRECTORY`,
   )
 }
 

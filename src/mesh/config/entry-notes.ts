@@ -8,6 +8,7 @@ import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
 import type { ServiceRouter } from './routing-entry.ts'
 import { terminatingNotes } from './terminating-entry.ts'
+import { shortTimeoutNotes } from './timeout-notes.ts'
 import { reverseKey } from '../peer-way.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
@@ -29,7 +30,7 @@ export function entryNotes(entry: ConfigEntry): string[] {
         : entry.kind === 'service-router' || entry.kind === 'http-route'
           ? routerNotes(entry)
           : []
-  return [...notesOfRows(notes), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
+  return [...notesOfRows(notes), ...shortTimeoutNotes(entry), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
 }
 
 /** For a resolver that leads to a datacenter other than `own`. */

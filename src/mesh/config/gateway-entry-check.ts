@@ -121,7 +121,9 @@ function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
     if ((route.services?.length ?? 0) > 1) yield 'tcp-route currently only supports one service'
     return
   }
-  for (const host of route.hostnames ?? []) if (host.includes('*')) yield `host ${JSON.stringify(host)} must not be a wildcard`
+  for (const host of route.hostnames ?? [])
+    if (host.includes('*'))
+      yield `host ${JSON.stringify(host)} must not be a wildcard; write it as the Hostname of the gateway's listener, and leave out Hostnames here`
   for (const [i, { matches, filters, services }] of (route.rules ?? []).entries()) {
     if (filters.jwt?.providers.length === 0) yield `Rule[${i}], ${noProviders}`
     if (services.some(each => each.filters.jwt?.providers.length))

@@ -17,6 +17,7 @@ import { checkConfigEntry, configEntryName } from '../../../mesh/config/config-e
 import { datacenterNotes, entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
+import { resolverTimeoutNotes } from '../../../mesh/config/timeout-notes.ts'
 import { beginsChain } from '../../catalog/chains.ts'
 import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
 import { edgeNotes, shownEntry } from '../../catalog/edge-sources.ts'
@@ -52,6 +53,7 @@ async function write(call: Call): Promise<Reply> {
     ...entryNotes(entry),
     ...datacenterNotes(entry, call.agent.config.datacenter),
     ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
+    ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
   ]
   const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)

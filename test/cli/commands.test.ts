@@ -33,6 +33,10 @@ void t.test('peering: a token of one cluster joins the other, is listed, read an
     /^Name {2}State {3}Imported Svcs {2}Exported Svcs {2}Meta {6}Freshness\nwest {2}ACTIVE {2}0 {14}0 {14}env=prod {2}FRESH \d+\.\ds \(\w+\)\n$/,
   )
 
+  t.notMatch(made.stderr, /already/)
+  const renewed = await west.run(['peering', 'generate-token', '-name', 'east'])
+  t.match(renewed, { code: 0, stderr: /^east: this peering is ACTIVE already, .* choose another name/ })
+
   const read = await east.run(['peering', 'read', '-name', 'west'])
   t.match(
     read.stdout,

@@ -36,7 +36,19 @@ async function token(call: Call): Promise<Reply> {
     serverExternalAddresses: request.serverExternalAddresses ?? undefined,
   })
   const decoded = decodeToken(peeringToken)
-  return json({ PeeringToken: peeringToken }, noteHeader(decoded.ok ? tokenNotes(dialledAddresses(decoded.token)) : []))
+  const notes = [
+    ...inUseNotes(call.agent.peerings.read(request.peerName).value),
+    ...(decoded.ok ? tokenNotes(dialledAddresses(decoded.token)) : []),
+  ]
+  return json({ PeeringToken: peeringToken }, noteHeader(notes))
+}
+
+/** A token for a peering that has a peer renews it, for any cluster that has the token. */
+function inUseNotes(peering: Peering | undefined): string[] {
+  if (peering?.state !== 'ACTIVE' && peering?.state !== 'FAILING') return []
+  return [
+    `this peering is ${peering.state} already, and the token renews it. Another cluster that establishes with the token takes the place of the peer, with its exports and intentions: for another cluster, choose another name`,
+  ]
 }
 
 async function establish(call: Call): Promise<Reply> {

@@ -11,6 +11,7 @@ export interface Dialled {
   authority: string | undefined
 }
 
+const nothingAnswers = 'Nothing answers at'
 const verbs: Record<string, string> = { GET: 'Get', PUT: 'Put', POST: 'Post', DELETE: 'Delete' }
 
 export function unreachable(method: string, url: string, dialled: Dialled, error: unknown): CliError {
@@ -20,6 +21,11 @@ export function unreachable(method: string, url: string, dialled: Dialled, error
     next: nextStep(code, dialled.shown),
   }
   return new CliError(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
+}
+
+/** True if the error, or one that it was made from, says that no agent is at the address. */
+export function isNothingAnswers(error: unknown): boolean {
+  return messageOf(error).includes(`\n${nothingAnswers} `)
 }
 
 /** An HTTPS port answers plain HTTP with this; so does Consul's. */
@@ -97,7 +103,7 @@ function tlsProblem(code: string, error: unknown, { shown, authority }: Dialled)
 
 function nextStep(code: string, shown: string): string {
   if (/^(?:ECONNREFUSED|ENOENT|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT)$/.test(code)) {
-    return `Nothing answers at ${shown}. Start an agent (isthmus agent, or isthmus dev to try things out), or say where it is with --http-addr or ISTHMUS_HTTP_ADDR.`
+    return `${nothingAnswers} ${shown}. Start an agent (isthmus agent, or isthmus dev to try things out), or say where it is with --http-addr or ISTHMUS_HTTP_ADDR.`
   }
   if (/^(?:ECONNRESET|ECONNABORTED|EPIPE)$/.test(code)) {
     return `${shown} ended the connection before the answer was complete. If its agent is restarting, try again in a moment; if this happens each time, check that --http-addr is the HTTP address of an agent, and look into its log.`

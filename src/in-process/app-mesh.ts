@@ -149,6 +149,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
       onUnknown: registration && (() => registration.again()),
     }))
     if (this.#hasHook) sidecar.onPorts = passPortsOn
+    if (registration) registration.onRegisteredAgain = () => sidecar.askAgentNow()
     if (registration?.hurry) {
       const serving = new AbortController()
       const stop = () => serving.abort()

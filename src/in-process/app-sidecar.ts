@@ -13,9 +13,13 @@ import { names, type UpstreamName } from '../mesh/snapshot.ts'
 import type { ProxyIdentity } from '../proxy/identity/tls.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { Sidecar, type SidecarOptions } from '../proxy/sidecar.ts'
+import { warnOfAbsentApp } from './absent-app.ts'
 import { AppConnections, serverOf, watchServers } from './app-servers.ts'
 import type { Caller } from './running-mesh.ts'
 import { reaches, type UpstreamPorts } from './upstream-ports.ts'
+
+/** The time that the app has to listen, from the first plan on, before a warning. */
+const patienceMs = 10_000
 
 export class AppSidecar extends Sidecar implements UpstreamPorts {
   /** Resolves when the app can call its upstreams. */
@@ -29,6 +33,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   readonly #nowCanCall: () => void
   #byName = new Map<string, UpstreamPort>()
   #appServer: object | undefined
+  #patience: NodeJS.Timeout | undefined
 
   constructor(options: SidecarOptions) {
     const connections = new AppConnections(via => this.metrics.inProcessConnections('inbound', via))
@@ -92,6 +97,11 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     return { service, peer, ...(partition && { partition }), datacenter, spiffeId }
   }
 
+  /** Skips the backoff of the attempts to get the plan and the certificate. */
+  askAgentNow(): void {
+    this.control.retryNow()
+  }
+
   /** Lets the callers of this service leave, and writes what is still to be logged. The app can make calls afterwards. */
   async leave(limitMs: number): Promise<void> {
     const hasCallers = this.metrics.gauges.open.get('inbound')!() > 0
@@ -105,6 +115,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     await applied
     this.onPorts(this.upstreamPorts, plan.self)
     this.#findApp()
+    this.#patience ??= setTimeout(() => this.#warnIfAppIsAbsent(), patienceMs).unref()
     if (identity !== undefined) this.#nowCanCall()
   }
 
@@ -112,6 +123,11 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     super.closeServers()
     this.#byName.clear()
     this.#unwatch()
+  }
+
+  #warnIfAppIsAbsent(): void {
+    const app = this.control.plan?.self.app
+    if (app && this.#appServer === undefined && !this.closed) void warnOfAbsentApp(app, this.logger)
   }
 
   /** True if the app has a server that was not known yet. */

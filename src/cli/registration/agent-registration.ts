@@ -5,6 +5,7 @@ import { Backoff } from '../../lib/backoff.ts'
 import { encode } from '../../lib/shape.ts'
 import { listenAddress, ServiceDefinition } from '../../mesh/service.ts'
 import type { HostPort } from '../address.ts'
+import { isNothingAnswers } from '../agent-errors.ts'
 import { apiPath } from '../agent-path.ts'
 import type { AgentClient, Answer } from '../client.ts'
 import { doing, warnOf } from '../command.ts'
@@ -25,7 +26,11 @@ export interface AgentRegistrationOptions {
   context?: CliContext
 }
 
+/** The longest pause between attempts while no agent listens. They cost it nothing, and the service is away until one succeeds. */
+const absentAgentMs = 1000
+
 export class AgentRegistration implements Registration {
+  onRegisteredAgain: () => void = () => {}
   readonly #options: AgentRegistrationOptions
   readonly #backoff = new Backoff({ firstMs: 250, maxMs: 10_000, jitter: 0.5 })
   #retry: NodeJS.Timeout | undefined
@@ -65,19 +70,21 @@ export class AgentRegistration implements Registration {
 
   /** Retries in the background until it succeeds. */
   again(): void {
-    if (this.#closed || this.#retry !== undefined) return
+    if (this.#retry === undefined) this.#registerAfter(this.#backoff.nextMs())
+  }
+
+  #registerAfter(waitMs: number): void {
+    if (this.#closed) return
     this.#retry = setTimeout(() => {
       this.#register().then(
         () => {
           this.#retry = undefined
           this.#backoff.reset()
+          this.onRegisteredAgain()
         },
-        () => {
-          this.#retry = undefined
-          this.again()
-        },
+        (error: unknown) => this.#registerAfter(Math.min(this.#backoff.nextMs(), isNothingAnswers(error) ? absentAgentMs : Infinity)),
       )
-    }, this.#backoff.nextMs())
+    }, waitMs)
     this.#retry.unref()
   }
 

@@ -27,6 +27,8 @@ export interface Registration {
   problem(): Promise<string | undefined>
   /** The agent does not know the proxy (any more). */
   again(): void
+  /** Called when `again` has succeeded. */
+  onRegisteredAgain?: () => void
   /** Deregisters the service. Never throws. */
   end(): Promise<void>
   /** Takes a report of the app about a TTL check. */

@@ -2,6 +2,10 @@
  * The public face: what a program that embeds isthmus may use, with every type that its signatures name. Everything else may change
  * without notice.
  */
+import { createLogger, type Logger } from './lib/log.ts'
+import * as gateways from './proxy/mesh-gateway.ts'
+import * as sidecars from './proxy/sidecar.ts'
+
 export { startAgent, type Agent, type AgentOptions } from './agent/agent.ts'
 export type { ConfigFormat } from './agent/config/format.ts'
 export type { HostNetwork } from './agent/config/host-addresses.ts'
@@ -16,7 +20,19 @@ export type { AdminSource } from './proxy/admin.ts'
 export type { GatewayLimits } from './proxy/gateway/gateway.ts'
 export type { Http1Limits } from './proxy/http1/limits.ts'
 export type { Http2Limits } from './proxy/http2/limits.ts'
-export { startGateway, type GatewayProxyOptions, type RunningGateway } from './proxy/mesh-gateway.ts'
+export type { GatewayProxyOptions, RunningGateway } from './proxy/mesh-gateway.ts'
 export type { ProxyOptions, RunningProxy } from './proxy/proxy-base.ts'
-export { startSidecar, type RunningSidecar, type SidecarOptions } from './proxy/sidecar.ts'
+export type { RunningSidecar, SidecarOptions } from './proxy/sidecar.ts'
 export type { SocketSource } from './proxy/sockets/listening-sockets.ts'
+
+/** Without `logger`, it logs to standard error. */
+export function startSidecar(options: Omit<sidecars.SidecarOptions, 'logger'> & { logger?: Logger }): Promise<sidecars.RunningSidecar> {
+  return sidecars.startSidecar({ ...options, logger: options.logger ?? createLogger() })
+}
+
+/** Without `logger`, it logs to standard error. */
+export function startGateway(
+  options: Omit<gateways.GatewayProxyOptions, 'logger'> & { logger?: Logger },
+): Promise<gateways.RunningGateway> {
+  return gateways.startGateway({ ...options, logger: options.logger ?? createLogger() })
+}

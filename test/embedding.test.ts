@@ -2,7 +2,7 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { silentLogger, startAgent, startSidecar } from '../src/index.ts'
+import { silentLogger, startAgent, startGateway, startSidecar } from '../src/index.ts'
 import { freePorts } from './support/free-ports.ts'
 
 t.test('the first call after ready() of both sidecars succeeds', async t => {
@@ -27,4 +27,12 @@ t.test('the first call after ready() of both sidecars succeeds', async t => {
   await Promise.all(sidecars.map(each => each.ready()))
   const answer = await fetch(`http://127.0.0.1:${port}/hello`)
   t.same([answer.status, await answer.text()], [200, 'api answers /hello'])
+})
+
+t.test('a proxy without a logger has one of its own', async t => {
+  for (const start of [startSidecar, startGateway]) {
+    const proxy = await start({ agent: { url: 'http://127.0.0.1:1' }, proxyId: 'web-sidecar-proxy', cacheDir: '' })
+    await t.rejects(proxy.ready(), { code: 'unavailable' })
+    await proxy.close()
+  }
 })

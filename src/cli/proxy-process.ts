@@ -15,6 +15,7 @@ import type { SocketSource } from '../proxy/sockets/listening-sockets.ts'
 import type { RunningProxy } from '../proxy/proxy-base.ts'
 import { parseLoopback, type HostPort } from './address.ts'
 import { durationMs } from './command.ts'
+import { withCacheAdvice } from './cache-advice.ts'
 import { CliError } from './context.ts'
 import { PidFile } from './pid-file.ts'
 import { usableProcessors } from './processors.ts'
@@ -98,7 +99,9 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
     if (!isSuccessor) {
       pidFile.write()
       await job.begin?.(new Set(inherited.keys()))
-      await registration?.begin(logger)
+      await registration?.begin(logger).catch((error: unknown) => {
+        throw withCacheAdvice(error, flags.cacheDir)
+      })
     } else await registration?.takeOver?.(logger)
     const sockets = new InheritedSockets(inherited, isSuccessor)
     const proxy =

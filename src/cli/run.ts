@@ -13,6 +13,7 @@ import { createLogger, parseLogLine, type Logger } from '../lib/log.ts'
 import type { RunningSidecar } from '../proxy/sidecar.ts'
 import type { HostPort } from './address.ts'
 import { parseLoopback } from './address.ts'
+import { withCacheAdvice } from './cache-advice.ts'
 import { Child, type ChildEnd } from './child.ts'
 import { agentCommand } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -33,7 +34,7 @@ interface RunFlags extends PlaceFlags {
 /** They end the program once its callers have left. */
 const endSignals = ['SIGTERM', 'SIGINT', 'SIGQUIT'] as const
 /** They mean something to the program only. */
-const otherSignals = ['SIGHUP', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const
+const otherSignals = ['SIGHUP', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH', 'SIGALRM', 'SIGCONT'] as const
 /** A server that is away must not use up the time that is left to end. */
 const deregisterMs = 2000
 /** Container hosts kill after 10 s, and the program needs time to end, too. */
@@ -108,7 +109,9 @@ class Run {
   async end(): Promise<number> {
     const { cacheDir, admin } = this.#flags
     const registration = this.#registration
-    await registration.begin(this.#logger)
+    await registration.begin(this.#logger).catch((error: unknown) => {
+      throw withCacheAdvice(error, cacheDir)
+    })
     // Loaded only here, so that other commands start faster.
     const { startSidecar } = await import('../proxy/sidecar.ts')
     const { proxyId, agent, report } = registration

@@ -1,6 +1,7 @@
 /** `isthmus sidecar`: runs the registered sidecar proxy of a service, or registers a service and runs its sidecar. */
 import type { Command } from 'commander'
 import { sidecarId } from '../mesh/service-name.ts'
+import { withCacheAdvice } from './cache-advice.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, doing } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -24,7 +25,11 @@ export function registerSidecar(program: Command, context: CliContext): void {
       return chooseRegistration({ file, kind: 'sidecar', inherits: inheritsSockets() }, oneOf(flags), client, context)
     }
     const registration = service === undefined ? undefined : await register(service)
-    const proxyId = registration?.proxyId ?? (await proxyIdOf(client, flags))
+    const proxyId =
+      registration?.proxyId ??
+      (await proxyIdOf(client, flags).catch((error: unknown) => {
+        throw withCacheAdvice(error, cacheDir)
+      }))
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,
       registration,

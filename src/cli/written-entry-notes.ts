@@ -1,5 +1,5 @@
 /** Notes of `isthmus config write` for intentions and exports: the rules that the new entry has removed, and names that may be mistyped. */
-import { nameKey } from '../mesh/service-name.ts'
+import { nameKey, shown } from '../mesh/service-name.ts'
 import { apiPath } from './agent-path.ts'
 import type { AgentClient } from './client.ts'
 import type { KnownNames } from './known-names.ts'
@@ -51,7 +51,7 @@ function without(rules: Rule[], others: Rule[]): Rule[] {
 
 function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
   return (Sources ?? []).map(({ Name, Peer, Partition, Action }) => {
-    const source = Peer ? `${Name}@${Peer}` : Partition ? `${Partition}/default/${Name}` : Name
+    const source = shown({ service: Name, peer: Peer ?? '', partition: Peer ? undefined : Partition })
     const text = `${source} => ${destination} (${Action || 'permissions'})`
     return { key: nameKey(source), text, services: Peer || Partition ? [destination] : [Name, destination], peer: Peer || undefined }
   })

@@ -50,10 +50,11 @@ async function program() {
 }
 
 /** Durations are numbers in ms inside the program. */
-function defaultOf({ defaultValue, flags, mandatory }, formatDuration) {
+function defaultOf({ defaultValue, defaultValueDescription, flags, mandatory }, formatDuration) {
   if (mandatory) return 'needed'
   if (defaultValue === undefined || defaultValue === false) return ''
-  return flags.includes('<duration>') ? formatDuration(defaultValue) : String(defaultValue)
+  if (typeof defaultValue === 'number' && flags.includes('<duration>')) return formatDuration(defaultValue)
+  return defaultValueDescription ?? String(defaultValue)
 }
 
 async function flagRows(options) {

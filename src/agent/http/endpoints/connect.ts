@@ -99,7 +99,7 @@ export const connectRoutes: Route[] = [
     path: '/v1/connect/ca/roots',
     needs: needsNothing('root certificates are public'),
     takes: ['index', 'wait', 'pem'],
-    what: 'returns the CA roots of this cluster; ?pem for only the certificates',
+    what: 'returns the CA roots of this cluster; ?pem=true for only the certificates',
     handler: roots,
   },
   {

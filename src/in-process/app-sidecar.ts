@@ -33,7 +33,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   readonly #nowCanCall: () => void
   #byName = new Map<string, UpstreamPort>()
   #appServer: object | undefined
-  #patience: NodeJS.Timeout | undefined
+  #hadPlan = false
 
   constructor(options: SidecarOptions) {
     const connections = new AppConnections(via => this.metrics.inProcessConnections('inbound', via))
@@ -115,7 +115,8 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     await applied
     this.onPorts(this.upstreamPorts, plan.self)
     this.#findApp()
-    this.#patience ??= setTimeout(() => this.#warnIfAppIsAbsent(), patienceMs).unref()
+    if (!this.#hadPlan) setTimeout(() => this.#warnIfAppIsAbsent(), patienceMs).unref()
+    this.#hadPlan = true
     if (identity !== undefined) this.#nowCanCall()
   }
 

@@ -75,6 +75,11 @@ export function localityOf({ node, service }: CheckServiceNode): Locality | unde
   return [service.locality, node.locality].find(each => each?.region)
 }
 
+/** A peer may have nodes of the same names: an agent must not take these for its own host (own-host.ts). */
+export function instanceName({ node, service }: CheckServiceNode): string {
+  return `${node.peerName ? `peer:${node.peerName}/` : ''}${node.node}/${service.id}`
+}
+
 function endpointsOf(instances: readonly CheckServiceNode[], addressOf: AddressOf): Endpoints {
   const known = made.get(addressOf)!
   let value = known.get(instances)
@@ -96,7 +101,7 @@ function endpointsAt(instances: readonly CheckServiceNode[], addressOf: AddressO
     const locality = localityOf(instance)
     endpoints.push({
       // Includes the address: a peer renumbers its gateways when one is removed, and an id must not move to another address.
-      id: `${instance.node.node}/${instance.service.id}@${address}:${port}`,
+      id: `${instanceName(instance)}@${address}:${port}`,
       address,
       port,
       weight: Math.min(128, Math.max(1, weight)),

@@ -26,7 +26,7 @@ import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
-import { isDown, servingStatus, wanEndpoints } from './endpoints.ts'
+import { instanceName, isDown, servingStatus, wanEndpoints } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
@@ -330,7 +330,7 @@ function importedFacts(service: string, peer: string, { tables }: SnapshotContex
 /** The checks that determine an endpoint's health. */
 function healthOf(service: string, peer: string, endpoint: Endpoint, { tables }: SnapshotContext): string {
   const known = [...tables.connectInstances(service, peer).value, ...tables.gateways().value, ...tables.instances(service, peer).value]
-  const instance = known.find(each => endpoint.id.startsWith(`${each.node.node}/${each.service.id}@`))
+  const instance = known.find(each => endpoint.id.startsWith(`${instanceName(each)}@`))
   if (instance === undefined) return ''
   const bad = instance.checks.filter(({ status }) => status !== 'passing')
   const named = bad.map(({ checkId, status, output }) => `${checkId} is ${status}${output === '' ? '' : ` (${firstLine(output)})`}`)

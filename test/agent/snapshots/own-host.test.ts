@@ -44,6 +44,17 @@ t.test('an instance that fails here is not called, whatever the server says', as
   t.same(own.correct(before, true), sent('endpoints'), 'the server sends the same later, with the same version')
 })
 
+t.test("a peer's node of the same name is not this host", async t => {
+  own = new OwnHost(host.tables, 'gw0')
+  await server.peer('east', 'east.consul')
+  await server.importedProxies('east', 'api', [{ wan: '192.0.2.1' }])
+  await server.meshService('web', {
+    upstreams: [{ destinationType: 'service', destinationName: 'api', destinationPeer: 'east', localBindPort: 9001, meshGateway: {} }],
+  })
+  for (const isConfirmed of [true, false])
+    t.match(valueOf(own.correct(sent('endpoints'), isConfirmed)), { endpoints: [{ address: '192.0.2.1', healthy: true }] })
+})
+
 t.test('an instance that recovers is called again: at once while no server answers, else when the server says so', async t => {
   await server.check('c', 'critical', 'api-sidecar-proxy')
   await host.check('c', 'passing', 'api-sidecar-proxy')

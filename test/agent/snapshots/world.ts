@@ -107,9 +107,10 @@ export class World {
   imported(peer: string, service: string, instances: CheckServiceNode[]): Promise<void> {
     const generation = String((this.#generation += 1))
     const encode = (value: unknown) => new TextEncoder().encode(JSON.stringify(value))
+    const ofPeer = instances.map(each => ({ ...each, node: { ...each.node, peerName: peer } }))
     const record = { peer, service, generation, chunks: 1, receivedAtMs: 1 }
     return this.write([
-      { op: 'put', key: keys.importedChunk(peer, service, generation, 'a'), value: encode(instances) },
+      { op: 'put', key: keys.importedChunk(peer, service, generation, 'a'), value: encode(ofPeer) },
       { op: 'put', key: keys.imported(peer, service), value: encode(record) },
     ])
   }

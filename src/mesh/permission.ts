@@ -7,7 +7,7 @@ import type { JwtRequirement, Permission } from './config/intention-entry.ts'
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from './match/header-match.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
 import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type JudgedPath } from './match/path.ts'
-import { isPlainPath, pathText } from './match/text.ts'
+import { isPlainPath, lowerAscii, pathText } from './match/text.ts'
 
 /**
  * The parts of a request that permissions can check. `path` is raw, without the query; `headers` is flat: lower-case name, value, name,
@@ -27,6 +27,8 @@ type PathMatch = (text: string, form: keyof JudgedPath, sent: string) => boolean
 interface CompiledPermission {
   allow: boolean
   path: PathMatch | undefined
+  /** The path as lenient routers read it; only for a permission that can refuse. */
+  lenientPath: PathMatch | undefined
   methods: ReadonlySet<string> | undefined
   headers: readonly HeadersMatch[]
   headerNames: readonly string[]
@@ -93,6 +95,8 @@ export class Permissions {
       const { allow, jwt } = each
       const form = formNames.find(name => mismatch(each, facts, pathText(path[name]), name, path[name]) === 0)
       if (form === undefined) {
+        const lenient = formNames.some(name => refusesLeniently(each, facts, pathText(path[name]), name, path[name], tokens))
+        if (lenient) return { permission, allow, matches: !allow, why: (allow && unmetRequirement(jwt!, tokens)) || lenientReading }
         const part = mismatch(each, facts, pathText(path.raw), 'raw', path.raw)
         return {
           permission,
@@ -115,7 +119,10 @@ export class Permissions {
     const text = this.#readsText ? pathText(path[form]) : path[form]
     for (let i = 0; i < this.#list.length; i++) {
       const permission = this.#list[i]!
-      if (mismatch(permission, facts, text, form, path[form]) !== 0) continue
+      if (mismatch(permission, facts, text, form, path[form]) !== 0) {
+        if (refusesLeniently(permission, facts, text, form, path[form], tokens)) return permission.allow ? unproven : i
+        continue
+      }
       if (permission.jwt === undefined || requirementHolds(permission.jwt, tokens)) return i
       // As in Consul, later permissions apply only to requests that this one would not match even with a token.
       return permission.allow ? unproven : unmatched
@@ -128,11 +135,33 @@ export class Permissions {
 const partNames = ['', 'method', 'path'] as const
 const firstHeader = partNames.length
 const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
+const lenientReading = 'the path differs only in case or by a slash at its end, which apps may ignore'
+
+/** Express and others serve `/ADMIN` and `/admin/` as `/admin`. Such a spelling is refused where the permission would refuse, and gains nothing by it. */
+function refusesLeniently(
+  permission: CompiledPermission,
+  facts: HttpFacts,
+  text: string,
+  form: keyof JudgedPath,
+  sent: string,
+  tokens: TokenReader | undefined,
+): boolean {
+  const { lenientPath, allow, jwt } = permission
+  if (lenientPath === undefined || mismatch(permission, facts, text, form, sent, lenientPath) !== 0) return false
+  return jwt === undefined || requirementHolds(jwt, tokens) !== allow
+}
 
 /** The first part that does not match; 0 if all do. */
-function mismatch(permission: CompiledPermission, facts: HttpFacts, text: string, form: keyof JudgedPath, sent: string): number {
+function mismatch(
+  permission: CompiledPermission,
+  facts: HttpFacts,
+  text: string,
+  form: keyof JudgedPath,
+  sent: string,
+  path = permission.path,
+): number {
   if (permission.methods !== undefined && !permission.methods.has(facts.method)) return 1
-  if (permission.path !== undefined && !permission.path(text, form, sent)) return 2
+  if (path !== undefined && !path(text, form, sent)) return 2
   const { headers } = permission
   for (let i = 0; i < headers.length; i++) if (!headers[i]!(facts.headers, facts.authority)) return firstHeader + i
   return 0
@@ -144,9 +173,11 @@ function compilePermission(permission: Permission): CompiledPermission {
   const list = http?.header ?? []
   const headers = list.map(compileHeader)
   const broken = path === never || headers.includes(never)
+  const allow = permission.action === 'allow' && !broken
   return {
-    allow: permission.action === 'allow' && !broken,
+    allow,
     path: path === never ? undefined : path,
+    lenientPath: allow && permission.jwt === undefined ? undefined : compileLenientPath(http),
     methods: http?.methods?.length ? new Set(http.methods.map(method => method.toUpperCase())) : undefined,
     headers: headers.filter(header => header !== never),
     headerNames: list.filter((_, i) => headers[i] !== never).map(({ name }) => name),
@@ -168,6 +199,21 @@ function compilePath(http: Permission['http']): PathMatch | undefined | typeof n
     return regex === undefined ? never : (text, _form, sent) => matchesPath(regex, sent, text)
   }
   return undefined
+}
+
+/** A regex says by itself whether case counts. */
+function compileLenientPath(http: Permission['http']): PathMatch | undefined {
+  const pattern = http?.pathExact || http?.pathPrefix
+  if (!pattern) return undefined
+  const forms = formsOf(pattern)
+  const wanted = new Map(formNames.map(form => [form, lowerAscii(forms[form])]))
+  if (!http.pathExact) return (text, form) => lowerAscii(text).startsWith(wanted.get(form)!)
+  const spellings = new Map([...wanted].map(([form, path]) => [form, withAndWithoutSlash(path)]))
+  return (text, form) => spellings.get(form)!.includes(lowerAscii(text))
+}
+
+export function withAndWithoutSlash(path: string): string[] {
+  return [path, path.endsWith('/') ? path.slice(0, -1) : `${path}/`]
 }
 
 /** Converts a pattern to each form of a path, so that escapes in it match. */

@@ -6,6 +6,7 @@ import t from 'tap'
 import { findEnvoy } from '../../bench/machine/programs.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
 import { judgePath } from '../../src/mesh/match/path.ts'
+import { withAndWithoutSlash } from '../../src/mesh/permission.ts'
 import { Maker, peers, tlsPeers, xfccNaming, written, type Question } from './judge-cases.ts'
 import { EnvoyJudge, filtersOfConsul, Identities, OwnJudge, type Judged } from './judges.ts'
 
@@ -74,6 +75,18 @@ const differences: Difference[] = [
       // Only where a rule says so, not for want of one that allows it.
       const by = ours.decision?.unproven === true ? 'deny' : 'allow'
       return strictest({ ...question, default: by }, envoy, path => judgePath(path)?.bare)
+    },
+  },
+  {
+    name: 'so may the path in another case, or with a slash more or less',
+    async ask(question, ours, envoy) {
+      const asked: Question = { ...question, default: ours.decision?.unproven === true ? 'deny' : 'allow' }
+      const spellings = (path: string) => withAndWithoutSlash(judgePath(path)?.bare.toLowerCase() ?? path).filter(Boolean)
+      for (const i of [0, 1]) {
+        const status = await strictest(asked, envoy, path => spellings(path)[i])
+        if (status !== 200) return status
+      }
+      return 200
     },
   },
 ]

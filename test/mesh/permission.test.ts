@@ -49,6 +49,30 @@ t.test('the first permission that matches decides', t => {
   t.end()
 })
 
+t.test('a denial holds in any case, and for an exact path with a slash at its end', t => {
+  const list = [
+    allow({ pathPrefix: '/admin/open' }),
+    deny({ pathPrefix: '/admin' }),
+    deny({ pathExact: '/allUsers' }),
+    deny({ pathRegex: '/r' }),
+    allow({}),
+  ]
+  const cases: [string, number][] = [
+    ['/admin/open', 0],
+    ['/Admin/open', 1],
+    ['/ADMIN', 1],
+    ['/%41dmin', 1],
+    ['/allusers', 2],
+    ['/AllUsers/', 2],
+    ['/allUsers/1', 4],
+    ['/R', 4],
+  ]
+  for (const [path, expected] of cases) t.equal(judge(list, path), expected, path)
+  const guarded = { ...allow({ pathPrefix: '/admin' }), jwt: { providers: [{ name: 'p' }] } }
+  t.equal(judge([guarded, allow({})], '/Admin'), unproven, 'so does the need of a token')
+  t.end()
+})
+
 t.test('all parts of a permission must match', t => {
   const list = [
     allow({

@@ -2,7 +2,7 @@
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, never } from '../match/header-match.ts'
 import type { JudgedPath } from '../match/path.ts'
-import { formsOf } from '../permission.ts'
+import { formsOf, withAndWithoutSlash } from '../permission.ts'
 import type { Intentions } from '../snapshot.ts'
 import { regex, type Json } from './forms.ts'
 import { headerMatcher, methodMatcher } from './matchers.ts'
@@ -60,18 +60,20 @@ function allowedIn(form: Form, permissions: readonly Permission[], otherwise: bo
   const ways: Condition[] = []
   const stops: Condition[] = []
   for (const permission of permissions) {
-    const { matches, isBroken } = matchOf(permission, form)
+    const { matches, matchesLeniently, isBroken } = matchOf(permission, form)
     const { jwt } = permission
     const isAllowing = permission.action === 'allow' && !isBroken
     const allows = isAllowing ? jwt === undefined || hasToken(jwt) : otherwise && jwt !== undefined && not(hasToken(jwt))
     ways.push(all(matches, allows, not(any(...stops))))
     if (allows !== true) stops.push(matches)
+    const refuses = jwt === undefined ? !isAllowing : isAllowing ? not(hasToken(jwt)) : hasToken(jwt)
+    stops.push(all(matchesLeniently, refuses))
   }
   return any(...ways, all(otherwise, not(any(...stops))))
 }
 
 /** A part that cannot be compiled is left out, and the permission then denies. */
-function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; isBroken: boolean } {
+function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; matchesLeniently: Condition; isBroken: boolean } {
   const { pathExact, pathPrefix, pathRegex, methods = [], header = [] } = http
   const headers = header.filter(each => compileHeader(each) !== never)
   const hasRegex = !pathExact && !pathPrefix && Boolean(pathRegex)
@@ -87,8 +89,11 @@ function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; i
     if (!invert) return holds
     return all(match.present === true || { header: headerMatcher({ name: match.name, present: true }) }, not(holds))
   })
+  const spellings = pathExact ? withAndWithoutSlash(wanted).map(exact => ({ exact })) : wanted === '' ? [] : [{ prefix: wanted }]
+  const matching = (condition: Condition) => all(methods.length === 0 || { header: methodMatcher(methods) }, condition, ...fields)
   return {
-    matches: all(methods.length === 0 || { header: methodMatcher(methods) }, path, ...fields),
+    matches: matching(path),
+    matchesLeniently: matching(any(...spellings.map(each => at(form, { ...each, ignore_case: true })))),
     isBroken: isBadRegex || headers.length < header.length,
   }
 }

@@ -10,6 +10,11 @@ export function isAscii(text: string): boolean {
   return !beyondAscii.test(text)
 }
 
+/** Other letters keep their case, as in Envoy. */
+export function lowerAscii(text: string): string {
+  return /[A-Z]/.test(text) ? text.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : text
+}
+
 /** Converts bytes to text; returns ASCII unchanged. */
 export function textOf(bytes: string): string {
   return isAscii(bytes) ? bytes : decoded(bytes)

@@ -157,6 +157,7 @@ class Run {
     const end = await child.exited
     // What it started and left behind.
     await child.stop()
+    await sidecar.idle(this.#flags.drainTime)
     return this.#codeOf(end)
   }
 

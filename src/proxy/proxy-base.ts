@@ -213,6 +213,11 @@ export abstract class ProxyBase implements RunningProxy {
     await this.#waitUntilIdle(performance.now() + limitMs, 0)
   }
 
+  /** Resolves when no connection is open, or after `limitMs`. */
+  idle(limitMs: number): Promise<void> {
+    return this.#waitUntilIdle(performance.now() + limitMs, 0)
+  }
+
   async close(): Promise<void> {
     this.closed = true
     this.control.close()

@@ -28,6 +28,8 @@ export interface RunningSidecar extends RunningProxy {
   port(name: string): number | undefined
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
+  /** Resolves when no connection is open, or after `limitMs`: for the last bytes of an app that has ended. */
+  idle(limitMs: number): Promise<void>
 }
 
 export async function startSidecar(options: SidecarOptions): Promise<RunningSidecar> {

@@ -1,8 +1,9 @@
-// `isthmus run` and `isthmus gateway` as processes: signals for the program, and a start without an agent.
+// `isthmus run` and `isthmus gateway` as processes: signals for the program, its last bytes, and a start without an agent.
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { lastWords, startSink } from '../support/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
@@ -25,6 +26,31 @@ t.test('SIGALRM and SIGCONT go to the program', async t => {
     running.child.kill(signal)
     t.ok(await until(`it has got ${signal}`, async () => running.log().includes(`got ${signal}`)))
   }
+})
+
+t.test('what the program writes before its exit arrives', async t => {
+  const sizes = await startSink(cluster)
+  const [local, own] = (await freePorts(2)) as [number, number]
+  const sidecar_service = { port: own, proxy: { upstreams: [{ destination_name: 'sink', local_bind_port: local }] } }
+  const writer = join(cluster.directory, 'writer.json')
+  writeFileSync(writer, JSON.stringify({ service: { name: 'writer', connect: { sidecar_service } } }))
+  const running = isthmus(
+    cluster.ports.http,
+    'run',
+    '--service',
+    writer,
+    '--drain-time',
+    '1m',
+    '--',
+    process.execPath,
+    '-e',
+    lastWords(local, 100_000),
+  )
+  await until('it is connected', async () => running.log().includes('connected\n'))
+  running.child.kill('SIGTERM')
+  t.same(await once(running.child, 'close'), [0, null])
+  await until('the connection has ended', async () => sizes.length > 0)
+  t.same(sizes, [10_000_000])
 })
 
 t.test('without an agent, the error names --cache-dir', async t => {

@@ -19,6 +19,7 @@ import { cachedProxies } from '../proxy/control/cache.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { AppSidecar } from './app-sidecar.ts'
 import { passPortsOn } from './inherited-ports.ts'
+import { completeWritesWhenSent } from './memory-socket.ts'
 import { hookConnections } from './node-hooks.ts'
 import type { Caller, RunningMesh } from './running-mesh.ts'
 import type { MeshSettings } from './settings.ts'
@@ -118,6 +119,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     const leave = async () => {
       await this.#deregister()
       await this.#sidecar?.leave(this.#settings.drainMs)
+      completeWritesWhenSent()
     }
     return (this.#drained ??= whileAlive(leave()))
   }

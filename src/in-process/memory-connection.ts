@@ -13,6 +13,9 @@ export const memoryLimits = { pieceBytes: 64 * 1024, bufferBytes: 256 * 1024 } a
 /** Every so many deliveries, one waits for the event loop. An app that repeats a request which the proxy itself answers would starve it otherwise. */
 const deliveriesInTurn = 64
 
+/** The proxy needs up to five turns of the event loop to write what it has read (proxy/io/frame-batcher.ts). */
+const turnsToSend = 8
+
 type Done = (error?: Error) => void
 
 let deliveries = 0
@@ -92,6 +95,15 @@ export class MemoryEnd {
   end(): void {
     this.other.ending ??= 'end'
     this.other.schedule()
+  }
+
+  /** Calls back when the other end has read all that was written, is not held up in passing it on, and has had the time for that. */
+  afterPassedOn(done: () => void, turns = 0): void {
+    const { isClosed, receivedBytes, socket } = this.other
+    if (this.isClosed || turns === turnsToSend) done()
+    else if (isClosed || (receivedBytes === 0 && socket.readableLength === 0 && !socket.isPaused()))
+      setImmediate(() => this.afterPassedOn(done, turns + 1))
+    else setTimeout(() => this.afterPassedOn(done), 1)
   }
 
   close(isReset: boolean): void {

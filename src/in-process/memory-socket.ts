@@ -18,22 +18,38 @@ interface MemorySocket extends Socket {
 
 const bytesOf = (chunk: Buffer | string, encoding: BufferEncoding) => (typeof chunk === 'string' ? Buffer.from(chunk, encoding) : chunk)
 
+const appEnds = new WeakSet<MemoryEnd>()
+let isAppEnding = false
+
+/**
+ * The system sends what a process has written, also after its exit; the proxy ends with the process. So from now on, a write of the app is complete only
+ * when the proxy has passed it on.
+ */
+export function completeWritesWhenSent(): void {
+  isAppEnding = true
+}
+
+function completion(end: MemoryEnd, done: Done): Done {
+  if (!isAppEnding || !appEnds.has(end)) return done
+  return error => (error ? done(error) : end.afterPassedOn(done))
+}
+
 const members: ThisType<MemorySocket> & object = {
   _read() {
     this[slot].read()
   },
   _write(chunk: Buffer | string, encoding: BufferEncoding, done: Done) {
     noteActivity(this)
-    this[slot].write([bytesOf(chunk, encoding)], typeof chunk === 'string', done)
+    this[slot].write([bytesOf(chunk, encoding)], typeof chunk === 'string', completion(this[slot], done))
   },
   _writev(chunks: { chunk: Buffer | string; encoding: BufferEncoding }[], done: Done) {
     noteActivity(this)
     const parts = chunks.map(({ chunk, encoding }) => bytesOf(chunk, encoding))
-    this[slot].write(parts, false, done)
+    this[slot].write(parts, false, completion(this[slot], done))
   },
   _final(done: Done) {
     this[slot].end()
-    done()
+    completion(this[slot], done)()
   },
   _destroy(error: Error | null, done: Done) {
     this[slot].close(false)
@@ -115,6 +131,7 @@ export function connectFromApp(socket: Socket, { port, hostName, isAnyProtocol }
   Reflect.deleteProperty(socket, 'write')
   const [own, proxy] = join(socket, isAnyProtocol ? asStream : asSocket, proxySocket(), { ...loopback, port })
   Object.assign(socket, { connecting: true })
+  appEnds.add(own)
   own.setReferenced(true)
   proxy.open()
   setImmediate(() => {
@@ -136,6 +153,7 @@ export function connectToApp(server: Server, at: AddressInfo): { proxy: Socket; 
   // `server.close()` waits for the connections that are counted, and the socket takes itself off when it is destroyed.
   Object.assign(app, { server, _server: server })
   ;(server as Server & { _connections: number })._connections += 1
+  appEnds.add(own)
   own.setReferenced(true)
   proxy.open()
   process.nextTick(() => {

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import t from 'tap'
+import { lastWords, startSink } from '../support/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 import { Load } from '../support/proxy-scene.ts'
@@ -95,6 +96,39 @@ t.test('an app whose callers cannot be told to leave says that it cuts them', as
   await says(app, /connected/)
   await app.stop('SIGTERM')
   t.match(app.log(), /open connections are cut: .* set Protocol in its service-defaults/)
+})
+
+t.test('what an app writes between SIGTERM and its exit arrives', async t => {
+  const sizes = await startSink(cluster)
+  for (const lines of [100, 30_000]) {
+    const [local] = (await freePorts(1)) as [number]
+    const calls = `connect { sidecar_service { proxy { upstreams { destination_name = "sink", local_bind_port = ${local} } } } }`
+    const app = await apps.run(lastWords(local, lines), { service: apps.write('writer.hcl', `service {\nname = "writer"\n${calls}\n}`) })
+    await says(app, /connected/)
+    app.child.kill('SIGTERM')
+    t.equal(await app.ended(), 0)
+    await until('the connection has ended', async () => sizes.length > 0)
+    t.same(sizes.splice(0), [100 * lines])
+  }
+})
+
+t.test('a response that outlasts the drain time arrives if the app waits for it', async t => {
+  const late = `server.removeAllListeners('request').on('request', (_request, response) => {
+      console.log('asked')
+      process.on('SIGTERM', () => {
+        server.close(() => process.exit(0))
+        response.setHeader('connection', 'close').end('late')
+      })
+    })`
+  const app = await startApi('late', late, { env: { ISTHMUS_DRAIN_TIME: '300ms' } })
+  await passing(cluster, 'api', 2)
+  const answer = until('late answers', async () => {
+    const { text } = await call(upstream, '/', { method: 'POST', body: 'x' })
+    return text !== 'stays' && text
+  })
+  await says(app, /asked/)
+  app.child.kill('SIGTERM')
+  t.same([await answer, await app.ended()], ['late', 0])
 })
 
 t.test('a second signal does not wait for callers', async t => {

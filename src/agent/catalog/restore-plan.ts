@@ -117,6 +117,7 @@ export function planRestore(request: RestoreRequest): RestorePlan {
       `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
     )
   }
+  if (sameCluster) notes.push(...reopenedPeeringNotes(request))
   const lost = servicesOfOtherServers(request)
   if (lost.length > 0) {
     notes.push(
@@ -124,6 +125,24 @@ export function planRestore(request: RestoreRequest): RestorePlan {
     )
   }
   return { replaces, takes, isTakeover, notes }
+}
+
+/** Such a peer can call the exported services at once, even if it has ended its side. */
+function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
+  const openIn = (record: { value: Uint8Array } | undefined) => {
+    const peering = record && (parse(record.value) as StoredPeering)
+    return peering?.state === 'DELETING' || peering?.state === 'TERMINATED' ? undefined : peering
+  }
+  const names = saved.flatMap(record => {
+    const peering = keyInPartition(record.key).startsWith(keys.peering('')) ? openIn(record) : undefined
+    if (peering === undefined || openIn(present.get(record.key))?.id === peering.id) return []
+    const partition = placeOf(record.key)?.partition
+    return partition === undefined ? peering.name : `${peering.name} (partition ${partition})`
+  })
+  if (names.length === 0) return []
+  return [
+    `Peerings that were ended after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. Delete those that were revoked once more.`,
+  ]
 }
 
 /** `SERVICE on NODE` for the servers beside the one that was saved, unless they live: then they know it themselves. */

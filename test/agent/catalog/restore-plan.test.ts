@@ -37,6 +37,17 @@ function restored(from: string, access: { hasKey?: boolean; managesAcl?: boolean
   return [[...new Set(classes)], notes.map(note => note.split(' ').slice(0, 2).join(' '))]
 }
 
+t.test('a peering that was deleted after the backup is named', t => {
+  const saved = clusterOf('here')
+  const notesWith = (records: typeof saved) => {
+    const present = new Map(records.map(each => [each.key, { ...each, createRevision: 1, modRevision: 1 }]))
+    return planRestore({ saved, closed: new Map(), present, hasKey: true, managesAcl: true, keyFile: '' }).notes
+  }
+  t.same(notesWith(saved), [])
+  t.match(notesWith(saved.filter(({ key }) => key !== keys.peering('peer-of-here'))), [/^Peerings that were ended .*: peer-of-here\. /])
+  t.end()
+})
+
 t.test('the CA and what depends on it come with the cluster key only', t => {
   const [ca, peerings, acl] = ['The CA', 'These peerings', 'ACL tokens']
   t.same(restored('other', { hasKey: true }), [['ca', 'ca-key', 'peering', 'peering-secret', 'acl', 'kv'], [acl]])

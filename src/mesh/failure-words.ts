@@ -8,6 +8,12 @@ export interface Explained {
 }
 
 const checkNetwork = 'Check that it runs, and that the network lets the caller reach this address.'
+/** Whatever the proxy was dialing, the fault is then its own. */
+export const noDescriptors = {
+  codes: /\bE[MN]FILE\b/,
+  cause: 'the proxy has no file descriptor left',
+  advice: 'Raise its limit (LimitNOFILE of systemd, ulimit -n), or look for a client that keeps opening connections.',
+} as const
 const checkCertificates = 'Check the token and the clock of both proxies.'
 
 /** The first words of details that change what a reason means. */
@@ -85,6 +91,7 @@ export function ownerName({ peer, partition }: Owner): string {
 export function explainFailures({ reason, detail }: { reason: string; detail: string }, owner: Owner = { peer: '' }): Explained {
   const { peer, partition, throughGateways } = owner
   const code = `(${detail === '' ? reason : `${reason}, ${detail}`})`
+  if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
   // The proxy cannot tell these apart.
   if (reason === 'no-endpoint' && partition) {
     const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh ${code}`
@@ -103,7 +110,7 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   const special = marked?.get(reason)
   if (special) return { ...special, cause: `${special.cause} ${code}` }
   if (reason === 'endpoint-unreachable' && (peer !== '' || throughGateways)) {
-    const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways.`
+    const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways. If they are well, the network to the gateway may drop large packets (MTU).`
     return { cause: `the mesh gateway accepts connections, but no sidecar of the service answers through it ${code}`, advice }
   }
   const { cause = 'the proxy fails them', ...rest } = causes.get(reason) ?? {}

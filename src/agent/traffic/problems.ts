@@ -121,7 +121,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
       kind: kind === 'sidecar' ? 'proxy-down' : 'gateway-down',
       severity: proxiesUp === 0 ? 'critical' : 'warning',
       text: `The ${proxy} is down on ${nodesOf(down)}; ${proxiesUp} of ${proxies.length} up.`,
-      advice: 'Start it there, or deregister it.',
+      advice: 'Start it there, or deregister it. If it runs and its host has a new address, restart the agent there.',
     }
   }
   const failing = proxies.filter(({ state, isAppDown }) => state !== 'down' && isAppDown)

@@ -80,7 +80,9 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
     }
   }
   const text = `${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'} of ${service}, ${healthy} healthy, by the catalog of this agent`
-  if (healthy > 0) return { step: 'endpoints', state: 'ok', text, endpoints }
+  const lost = endpoints.filter(each => each.healthy && each.health.includes('serfHealth is critical')).length
+  const doubt = lost === 0 ? '' : `; the agent of ${lost} of these does not answer, and calls to them time out if their host is down`
+  if (healthy > 0) return { step: 'endpoints', state: 'ok', text: text + doubt, endpoints }
   const next = `find the failing checks with GET /v1/health/connect/${service}, which has those of its sidecars`
   return { step: 'endpoints', state: 'failed', code: 'no-healthy-endpoint', text, endpoints, next }
 }

@@ -6,7 +6,7 @@ import type { Logger } from '../../lib/log.ts'
 import { Outlier } from '../../mesh/balance/outlier.ts'
 import type { Picker } from '../../mesh/balance/picker.ts'
 import type { GatewayRoute } from '../../mesh/plan.ts'
-import { ownerName } from '../../mesh/failure-words.ts'
+import { noDescriptors, ownerName } from '../../mesh/failure-words.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot.ts'
 import { keepAlive } from '../io/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../metrics.ts'
@@ -73,7 +73,10 @@ export class RouteDialer {
     const isRemote = route.scope === 'imported' || route.scope === 'peer-server'
     const upstream = isRemote ? ownerName(route) : route.service
     const kind = route.scope === 'imported' ? 'the mesh gateway' : route.scope === 'peer-server' ? 'a server or gateway' : 'an instance'
-    const text = `cannot reach ${kind} of ${upstream} at ${endpoint} (${detail}); check that it runs, and the network from this gateway to it`
+    const next = noDescriptors.codes.test(detail)
+      ? `${noDescriptors.cause}. ${noDescriptors.advice}`
+      : 'check that it runs, and the network from this gateway to it'
+    const text = `cannot reach ${kind} of ${upstream} at ${endpoint} (${detail}); ${next}`
     this.#log.warn({ upstream, endpoint, cause: 'unreachable', detail }, text)
   }
 

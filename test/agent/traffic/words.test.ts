@@ -127,3 +127,11 @@ t.test('the lines about endpoints are limited, for one and for all', t => {
   t.equal(lines.length, 2 + linesPerInterval)
   t.end()
 })
+
+t.test('a proxy without file descriptors does not blame what it dials', t => {
+  t.match(explainFailures({ reason: 'app-unreachable', detail: 'EMFILE' }), {
+    cause: /^the proxy has no file descriptor left/,
+    advice: /LimitNOFILE/,
+  })
+  t.end()
+})

@@ -4,7 +4,7 @@
  */
 import { Socket, type AddressInfo, type Server } from 'node:net'
 import { Duplex } from 'node:stream'
-import { MemoryEnd, noteActivity } from './memory-connection.ts'
+import { MemoryEnd, noteActivity, systemError } from './memory-connection.ts'
 
 const slot = Symbol('isthmus.memory')
 const loopback = { address: '127.0.0.1', family: 'IPv4' } as const
@@ -30,8 +30,20 @@ export function completeWritesWhenSent(): void {
 }
 
 function completion(end: MemoryEnd, done: Done): Done {
+  if (end.socket.connecting) return error => (error ? done(error) : afterConnect(end, done))
   if (!isAppEnding || !appEnds.has(end)) return done
   return error => (error ? done(error) : end.afterPassedOn(done))
+}
+
+/** As with Node, no write is complete before `connect`: got starts its timeout for sending then. */
+function afterConnect(end: MemoryEnd, done: Done): void {
+  const { socket } = end
+  if (!socket.connecting) return completion(end, done)()
+  const closed = () => done(systemError('ECANCELED', 'write'))
+  socket.once('close', closed).once('connect', () => {
+    socket.off('close', closed)
+    completion(end, done)()
+  })
 }
 
 const members: ThisType<MemorySocket> & object = {

@@ -195,6 +195,16 @@ t.test('two ends that answer each other at once leave the event loop its turns',
   t.ok(exchanges > 10)
 })
 
+t.test('a write is complete only after connect, and fails if the socket is closed before', async t => {
+  const [client, closed] = [new Socket(), new Socket()]
+  for (const each of [client, closed]) connectFromApp(each, { port: 80, hostName: undefined, isAnyProtocol: false })
+  const written = (socket: Socket) => new Promise(resolve => socket.write('x', error => resolve(error ? 'failed' : socket.connecting)))
+  const both = Promise.all([written(client), written(closed)])
+  closed.destroy()
+  t.same(await both, [false, 'failed'])
+  client.destroy()
+})
+
 t.test('events have the asynchronous context of their own socket', async t => {
   const storage = new AsyncLocalStorage<string>()
   const { client, server } = await storage.run('the app', memoryPair)

@@ -21,6 +21,7 @@ import { ClientAccess, KeptClusterAcl } from './client/client-access.ts'
 import { Connection } from './client/connection.ts'
 import { RemoteNames } from './client/dns-names.ts'
 import { partitionOfNode } from './client/identity.ts'
+import { FormerPorts } from './client/former-ports.ts'
 import { KeptNames } from './client/kept-names.ts'
 import { KeptSnapshots } from './client/kept-snapshots.ts'
 import { measureLink } from './client/link-metrics.ts'
@@ -137,8 +138,11 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   let reporter: Reporter | undefined
   const catalog = new ReportedCatalog(new Catalog({ store, tables, datacenter }), () => reporter)
   const { sidecarPorts, checkUpdateIntervalMs } = config
+  const portsPath = dataDir && join(dataDir, clientDirectory, 'sidecar-ports.json')
+  const portHistory = closing.keep(new FormerPorts(portsPath, logger), each => each.close())
   const localAgent = closing.keep(
     new LocalAgent({
+      portHistory,
       store,
       tables,
       catalog,

@@ -30,7 +30,7 @@ import { formerNodes } from './local-node.ts'
 import { LocalRecords, type StoredCheck, type StoredLocal } from './local-records.ts'
 import { readBackup, type AgentBackup } from './agent-backup.ts'
 import type { ApiPrograms } from './script-proofs.ts'
-import { SidecarPorts } from './sidecar-ports.ts'
+import { SidecarPorts, type PortHistory } from './sidecar-ports.ts'
 import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from './sidecar.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -49,6 +49,7 @@ export interface LocalAgentOptions {
   clock: Clock
   logger: Logger
   sidecarPorts: { min: number; max: number }
+  portHistory?: PortHistory
   /** Port and meta of this server's `consul` service instance. */
   serverService?: { port: number; meta: Record<string, string> }
   /** How long changes of only a check's output are held back. Default: 5 minutes. */
@@ -104,7 +105,7 @@ export class LocalAgent {
   constructor(options: LocalAgentOptions) {
     this.#options = options
     this.#node = options.node.node
-    this.#ports = new SidecarPorts(options.sidecarPorts, this.#services)
+    this.#ports = new SidecarPorts(options.sidecarPorts, this.#services, options.portHistory)
     this.#records = new LocalRecords(options.store, this.#node)
     this.#checks = new LocalChecks({
       ...options,

@@ -1,17 +1,25 @@
 /**
  * Chooses ports for sidecars registered without one: the port that the sidecar already has, else the lowest that no service of this host
- * uses.
+ * uses. With a history, a sidecar gets its former port, and that of another one only if there is no other.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { NodeService } from '../../mesh/service.ts'
 
+export interface PortHistory {
+  /** By the id of the sidecar; the one chosen longest ago is first. */
+  readonly ports: ReadonlyMap<string, number>
+  note(id: string, port: number): void
+}
+
 export class SidecarPorts {
   readonly #range: { min: number; max: number }
   readonly #services: ReadonlyMap<string, NodeService>
+  readonly #history: PortHistory | undefined
   /** Ports of sidecars that are being registered. */
   readonly #reserved = new Map<string, number>()
 
-  constructor(range: { min: number; max: number }, services: ReadonlyMap<string, NodeService>) {
+  constructor(range: { min: number; max: number }, services: ReadonlyMap<string, NodeService>, history?: PortHistory) {
+    this.#history = history
     this.#range = range
     this.#services = services
   }
@@ -26,9 +34,10 @@ export class SidecarPorts {
         'Invalid SidecarService: no port was given and ports.sidecar_min_port is disabled; set one of them',
       )
     const taken = new Set([...this.#reserved.values(), ...[...this.#services.values()].map(service => service.port)])
-    for (let port = min; port <= max; port += 1) {
-      if (taken.has(port)) continue
+    for (const port of this.#candidates(id)) {
+      if (taken.has(port) || port < min || port > max) continue
       this.#reserved.set(id, port)
+      this.#history?.note(id, port)
       return port
     }
     throw new MeshError(
@@ -40,5 +49,13 @@ export class SidecarPorts {
   /** Call when the registration has ended: the port is then in use by the service itself, or free. */
   release(id: string): void {
     this.#reserved.delete(id)
+  }
+
+  *#candidates(id: string): Generator<number> {
+    const own = this.#history?.ports.get(id)
+    if (own !== undefined) yield own
+    const former = new Set(this.#history?.ports.values())
+    for (let port = this.#range.min; port <= this.#range.max; port += 1) if (!former.has(port)) yield port
+    yield* former
   }
 }

@@ -1,0 +1,58 @@
+/**
+ * Remembers which sidecar had which of the ports that the agent chooses, also after its deregistration. While no server answers, the sidecar and
+ * its callers use kept snapshots, so it has to get the same port again.
+ */
+import { readFileSync } from 'node:fs'
+import { dirname } from 'node:path'
+import * as z from 'zod'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { makeDirectory } from '../../lib/make-directory.ts'
+import { replaceSecretFile } from '../../lib/replace-file.ts'
+import type { PortHistory } from '../local/sidecar-ports.ts'
+
+const Saved = z.array(z.tuple([z.string(), z.number()]))
+
+export class FormerPorts implements PortHistory {
+  readonly ports: Map<string, number>
+  readonly #path: string | undefined
+  readonly #logger: Logger
+  #written = Promise.resolve()
+
+  /** Without `path`, they are kept in memory only. */
+  constructor(path: string | undefined, logger: Logger) {
+    this.#path = path
+    this.#logger = logger
+    this.ports = new Map(path === undefined ? [] : read(path))
+  }
+
+  note(id: string, port: number): void {
+    for (const [other, each] of this.ports) if (other === id || each === port) this.ports.delete(other)
+    this.ports.set(id, port)
+    this.#written = this.#written.then(() => this.#write())
+  }
+
+  close(): Promise<void> {
+    return this.#written
+  }
+
+  async #write(): Promise<void> {
+    const path = this.#path
+    if (path === undefined) return
+    try {
+      makeDirectory(dirname(path))
+      await replaceSecretFile(path, JSON.stringify([...this.ports]))
+    } catch (error) {
+      this.#logger.warn({ path, error: messageOf(error) }, 'cannot keep the ports of sidecars on disk; they may change after a restart')
+    }
+  }
+}
+
+/** A file that is missing or damaged only makes ports change. */
+function read(path: string): z.infer<typeof Saved> {
+  try {
+    return Saved.parse(JSON.parse(readFileSync(path, 'utf8')))
+  } catch {
+    return []
+  }
+}

@@ -73,9 +73,10 @@ export class MuxSession implements Watched {
   private pingedAtMs = -1
   private checkedAt: number
   private pingIsLate = false
-  /** When the last timed ping was sent, and how long its answer took; undefined until that comes. */
+  /** When the last timed ping was sent, whether its answer is awaited, and how long the last answer took. */
   private timedAt = 0
-  private answeredInMs: number | undefined = 0
+  private isTiming = false
+  private answeredInMs = 0
   private idleFrames = 0
   private idleSince = 0
   private unusedSince: number
@@ -135,8 +136,8 @@ export class MuxSession implements Watched {
 
   /** How long frames wait on their way there and back, behind those of other streams. Needs `measureEveryMs`. */
   get lagMs(): number {
-    if (this.answeredInMs === undefined) return this.timers.clock.monotonicMs() - this.timedAt
-    return this.streams.size === 0 ? 0 : this.answeredInMs
+    const lastMs = this.streams.size === 0 ? 0 : this.answeredInMs
+    return this.isTiming ? Math.max(lastMs, this.timers.clock.monotonicMs() - this.timedAt) : lastMs
   }
 
   /** Sends a ping now, unless one is waiting. */
@@ -219,9 +220,9 @@ export class MuxSession implements Watched {
     if (this.pingIsLate && this.silentMs - this.pingedAtMs >= this.patienceMs) this.fail('silent')
     else if (!this.pingIsLate && this.shouldPing()) this.ping()
     else if (this.options.role === 'server' && unusedFor >= unusedMs) this.goAway()
-    if (this.streams.size === 0 || this.answeredInMs === undefined || nowMs - this.timedAt < this.limits.measureEveryMs) return
+    if (this.streams.size === 0 || this.isTiming || nowMs - this.timedAt < this.limits.measureEveryMs) return
     this.timedAt = nowMs
-    this.answeredInMs = undefined
+    this.isTiming = true
     this.control(frame.ping, flag.syn, 0, timedPing)
   }
 
@@ -309,8 +310,10 @@ export class MuxSession implements Watched {
   private pingFrame(flags: number, value: number): void {
     if (!this.allowIdleFrame()) return
     if ((flags & flag.syn) !== 0) this.control(frame.ping, flag.ack, 0, value)
-    else if (value === timedPing) this.answeredInMs ??= this.timers.clock.monotonicMs() - this.timedAt
-    else if (value === goAwayPing && this.leaving) {
+    else if (value === timedPing && this.isTiming) {
+      this.isTiming = false
+      this.answeredInMs = this.timers.clock.monotonicMs() - this.timedAt
+    } else if (value === goAwayPing && this.leaving) {
       this.goAwayConfirmed = true
       this.endIfUnused()
     }

@@ -15,6 +15,19 @@ t.test('a ping is answered with its value, whatever is under way', async t => {
   }
 })
 
+t.test('a slow session still counts as slow while it is measured again', async t => {
+  const { session, clock, hear, said } = hand('client', { limits: { measureEveryMs: 500 } })
+  session.open()
+  await clock.advance(4000)
+  await hear(ping(ack, 2))
+  const { lagMs } = session
+  await said()
+  await clock.advance(1000)
+  t.strictSame([await said(), lagMs >= 3000, session.lagMs], [['ping syn 0 2'], true, lagMs])
+  await hear(ping(ack, 2))
+  t.ok(session.lagMs <= 1000)
+})
+
 t.test('a silent peer is asked, and given up when it does not answer', async t => {
   const client = hand('client')
   const events = listen(client.session.open()!)

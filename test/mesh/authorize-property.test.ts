@@ -39,7 +39,9 @@ function reference(sources: readonly Source[], context: AuthorizeContext, princi
 
 function scan(permissions: readonly Rule[], request: HttpFacts, fallback: boolean): boolean {
   for (const { action, http } of permissions) {
-    if (http?.pathExact !== undefined && request.path !== http.pathExact) continue
+    // Only a denial also holds with a slash more or less at the end.
+    const spellings = action === 'deny' ? [http?.pathExact, http?.pathExact?.replace(/\/?$/, end => (end ? '' : '/'))] : [http?.pathExact]
+    if (http?.pathExact !== undefined && !spellings.includes(request.path)) continue
     if (http?.pathPrefix !== undefined && !request.path.startsWith(http.pathPrefix)) continue
     if (http?.methods !== undefined && !http.methods.includes(request.method)) continue
     return action === 'allow'

@@ -99,13 +99,9 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
-  const names = saved.flatMap(({ key, value }) => {
-    if (!keyInPartition(key).startsWith(keys.peering(''))) return []
-    const { state, id, name } = parse(value) as StoredPeering
-    const partition = placeOf(key)?.partition
-    const secrets = partition === undefined ? keys.peeringSecrets(id) : storedKey(partition, keys.peeringSecrets(id))
-    if (state === 'DELETING' || state === 'TERMINATED' || remaining.has(secrets)) return []
-    return partition === undefined ? name : `${name} (partition ${partition})`
+  const names = saved.flatMap(record => {
+    const peering = openPeering(record)
+    return peering === undefined || remaining.has(peering.secretsKey) ? [] : peering.shown
   })
   const deleted = [...present.keys()]
     .filter(key => isPartition(key) && !partitions.has(key))
@@ -127,17 +123,23 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   return { replaces, takes, isTakeover, notes }
 }
 
+/** Undefined for any other record, and for a peering that has ended. */
+function openPeering(
+  record: { key: string; value: Uint8Array } | undefined,
+): { id: string; shown: string; secretsKey: string } | undefined {
+  if (record === undefined || !keyInPartition(record.key).startsWith(keys.peering(''))) return undefined
+  const { state, id, name } = parse(record.value) as StoredPeering
+  if (state === 'DELETING' || state === 'TERMINATED') return undefined
+  const partition = placeOf(record.key)?.partition
+  if (partition === undefined) return { id, shown: name, secretsKey: keys.peeringSecrets(id) }
+  return { id, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
+}
+
 /** Such a peer can call the exported services at once, even if it has ended its side. */
 function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
-  const openIn = (record: { value: Uint8Array } | undefined) => {
-    const peering = record && (parse(record.value) as StoredPeering)
-    return peering?.state === 'DELETING' || peering?.state === 'TERMINATED' ? undefined : peering
-  }
   const names = saved.flatMap(record => {
-    const peering = keyInPartition(record.key).startsWith(keys.peering('')) ? openIn(record) : undefined
-    if (peering === undefined || openIn(present.get(record.key))?.id === peering.id) return []
-    const partition = placeOf(record.key)?.partition
-    return partition === undefined ? peering.name : `${peering.name} (partition ${partition})`
+    const peering = openPeering(record)
+    return peering === undefined || openPeering(present.get(record.key))?.id === peering.id ? [] : peering.shown
   })
   if (names.length === 0) return []
   return [

@@ -47,10 +47,15 @@ export class FailureLog {
   }
 }
 
+/** The time limit that has ended a request. Must be called before the attempts are ended. */
+export function limitReached(attempts: RequestAttempts): ReturnType<RequestAttempts['limitReached']> {
+  return attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
+}
+
 /** Describes a request that got no response from `server`. Must be called before the attempts are ended. */
 export function failureText(server: string, { reason }: Outcome, attempts: RequestAttempts, settings: TimeSettings): string {
   if (reason !== 'timeout') return `a call to ${server} failed: ${reason}`
-  const { limit, ms } = attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
+  const { limit, ms } = limitReached(attempts)
   const what = limit === 'idle' ? 'was idle for' : 'was not answered within'
   return `a call to ${server} ${what} ${formatDuration(ms)}: ${settings[limit]} sets this limit`
 }

@@ -10,10 +10,9 @@ import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
-import { defaultHttp1Limits } from '../http1/limits.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
-import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
+import { failureText, limitReached, type FailureLog, type TimeSettings } from '../failure-log.ts'
 import { recordRequest, type RequestTallies } from '../metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
@@ -45,7 +44,7 @@ const retryAfterMs = 10
 let lastTimeout: Cause | undefined
 
 function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {
-  const { limit, ms } = attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
+  const { limit, ms } = limitReached(attempts)
   const detail = `${formatDuration(ms)}: ${setBy[limit]}`
   if (lastTimeout?.detail !== detail) lastTimeout = { reason: 'timeout', detail }
   return lastTimeout

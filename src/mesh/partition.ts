@@ -2,7 +2,7 @@
  * Admin partitions: parts of one cluster with their own catalog, keys, config entries, peerings and tokens. They share the servers and the CA.
  * Records do not contain their partition: it follows from where they are stored.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 
 export const Partition = z.object({
   name: z.string().default(''),

@@ -103,3 +103,8 @@ export type TrustBundle = z.infer<typeof TrustBundle>
 
 /** Consul's rule for local names of peers. */
 export const peerNamePattern = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/
+
+/** One side has deleted it: it has no stream, exports nothing, and its imported data is removed. */
+export function hasEnded({ state }: { state: string }): boolean {
+  return state === 'TERMINATED' || state === 'DELETING'
+}

@@ -13,7 +13,7 @@ export function isSameName(a: string, b: string): boolean {
   return a === b || nameKey(a) === nameKey(b)
 }
 
-/** Ends the name and the id of a sidecar that has none of its own. */
+/** Ends the name and the id of a sidecar that has none of its own, and the name under which a mesh service is exported to a peer. */
 export const sidecarSuffix = '-sidecar-proxy'
 
 export function sidecarId(serviceId: string): string {

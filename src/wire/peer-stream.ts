@@ -26,9 +26,6 @@ export function isTypeUrl(url: string): url is TypeUrl {
 /** The `ResourceID` that Consul sends for types with a single resource. */
 export const resourceIds = { list: 'exported-service-list', bundle: 'roots', addresses: 'server-addrs' } as const
 
-/** Suffix of the name under which the virtual proxy of a mesh service is exported. */
-export const sidecarSuffix = '-sidecar-proxy'
-
 /**
  * Message limits in bytes. Consul's dialer accepts up to `sent`, so nothing larger is sent. isthmus accepts up to `received` in both roles,
  * like Consul's acceptor, so that one large message does not break the stream again and again.

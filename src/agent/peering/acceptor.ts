@@ -6,7 +6,7 @@ import { Metadata, status, type ServerDuplexStream, type ServerUnaryCall, type s
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { messageOf } from '../../lib/errors.ts'
-import type { Peering } from '../../mesh/peering.ts'
+import { hasEnded, type Peering } from '../../mesh/peering.ts'
 import {
   type ExchangeSecretRequest,
   type ExchangeSecretResponse,
@@ -158,7 +158,7 @@ export class Acceptor implements PeerStreamHandlers {
     const peering = this.#options.tables.peeringById(peerId)
     // Without stored secrets, or when this cluster is the dialer, answer "wrong secret", so that a caller cannot probe which peerings
     // exist.
-    if (!peering || peering.state === 'TERMINATED' || peering.state === 'DELETING') return refused
+    if (!peering || hasEnded(peering)) return refused
     const { secrets, modRevision } = await this.#options.records.secrets(peerId)
     const streamSecret = newSecret()
     const next = secrets?.role === 'acceptor' ? exchange(secrets, secret, streamSecret) : undefined
@@ -210,7 +210,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (peering.peerId !== undefined && peering.peerId !== '') {
       return invalid('expected PeerID to be empty; the wrong end of peering is being dialed')
     }
-    if (peering.state === 'TERMINATED' || peering.state === 'DELETING') {
+    if (hasEnded(peering)) {
       return { ...deleted(id), terminated: peering.state === 'DELETING' }
     }
     const { secrets, modRevision } = await this.#options.records.secrets(id)

@@ -3,7 +3,7 @@
  * resources are reused until a revision touches their inputs. So a health flip costs reading one service and encoding one instance, however
  * many are exported.
  */
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName, sidecarSuffix } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { externalSni } from '../../mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../mesh/spiffe.ts'
@@ -11,7 +11,6 @@ import { withOffer } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import { ExportedService, ExportedServiceList } from '../../wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../wire/gen/service.ts'
-import { sidecarSuffix } from '../../wire/peer-stream.ts'
 import { passedThrough, readChain } from '../catalog/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../catalog/tables.ts'

@@ -5,7 +5,7 @@
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { freshnessLimits } from '../../mesh/freshness.ts'
-import type { Peering, PeeringState, StreamStatus } from '../../mesh/peering.ts'
+import { hasEnded, type Peering, type PeeringState, type StreamStatus } from '../../mesh/peering.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Term } from '../store/upkeep.ts'
 import { Dialer } from './dialer.ts'
@@ -153,7 +153,7 @@ export class PeeringRuntime {
 
   /** The state to show instead of the stored one. A peering that receives nothing is not ACTIVE. */
   stateOf(peering: Peering): PeeringState {
-    if (peering.state === 'DELETING' || peering.state === 'TERMINATED' || this.#closed) return peering.state
+    if (hasEnded(peering) || this.#closed) return peering.state
     const driver = this.#driver
     if (!driver) return this.#last?.error ? 'FAILING' : peering.state
     if (driver.silentMs > freshnessLimits.silentMs) return 'FAILING'

@@ -1,8 +1,8 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/freshness.ts'
-import type { Peering, StreamStatus } from '../../mesh/peering.ts'
-import { sidecarSuffix } from '../../wire/peer-stream.ts'
+import { hasEnded, type Peering, type StreamStatus } from '../../mesh/peering.ts'
+import { sidecarSuffix } from '../../mesh/service-name.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
 import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, toldFreshness } from './peering-freshness.ts'
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
@@ -119,9 +119,4 @@ export class PeeringStatus {
   get #nowMs(): number {
     return this.#options.clock.monotonicMs()
   }
-}
-
-/** Its imported data is being deleted, so its freshness no longer applies. */
-function hasEnded({ state }: Peering): boolean {
-  return state === 'TERMINATED' || state === 'DELETING'
 }

@@ -12,7 +12,7 @@ import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Locality } from '../../mesh/node.ts'
-import type { Peering, StoredPeering } from '../../mesh/peering.ts'
+import { hasEnded, type Peering, type StoredPeering } from '../../mesh/peering.ts'
 import { encodeToken, type PeeringToken } from '../../mesh/peering-token.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
@@ -185,7 +185,7 @@ export class Peerings {
   }
 
   async #checkSecrets(peering: Peering): Promise<void> {
-    if (peering.state === 'DELETING' || peering.state === 'TERMINATED') return
+    if (hasEnded(peering)) return
     const { secrets } = await this.#records.secrets(peering.id)
     if (secrets) return
     this.#needToken.add(peering.id)
@@ -226,7 +226,7 @@ export class Peerings {
     await this.halt()
     await this.start()
     for (const peering of this.#options.tables.peerings().value) {
-      if (isDialer(peering) || peering.state === 'DELETING' || peering.state === 'TERMINATED' || this.#needToken.has(peering.id)) continue
+      if (isDialer(peering) || hasEnded(peering) || this.#needToken.has(peering.id)) continue
       this.#options.logger.warn(
         { peer: peering.name },
         'after the restore this peering waits for its peer; if the peer was established with a token that is newer than the snapshot, generate a new token here and establish it there again',

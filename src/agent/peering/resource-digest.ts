@@ -5,7 +5,8 @@
  */
 import { createHash } from 'node:crypto'
 import { serviceBuckets, bucketBytes, bucketCount, buckets } from '../../wire/freshness.ts'
-import { sidecarSuffix, typeUrls } from '../../wire/peer-stream.ts'
+import { sidecarSuffix } from '../../mesh/service-name.ts'
+import { typeUrls } from '../../wire/peer-stream.ts'
 
 export interface ResourceHash {
   /** In the spelling in which it was sent. */

@@ -1,4 +1,5 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
+import { hasEnded } from '../../mesh/peering.ts'
 import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
@@ -58,5 +59,5 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
 
 /** False for peerings that are being deleted or that the peer has terminated. */
 function isLive(peering: { state: string } | undefined): boolean {
-  return peering !== undefined && peering.state !== 'DELETING' && peering.state !== 'TERMINATED'
+  return peering !== undefined && !hasEnded(peering)
 }

@@ -1,7 +1,7 @@
 /** What a gateway needs for reverse sessions with a peer (proxy/gateway/reverse), and whether the sidecars have to call that peer through it. */
 import { splitHostPort } from '../../lib/address.ts'
 import { allowsReverse, maxReverseGateways } from '../../mesh/peer-way.ts'
-import type { StoredPeering } from '../../mesh/peering.ts'
+import { hasEnded, type StoredPeering } from '../../mesh/peering.ts'
 import { addressOf, type Endpoint, type Reverse } from '../../mesh/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
@@ -23,7 +23,7 @@ export function addReverse(
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
-  if (peering.state === 'DELETING' || peering.state === 'TERMINATED') return
+  if (hasEnded(peering)) return
   const reverse = peering.peerId ? dialling(peering, builder, context) : accepting(peering, imported, builder, context)
   if (reverse !== undefined) builder.add('reverse', peering.name, reverse)
 }

@@ -3,7 +3,7 @@ import { aggregateStatus } from '../../mesh/check.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
-import { sidecarSuffix } from '../../wire/peer-stream.ts'
+import { sidecarSuffix } from '../../mesh/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
 

@@ -1,5 +1,5 @@
 /** /v1/partition(s): the admin partitions of the cluster. A token without operator:read sees only those in which it has rights. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import { Partition } from '../../../mesh/partition.ts'

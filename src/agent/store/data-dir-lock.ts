@@ -36,6 +36,8 @@ const attempts = 5
 const heartbeatMs = 2000
 /** A holder in another realm counts as dead when its heartbeat is older than this. */
 const silenceMs = 10_000
+/** How long a start waits for a holder in its own realm to end. */
+const endingMs = 1000
 
 /** Locks `dir`, which must exist. Throws `conflict` while a process (including this one) holds it. */
 export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirLock> {
@@ -175,11 +177,23 @@ function isAlive(holder: Holder): boolean {
 }
 
 async function isAliveAnywhere(holder: Holder, { dir, path, logger }: { dir: string; path: string; logger: Logger }): Promise<boolean> {
-  if (isOfThisRealm(holder)) return isAlive(holder)
+  if (isOfThisRealm(holder)) return staysAlive(holder, dir)
   // Only within one boot do both processes have the same kernel, which knows whether the socket is open.
   const isOfThisBoot = holder.realm.split('/')[0] === pidRealm().split('/')[0]
   const answer = isOfThisBoot && holder.lifeSocket !== undefined ? await probeLifeSocket(dir, holder.nonce, holder.lifeSocket) : undefined
   return answer ?? hasHeartbeat(path, logger)
+}
+
+/** A process that was killed a moment ago still exists: it is ending, or has ended and its parent has not collected it yet. */
+async function staysAlive(holder: Holder, dir: string): Promise<boolean> {
+  const { pid, nonce, lifeSocket } = holder
+  const end = performance.now() + endingMs
+  while (isAlive(holder)) {
+    if (lifeSocket !== undefined && (await probeLifeSocket(dir, nonce, lifeSocket)) === false) return false
+    if (pid === process.pid || performance.now() >= end) return true
+    await sleep(50)
+  }
+  return false
 }
 
 /** Waits until the next heartbeat or the end of `silenceMs`. */

@@ -359,3 +359,27 @@ void t.test('a data directory that cannot be made is refused with the next step'
     message: /^cannot make the data directory .*\/taken: EEXIST.*; set data_dir to a directory that this user can write$/,
   })
 })
+
+void t.test(
+  'a start right after kill -9 gets the directory',
+  { skip: process.platform !== 'linux' && 'needs the life socket' },
+  async t => {
+    const dir = scratch(t)
+    const script = `
+    import { openEmbeddedStore } from ${JSON.stringify(new URL('../../../src/agent/store/embedded.js', import.meta.url).href)}
+    import { silentLogger } from ${JSON.stringify(new URL('../../../src/lib/log.js', import.meta.url).href)}
+    await openEmbeddedStore({ dir: process.argv[1], logger: silentLogger() })
+    console.log('open')
+    setInterval(() => {}, 1000)`
+    // sleep becomes the holder's parent and never collects it.
+    const args = ['-c', '"$@" & exec sleep 60', 'sh', process.execPath, '--input-type=module', '-e', script, dir]
+    const parent = spawn('sh', args, { stdio: ['ignore', 'pipe', 'inherit'] })
+    t.teardown(() => parent.kill('SIGKILL'))
+    await once(parent.stdout, 'data')
+    const { pid } = JSON.parse(readFileSync(join(dir, 'isthmus.lock'), 'utf8')) as { pid: number }
+    process.kill(pid, 'SIGKILL')
+    const store = await openEmbeddedStore({ dir, logger })
+    t.ok(statSync(`/proc/${pid}`), 'although the pid still exists')
+    await store.close()
+  },
+)

@@ -20,8 +20,11 @@ export function refuseState(why: string): MeshError {
 }
 
 function lineOf({ key, value }: Stored): string {
-  return `${JSON.stringify({ key, value: Buffer.from(value).toString('base64') })}\n`
+  const base64 = Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')
+  return `{"key":${JSON.stringify(key)},"value":"${base64}"}\n`
 }
+
+const frameBytes = lineOf({ key: '', value: new Uint8Array() }).length - '""'.length
 
 /** Length of the state of these entries, without creating it. */
 export function stateLength(entries: readonly Stored[]): number {
@@ -29,7 +32,7 @@ export function stateLength(entries: readonly Stored[]): number {
 }
 
 function lineBytes({ key, value }: Stored): number {
-  return Buffer.byteLength(lineOf({ key, value: new Uint8Array() })) + Math.ceil(value.byteLength / 3) * 4
+  return frameBytes + Buffer.byteLength(JSON.stringify(key)) + Math.ceil(value.byteLength / 3) * 4
 }
 
 /** The state in pieces that are large enough to compress well. */

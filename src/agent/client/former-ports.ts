@@ -27,9 +27,10 @@ export class FormerPorts implements PortHistory {
   }
 
   note(id: string, port: number): void {
+    const isKnown = this.ports.get(id) === port
     for (const [other, each] of this.ports) if (other === id || each === port) this.ports.delete(other)
     this.ports.set(id, port)
-    this.#written = this.#written.then(() => this.#write())
+    if (!isKnown) this.#written = this.#written.then(() => this.#write())
   }
 
   close(): Promise<void> {

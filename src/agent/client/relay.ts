@@ -135,7 +135,7 @@ export class Relay {
     relayed.on('response', answer => {
       response.writeHead(answer.statusCode!, answer.statusMessage, forwarded(answer.rawHeaders))
       // Headers of a stream are sent before its first line.
-      response.flushHeaders()
+      if (answer.headers['content-length'] === undefined) response.flushHeaders()
       answer.pipe(response, { end: false })
       answer.once('end', () => {
         isAnswered = true

@@ -108,7 +108,7 @@ async function use(agent: AgentUnderTest, size: Size): Promise<Record<string, nu
   const change = (at: number, i: number) =>
     agent.ask('PUT', '/v1/catalog/register', instance(at, size, true, i % 2 === 0 ? 'critical' : 'passing'))
   /** After a change, so that no answer is kept from before. */
-  const readAnew = (path: string) => costOf(4, i => change(size.services * each.instances - 1, i).then(() => agent.ask('GET', path)))
+  const readAnew = (path: string) => costOf(12, i => change(size.services * each.instances - 1, i).then(() => agent.ask('GET', path)))
   const pair = (i: number) => `source=${nameOf(i, size)}&destination=${nameOf(i + 1, size)}`
   return {
     'read the health of a service': await read(1000, i => `/v1/health/connect/${nameOf(i, size)}`),

@@ -33,7 +33,7 @@ const reading = 'service_prefix "" { policy = "read" } node_prefix "" { policy =
 const rules = {
   /** Of requests without a token. */
   programs: `${reading} service "changing" { policy = "write" } key_prefix "bench/" { policy = "write" }`,
-  gateways: `${reading} service "mesh-gateway" { policy = "write" } service "api-gateway" { policy = "write" } mesh = "write"`,
+  gateways: `${reading} service_prefix "mesh-gateway" { policy = "write" } service "api-gateway" { policy = "write" } mesh = "write"`,
 }
 let lastAddress = 100
 
@@ -61,7 +61,7 @@ export class ProductionCluster {
         : await startIsthmus({
             ...common,
             settings: { ...common.settings, allow_unauthenticated_clients: false },
-            alter: each => ofBuild(each, options),
+            alter: each => ofBuild(each, 'server', options),
           })
     const [http, dns, grpc, serfLan] = (await freePorts(4)) as [number, number, number, number]
     const cluster = new ProductionCluster(options, servers, { http, dns, grpc, serfLan })
@@ -118,7 +118,7 @@ export class ProductionCluster {
     const client = new HostedProcess(
       product === 'consul'
         ? { ...program, command: consulBin!, args }
-        : ofBuild({ ...program, command: process.execPath, args: [cliPath, ...args] }, this.#options),
+        : ofBuild({ ...program, command: process.execPath, args: [cliPath, ...args] }, 'client', this.#options),
     )
     await this.answers(client)
     this.clients.push(client)
@@ -148,6 +148,9 @@ function hostOf(address: string, core: Core | undefined): Host {
   return { address, start: (command, args, env) => (core ? startOn(core, command, args, env) : endsWithUs(start(command, args, env))) }
 }
 
-function ofBuild(each: Program, { program }: ProductionOptions): Program {
-  return program && each.kind === 'server' ? { ...each, command: program.node, args: [program.main, ...each.args.slice(1)] } : each
+/** Each set of Node's flags has a code cache. So with the title, servers and client agents each write their own, as on hosts of their own. */
+function ofBuild(each: Program, role: string, { program }: ProductionOptions): Program {
+  if (each.kind !== 'server') return each
+  const { node = each.command, main = cliPath } = program ?? {}
+  return { ...each, command: node, args: [`--title=isthmus-${role}`, main, ...each.args.slice(1)] }
 }

@@ -2,6 +2,7 @@
  * `npm run bench`: the table of docs/performance.md. Everything is on, as in production: ACLs, access logs, traces of 1 % of the requests, three servers and client
  * agents. The peers log and trace, too, as far as they can.
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { messageOf } from '../../src/lib/errors.ts'
 import { consulBin } from '../../test/interop/consul-process.ts'
@@ -14,12 +15,13 @@ import { machineLine, missingLine } from '../path/table.ts'
 import { measureAnswers, prepareAnswers, type Figure } from './answers.ts'
 import { ProductionCluster } from './cluster.ts'
 import { pathRows } from './path-rows.ts'
+import { prepareRest, restMs } from './rest.ts'
 import { measureStarts, prepareProxies } from './starts.ts'
 import { rowLine, tableHead, type Row } from './table.ts'
 
 const usage = `npm run bench -- [--rounds 9] [--seconds 1] [--only starts,answers,small-64]
 
---only  starts (and memory), answers (of agents), and scenarios of bench:path
+--only  starts, rest (memory), answers (of agents), and scenarios of bench:path
 It needs etcd. CONSUL_BIN names a Consul to measure beside, ENVOY_BIN an Envoy.`
 
 const { values } = parseArgs({
@@ -35,7 +37,7 @@ if (values.help || ![rounds, seconds].every(each => Number.isInteger(each) && ea
   console.log(usage)
   process.exit(values.help ? 0 : 2)
 }
-const ofAgents = ['starts', 'answers']
+const ofAgents = ['starts', 'rest', 'answers']
 const only = values.only?.split(',')
 /** Until Node has compiled what is used often. */
 const warmUpSeconds = 6
@@ -51,6 +53,11 @@ async function inTurns(measures: (() => Promise<Figure[]>)[]): Promise<Row[]> {
     const order = [...measures.keys()]
     for (const i of round % 2 === 0 ? order : order.toReversed()) all[i]!.push(await measures[i]!())
   }
+  return rowsOf(all)
+}
+
+/** From the figures of each product and round. */
+function rowsOf(all: Figure[][][]): Row[] {
   return all[0]![0]!.map(({ what, unit }) => {
     const [isthmus, theirs] = all.map(each => each.flatMap(figures => figures.find(figure => figure.what === what)?.value ?? []))
     const peer = /^(?:sidecar|mesh gateway):/.test(what) ? 'envoy' : 'consul'
@@ -58,13 +65,31 @@ async function inTurns(measures: (() => Promise<Figure[]>)[]): Promise<Row[]> {
   })
 }
 
-async function benchAgents(parts: string[]): Promise<void> {
-  const directory = scratchDirectory()
+async function startClusters(directory: string): Promise<ProductionCluster[]> {
   if (!consulBin) missing('consul', 'name it with CONSUL_BIN')
   const clusters: ProductionCluster[] = []
-  for (const product of consulBin ? (['isthmus', 'consul'] as const) : (['isthmus'] as const)) {
-    const cluster = await ProductionCluster.start({ product, directory, datacenter: 'dc1' })
-    clusters.push(cluster)
+  for (const product of consulBin ? (['isthmus', 'consul'] as const) : (['isthmus'] as const))
+    clusters.push(await ProductionCluster.start({ product, directory, datacenter: 'dc1' }))
+  return clusters
+}
+
+async function benchRest(): Promise<void> {
+  const directory = scratchDirectory()
+  const clusters = await startClusters(directory)
+  const reads = []
+  for (const cluster of clusters) {
+    reads.push(await prepareRest(cluster, directory, rounds))
+    await prepareAnswers(cluster)
+  }
+  await delay(restMs)
+  print(rowsOf(await Promise.all(reads.map(read => read()))))
+  await Promise.all(clusters.map(each => each.stop()))
+}
+
+async function benchAgents(parts: string[]): Promise<void> {
+  const directory = scratchDirectory()
+  const clusters = await startClusters(directory)
+  for (const cluster of clusters) {
     await cluster.addClient()
     await cluster.addClient()
     await prepareAnswers(cluster)
@@ -103,7 +128,8 @@ async function main(): Promise<void> {
     done: report => print(pathRows(report)),
   })
   const parts = ofAgents.filter(name => only?.includes(name) ?? true)
-  if (parts.length > 0) await benchAgents(parts)
+  if (parts.some(name => name !== 'rest')) await benchAgents(parts)
+  if (parts.includes('rest')) await benchRest()
   console.log(['', machineLine(thisMachine()), `${rounds} rounds of ${seconds} s`, ...absent].join('\n'))
 }
 

@@ -1,5 +1,5 @@
 /**
- * The start of each kind of process, and its memory at rest afterwards. Agents start again over their data. The proxies of Consul are Envoys that it configures;
+ * The start of each kind of process, and its memory afterwards. Agents start again over their data. The proxies of Consul are Envoys that it configures;
  * the command that writes their bootstrap is not counted.
  */
 import { writeFileSync } from 'node:fs'
@@ -16,7 +16,7 @@ import { endsWithUs } from '../machine/scratch.ts'
 import type { Figure } from './answers.ts'
 import type { ProductionCluster } from './cluster.ts'
 
-const restMs = 3000
+const afterStartMs = 3000
 
 export interface Proxy {
   role: string
@@ -24,17 +24,22 @@ export interface Proxy {
   start(): Running
 }
 
-/** Registers a sidecar with five upstreams, and a mesh gateway. */
-export async function prepareProxies(cluster: ProductionCluster, directory: string): Promise<Proxy[]> {
+/** Registers a sidecar with five upstreams, and a mesh gateway. Each `number` gives other instances. */
+export async function prepareProxies(cluster: ProductionCluster, directory: string, number = 0): Promise<Proxy[]> {
+  const [ID, gateway] = [`web-${number}`, `mesh-gateway-${number}`]
   const [Port, gatewayPort, ...upstreamPorts] = await freePorts(7)
   const Upstreams = upstreamPorts.map((LocalBindPort, i) => ({ DestinationName: `service-${i}`, LocalBindPort }))
   await cluster.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
   const sidecar = { Port, Proxy: { Upstreams } }
-  await cluster.api('PUT', '/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: sidecar } })
+  await cluster.api('PUT', '/v1/agent/service/register', { ID, Name: 'web', Port: 9, Connect: { SidecarService: sidecar } })
   const address = `127.0.0.1:${gatewayPort}`
   const kinds = [
-    { role: 'sidecar', service: 'web', ours: ['sidecar', '--for', 'web'], theirs: ['-sidecar-for', 'web'] },
-    { role: 'mesh gateway', ours: ['gateway', '--address', address], theirs: ['-gateway', 'mesh', '-register', '-address', address] },
+    { role: 'sidecar', service: 'web', ours: ['sidecar', '--for', ID], theirs: ['-sidecar-for', ID] },
+    {
+      role: 'mesh gateway',
+      ours: ['gateway', '--name', gateway, '--address', address],
+      theirs: ['-gateway', 'mesh', '-register', '-service', gateway, '-address', address],
+    },
   ]
   const { http, grpc } = cluster.ports
   const envoy = findEnvoy()
@@ -55,6 +60,12 @@ export async function prepareProxies(cluster: ProductionCluster, directory: stri
     }
   }
   return proxies
+}
+
+export async function startProxy(proxy: Proxy): Promise<Running> {
+  const running = endsWithUs(proxy.start())
+  await until(`the ${proxy.role} is ready`, async () => (await call(proxy.admin, '/ready')).status === 200, undefined, 10)
+  return running
 }
 
 export async function measureStarts(cluster: ProductionCluster, proxies: readonly Proxy[]): Promise<Figure[]> {
@@ -81,18 +92,17 @@ export async function measureStarts(cluster: ProductionCluster, proxies: readonl
   const running: Running[] = []
   for (const proxy of proxies) {
     await timed(proxy.role, async () => {
-      running.push(endsWithUs(proxy.start()))
-      await until(`the ${proxy.role} is ready`, async () => (await call(proxy.admin, '/ready')).status === 200, undefined, 10)
+      running.push(await startProxy(proxy))
       return running.at(-1)!.child.pid!
     })
   }
-  await delay(restMs)
-  const memory = (role: string, pid: number) => ({ what: `${role}: memory at rest`, unit: 'MiB', value: residentBytes(pid) / 2 ** 20 })
+  await delay(afterStartMs)
+  const memory = (role: string, pid: number) => ({ what: `${role}: memory 3 s later`, unit: 'MiB', value: residentBytes(pid) / 2 ** 20 })
   const figures = started.flatMap(({ role, pid, ms, cpuMs }) => [
     { what: `${role}: time until it serves`, unit: 'ms', value: ms },
     { what: `${role}: CPU until then`, unit: 'ms', value: cpuMs },
     memory(role, pid),
   ])
   await Promise.all(running.map(each => each.stop('SIGKILL')))
-  return [...figures, ...cluster.servers.etcd.slice(0, 1).map(({ pid }) => memory('member of etcd', pid))]
+  return figures
 }

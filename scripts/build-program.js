@@ -1,30 +1,35 @@
-// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the three bundles of src/cli/main.ts in dist/bin/program that it chooses from.
+// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the four bundles of src/cli/main.ts in dist/bin/program that it chooses from.
 // They are CommonJS, one file each, because Node 20 has a code cache only for scripts.
 import { isAscii } from 'node:buffer'
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
-import { join, relative, resolve } from 'node:path'
+import { join, relative, resolve, sep } from 'node:path'
 import { build } from 'esbuild'
 import { bundling } from './bundling.js'
 
-const agent = ['agent/agent.js', 'cli/dev/clusters.js', 'cli/dev/walkthrough.js', 'cli/dev/servers.js', 'cli/dev/servers-story.js']
-const proxies = ['proxy/sidecar.js', 'proxy/mesh-gateway.js']
-/** Each bundle declares all commands. It leaves out these modules, which only the commands of a larger bundle import when they run. */
-const leftOut = { whole: [], proxy: agent, commands: [...agent, ...proxies] }
+const agent = ['agent/agent.js', 'cli/agent-snapshot.js']
+const dev = ['cli/dev/clusters.js', 'cli/dev/walkthrough.js', 'cli/dev/servers.js', 'cli/dev/servers-story.js']
+const proxies = ['proxy/sidecar.js', 'proxy/mesh-gateway.js', 'proxy/edge-gateway.js', 'proxy/terminating-gateway.js']
+const otherCommands = own => (importer, path) => importer === 'cli/commands.js' && !own.includes(path)
+/** Whether a bundle leaves out a module that is imported on demand. A process keeps the whole text of its bundle in memory. */
+const leavesOut = {
+  whole: () => false,
+  agent: otherCommands(['cli/agent.js']),
+  proxy: otherCommands(['cli/sidecar.js', 'cli/gateway.js', 'cli/run.js']),
+  commands: (_, path) => [...agent, ...dev, ...proxies].includes(path),
+}
 
 /** Makes the file a function (`Bundle` in src/cli/code-cache.ts). Wrapping it at each start would copy its text. */
 const opening = `(typeof module === 'object' ? module : {}).exports = (function (require, __filename) {
 'use strict'
 const bundleUrl = require('node:url').pathToFileURL(__filename).href;`
 
-function leaveOut(source, modules) {
-  const paths = new Set(modules.map(name => join(source, name)))
+function leaveOut(source, isLeftOut) {
+  const inSource = path => relative(source, path).replaceAll(sep, '/')
   return {
     name: 'leave-out',
     setup(build) {
-      build.onResolve(
-        { filter: /^\..*\/(?:agent|clusters|walkthrough|servers|servers-story|sidecar|mesh-gateway)\.js$/ },
-        ({ path, resolveDir, kind }) =>
-          kind === 'dynamic-import' && paths.has(resolve(resolveDir, path)) ? { external: true } : undefined,
+      build.onResolve({ filter: /^\..*\.js$/ }, ({ path, importer, resolveDir, kind }) =>
+        kind === 'dynamic-import' && isLeftOut(inSource(importer), inSource(resolve(resolveDir, path))) ? { external: true } : undefined,
       )
     },
   }
@@ -45,14 +50,14 @@ const installedLmdb = {
 export async function buildProgram(dist) {
   const source = join(dist, 'src')
   const bin = join(dist, 'bin')
-  const bundles = Object.entries(leftOut).map(async ([name, modules]) => {
+  const bundles = Object.entries(leavesOut).map(async ([name, isLeftOut]) => {
     const outfile = join(bin, 'program', `${name}.cjs`)
     await build({
       ...bundling,
       entryPoints: [join(source, 'cli', 'main.js')],
       outfile,
       format: 'cjs',
-      plugins: [...bundling.plugins, leaveOut(source, modules), installedLmdb],
+      plugins: [...bundling.plugins, leaveOut(source, isLeftOut), installedLmdb],
       // A script from a code cache cannot import: import() becomes require().
       supported: { 'dynamic-import': false },
       // lmdb imports msgpackr, which would load a native module of its own. The store has only bytes.

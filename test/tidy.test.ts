@@ -128,7 +128,7 @@ const table: Row[] = [
     packages: ['node:*', 'zod'],
     why: 'what the operator wrote, in any of its languages, and what its keys mean',
   },
-  { at: 'src/agent', src: [...everyMesh, 'src/wire', 'src/agent'], packages: ['node:*'], why: 'agent.ts, the wiring diagram' },
+  { at: 'src/agent', src: [...everyMesh, 'src/wire', 'src/agent'], packages: ['node:*'], why: 'the wiring of servers and client agents' },
   { at: 'src/proxy/io', src: ['src/lib'], packages: ['node:*'], why: 'buffers, writers and timers of the codecs: knows no protocol' },
   {
     at: 'src/proxy/http1',

@@ -3,6 +3,7 @@ import { InvalidArgumentError, Option, type Command } from 'commander'
 import { settingsOf, withSettingFlags } from './agent-flags.ts'
 import { collectTexts, parseConfigFormat, say, wholeNumber } from './command.ts'
 import { messageOf } from '../lib/errors.ts'
+import { dataPlace } from '../agent/config/data-place.ts'
 import type { AgentConfig } from '../agent/config/load.ts'
 import { ConfiguredWatches, readWatches } from './configured-watches.ts'
 import type { CliContext } from './context.ts'
@@ -83,7 +84,7 @@ export function registerAgent(program: Command, context: CliContext): void {
     if (flags.restoreSnapshot !== undefined)
       return (await import('./agent-snapshot.ts')).restoreSnapshot(sources, flags.restoreSnapshot, context)
     // Loaded only here, so that other commands start faster.
-    const { dataPlace, startAgent } = await import('../agent/agent.ts')
+    const { startAgent } = await import('../agent/agent.ts')
     const start = async (signal: AbortSignal) => {
       let watches: ConfiguredWatches | undefined
       const onConfig = (next: AgentConfig) => {

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { runCached } from './code-cache.ts'
 
 const bundles = new Map([
-  ['agent', 'whole'],
+  ['agent', 'agent'],
   ['dev', 'whole'],
   ['sidecar', 'proxy'],
   ['gateway', 'proxy'],
@@ -15,5 +15,6 @@ const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''
 // Help runs little of a command's code, so it must not write the command's cache.
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
-const bundle = bundles.get(command) ?? 'commands'
+// Unless the command is the first argument, all commands are declared.
+const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'whole') : 'commands'
 runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)

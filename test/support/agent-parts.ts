@@ -5,7 +5,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { wireAgent } from '../../src/agent/agent.ts'
+import { wireAgent } from '../../src/agent/server-agent.ts'
 import { type AgentConfig, loadConfig } from '../../src/agent/config/load.ts'
 import { httpOptions } from '../../src/agent/http-api.ts'
 import type { ServerParts } from '../../src/agent/http/parts.ts'

@@ -1,5 +1,5 @@
 /** Several servers of one cluster in one process, each with its HTTP API. They share an embedded store, so no other program is needed. */
-import { wireAgent, type WiredAgent } from '../../src/agent/agent.ts'
+import { wireAgent, type WiredAgent } from '../../src/agent/server-agent.ts'
 import { loadConfig } from '../../src/agent/config/load.ts'
 import type { AgentSettings } from '../../src/agent/config/schema.ts'
 import { httpOptions } from '../../src/agent/http-api.ts'

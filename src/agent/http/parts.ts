@@ -1,4 +1,4 @@
-/** The parts of an agent that the HTTP server uses. agent.ts creates and closes them. */
+/** The parts of an agent that the HTTP server uses. server-agent.ts and client-agent.ts create and close them. */
 import type { LogTap } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
 import type { AccessControl } from '../acl/access-control.ts'

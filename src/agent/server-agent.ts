@@ -1,0 +1,421 @@
+/**
+ * Wires the control plane of a server: creates each part once, in the order of their dependencies, and closes them in reverse order. No other file
+ * creates parts of a server, but partitions/partition-parts.ts for the admin partitions beside the default one.
+ */
+import { hostPort } from '../lib/address.ts'
+import { systemClock } from '../lib/clock.ts'
+import { Closing } from '../lib/closing.ts'
+import { LogTap, type Logger } from '../lib/log.ts'
+import { createRegistry } from '../lib/metrics.ts'
+import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
+import { CertificateAuthority } from './ca/authority.ts'
+import { Backup } from './catalog/backup.ts'
+import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
+import { ConfigEntries } from './catalog/config-entries.ts'
+import { ConfiguredServices } from './local/configured-services.ts'
+import { LocalAgent } from './local/local-agent.ts'
+import { apiPrograms } from './local/script-proofs.ts'
+import { TokenCatalog } from './local/token-catalog.ts'
+import type { AgentConfig } from './config/load.ts'
+import { startDnsServer, type DnsPartition, type DnsServerOptions, type VisibleTo } from './dns/server.ts'
+import { startGrpcServer, type GrpcServer } from './grpc/server.ts'
+import { clusterHealth } from './http/endpoints/autopilot.ts'
+import { Coordinates } from './http/endpoints/coordinate.ts'
+import { UserEvents } from './http/endpoints/event.ts'
+import { serverMetrics } from './http/endpoints/server-metrics.ts'
+import { consulVersion, type ServerParts } from './http/parts.ts'
+import { Peerings, type PeeringsOptions } from './peering/peerings.ts'
+import { Snapshots } from './snapshots/snapshots.ts'
+import { openData } from './open-data.ts'
+import { certificateSeconds } from './open-engine.ts'
+import { openNodeAccess } from './serve-nodes.ts'
+import { ServerLinks, type ServerLinksOptions } from './server-links.ts'
+import { ServerRelay, type ServerRelayOptions } from './server-relay.ts'
+import { LeaderDuties } from './servers/duties.ts'
+import { StoreHealth } from './servers/store-health.ts'
+import { storeMetrics } from './store/metrics.ts'
+import type { Migration } from './store/migration.ts'
+import type { Store } from './store/store.ts'
+import type { Term } from './store/upkeep.ts'
+import { whenReadAgain } from './store/keep-watching.ts'
+import { withManagementToken } from './own-access.ts'
+import { factsOf, ownNode } from './own-facts.ts'
+import { warnOfRestartSettings } from './reloading.ts'
+import { meshMetrics } from './traffic/metrics.ts'
+import { leftNodes } from './traffic/left-sidecars.ts'
+import { Traffic } from './traffic/traffic.ts'
+import { WriteFailures } from './traffic/write-failures.ts'
+import { firstAclRecords } from './acl/partition-access.ts'
+import { partitionsFormat } from './catalog/open-store.ts'
+import { PartitionRecords } from './catalog/partition-records.ts'
+import { wirePartition } from './partitions/partition-parts.ts'
+import { Partitions } from './partitions/partitions.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
+import type { AgentOptions, OpenedAgent } from './agent.ts'
+import { dataPlace } from './config/data-place.ts'
+
+export async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
+  const { parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(config, context)
+  const { tables, metrics, resolver, defaultToken, ca, nodes } = parts
+  const data = dataPlace(config)
+  if (ca.isNew && data !== undefined) {
+    context.logger.warn(
+      { data, trustDomain: ca.trustDomain },
+      'found no data and created a new cluster, with a new CA and no intentions; to continue an existing one, stop this agent and correct the place of its data',
+    )
+  }
+  const dns = {
+    ...names,
+    tables,
+    resolver,
+    defaultToken,
+    metrics,
+    logger: context.logger,
+    datacenter: config.datacenter,
+  }
+  return {
+    parts,
+    ca,
+    grpcTlsPort,
+    left,
+    peerPort,
+    peerings: grpcTlsPort === undefined ? undefined : peerings,
+    isNewCluster: ca.isNew,
+    startDns: each => startDnsServer({ ...dns, ...each }),
+    serveNodes: serve => nodes.start(serve),
+  }
+}
+
+/** An agent without its HTTP and DNS servers. */
+export interface WiredAgent {
+  parts: ServerParts
+  /** What DNS needs besides the catalog. */
+  names: Pick<DnsServerOptions, 'freshness' | 'query' | 'partitionOf'>
+  store: Store
+  peerings: Peerings
+  peerPort: GrpcServer | undefined
+  grpcTlsPort: number | undefined
+  left: Promise<void>
+  closing: Closing
+}
+
+interface WiringOptions extends AgentOptions {
+  logger: Logger
+  /** Where the logger writes; clients can stream it. */
+  logs?: LogTap
+  /** Reads the configuration again. Without it, a reload registers the present configuration once more. */
+  reread?: () => Promise<AgentConfig>
+  /** Holds what is already open. It is closed after the parts that are created here. */
+  closing?: Closing
+  /** Opens the store that this server shares with others. */
+  openEngine?: () => Promise<Store>
+  /** Default: those of this build. */
+  migrations?: readonly Migration[]
+}
+
+/** Creates all parts and starts the gRPC server for peers, but not the HTTP and DNS servers. */
+export async function wireAgent(config: AgentConfig, options: WiringOptions): Promise<WiredAgent> {
+  const { logger, clock = systemClock } = options
+  const { datacenter } = config
+  const { closing = new Closing() } = options
+  try {
+    const metrics = closing.keep(createRegistry('agent'), each => each.clear())
+    const { promise: left, resolve: leave } = resolvable()
+    const opened = await openData(config, { ...options, clock, onOutdated: leave }, closing)
+    const {
+      aclRecords,
+      members,
+      upkeep,
+      importing,
+      localNode,
+      elected,
+      showOwn,
+      formatChange,
+      shared: sightings,
+      recordsOf,
+      ...data
+    } = opened
+    const { store, tables, catalog, sessions, servers } = data
+    const writes = new WriteFailures(clock)
+    store.onWrite = storeMetrics(metrics, writes)
+    const isLeading = () => servers.isLeading
+    const forAcl = { records: aclRecords, hasOtherServers: !servers.isAlone }
+    const acl = await openAccessControl(config, { ...forAcl, store, upkeep, isLeading, tables, clock, logger }, closing)
+    const clusterId = config.connect.caConfig['cluster_id']
+    const ca = closing.keep(
+      await CertificateAuthority.open({
+        store,
+        upkeep,
+        isLeading,
+        tables,
+        datacenter,
+        clock,
+        logger,
+        clusterId: typeof clusterId === 'string' ? clusterId : undefined,
+        initialConfig: config.connect.caConfig,
+      }),
+      each => each.close(),
+    )
+    const shared = servers.isAlone ? { store: upkeep } : { store, servers }
+    const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
+    const { peerings, peerPort } = await openPeering(config, forPeers, closing)
+    const grpcTlsPort = peerPort?.port
+
+    const node = ownNode(config, localNode.id)
+    const ownCatalog = new TokenCatalog({ catalog, tables, logger, mayRegister: (token, needed) => acl.mayRegister(token, needed) })
+    ownCatalog.define(config)
+    const localAgent = new LocalAgent({
+      store,
+      tables,
+      catalog: ownCatalog,
+      node,
+      data: localNode.data,
+      trustsCatalog: localNode.isFirst,
+      ...(!servers.isAlone && { others: servers }),
+      clock,
+      logger,
+      sidecarPorts: config.sidecarPorts,
+      serverService: {
+        // Consul registers its RPC port here. isthmus has no such RPC, so this is the port at which other machines reach the server.
+        port: grpcTlsPort ?? 0,
+        meta: serverMeta(grpcTlsPort),
+      },
+      checkUpdateIntervalMs: config.checkUpdateIntervalMs,
+      apiPrograms: apiPrograms(store, acl.resolver),
+    })
+    closing.keep(localAgent, each => each.close())
+    await localAgent.start()
+    const keepProtocols = () => keepOlderProtocols(data.configEntries, logger)
+    await keepProtocols()
+    await bootstrapEntries(config.configEntries.bootstrap, data.configEntries, logger)
+    const files = new ConfiguredServices(localAgent)
+    await files.apply(config)
+    const peers = config.peering.enabled && config.connect.enabled
+    const olderServers = () => servers.list().value.flatMap(({ node: name, dataFormat }) => (dataFormat < partitionsFormat ? name : []))
+    const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), olderServers, clock })
+    const partitions = new Partitions({ records, tables, clock, logger })
+    const duties = [
+      partitions,
+      { start: () => importing.collectImported(), stop: () => {} },
+      { start: () => sessions.start(), stop: () => sessions.close() },
+      new StoreHealth({ members: () => servers.storeMembers(), clock, logger }),
+      ...(formatChange ? [formatChange] : []),
+      ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
+    ]
+    const reached = (revision: number) => tables.reached(revision)
+    const leading = closing.keep(new LeaderDuties({ upkeep: elected, duties, reached, clock, logger }), each => each.close())
+    await leading.begin()
+
+    const isTemporary = dataPlace(config) === undefined
+    const snapshots = new Snapshots({
+      tables,
+      ca,
+      node: config.nodeName,
+      datacenter,
+      defaultAction: () => acl.defaultIntention(),
+      reportsDefaultCalls: () => acl.isReporting(),
+      isTemporary,
+      clock,
+      logger,
+    })
+    const facts = factsOf(config, node, grpcTlsPort, clock)
+    const memory = { events: new UserEvents(), coordinates: new Coordinates() }
+    const backup = new Backup({
+      store,
+      tables,
+      clock,
+      logger,
+      node: { id: node.id, address: hostPort(config.advertiseAddr, grpcTlsPort ?? 0) },
+      maxUnpackedBytes: config.limits.snapshotMaxUnpackedSize,
+      migrations: options.migrations,
+      onNewKey: () => acl.agentTokens.sealAgain(),
+      prepareRestore: local => {
+        const restoreAgent = localAgent.prepareRestore(local)
+        return async () => {
+          await restoreAgent()
+          await acl.start()
+          await keepProtocols()
+          if (!servers.isAlone) {
+            await elected.seize()
+            await leading.settled()
+          } else {
+            await sessions.start()
+            if (peers) await peerings.restart()
+            await partitions.restart()
+          }
+          await nodes.openIfNeeded()
+        }
+      },
+    })
+    const reload = async () => {
+      const next = (await options.reread?.()) ?? config
+      acl.reload(next.acl)
+      ownCatalog.define(next)
+      await files.apply(next)
+      facts.nodeMeta = next.nodeMeta
+      await showOwn({ meta: next.nodeMeta })
+      const notes = warnOfRestartSettings(config, next, logger)
+      logger.info('configuration reloaded')
+      return { refused: ownCatalog.refused, notes }
+    }
+    const lifecycle = { reload, leave: () => void Promise.resolve(serverNodes?.leave(localAgent)).finally(leave) }
+    const logs = options.logs ?? new LogTap()
+    const serving = {
+      metrics,
+      logs,
+      lifecycle,
+      resolver: acl.resolver,
+      acl,
+      defaultToken: () => acl.agentTokens.get('default'),
+    }
+    const names = {
+      freshness: (peer: string, service: string) => peerings.freshness(peer, service),
+      query: (nameOrId: string, visibleTo: VisibleTo) =>
+        data.queries.answer(nameOrId, visibleTo(data.queries.resolve(nameOrId)?.token ?? '')),
+      partitionOf: (name: string): DnsPartition | undefined =>
+        name === defaultPartition ? { ...names, tables, resolver: acl.resolver } : partitions.wired(name)?.names,
+    }
+    const others = servers.isAlone
+      ? undefined
+      : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
+    const health = () => clusterHealth({ servers, others, roster, tables })
+    const leftWithSidecars = () => leftNodes(roster.list(), ca.leafTtlMs, clock.nowMs())
+    const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left: leftWithSidecars, datacenter, clock })
+    closing.keep(traffic, each => each.reports.close())
+    const access = {
+      ...names,
+      store,
+      servers,
+      others,
+      tables,
+      members,
+      catalog,
+      ca,
+      acl,
+      metrics,
+      hasOtherServers: !servers.isAlone,
+      opened: (nodePort: number) => showOwn({ nodePort }),
+      clock,
+      logger,
+    }
+    const { nodes, roster, serverNodes, ofPartition } = openNodeAccess(config, { ...access, traffic, autopilot: data.autopilot }, closing)
+    await showOwn({ grpcTlsPort: grpcTlsPort ?? 0 })
+    await serverNodes?.start()
+    if (others) {
+      const storeAgain = () => {
+        localAgent.storeAgain()
+        // The agents of other hosts send all that they run when they connect.
+        for (const { id } of members.values()) nodes.disconnect(id)
+      }
+      closing.keep(whenReadAgain(store, storeAgain), each => each.close())
+    }
+    const mesh = { ca, peerings, snapshots, traffic }
+    const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
+    const parts = {
+      config: facts,
+      nodes,
+      roster,
+      ...data,
+      localAgent,
+      ...memory,
+      backup,
+      ...mesh,
+      ...serving,
+      others,
+      centralConfig,
+      partitions,
+    }
+    const cluster = { config, parts, store, upkeep, shared: sightings, recordsOf, ofPartition, writes, health, isTemporary, clock, logger }
+    closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
+    meshMetrics(metrics, { tables, peerings, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
+    if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
+    return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
+  } catch (error) {
+    await closing.close()
+    throw error
+  }
+}
+
+/** How this server asks the others that share the store. */
+function openOthers(options: ServerLinksOptions & Omit<ServerRelayOptions, 'links'>, closing: Closing): ServerRelay {
+  const links = closing.keep(new ServerLinks(options), each => each.close())
+  return closing.keep(new ServerRelay({ ...options, links }), each => each.close())
+}
+
+async function openAccessControl(
+  config: AgentConfig,
+  parts: Pick<AccessControlOptions, 'store' | 'upkeep' | 'isLeading' | 'tables' | 'hasOtherServers' | 'records' | 'clock' | 'logger'>,
+  closing: Closing,
+): Promise<AccessControl> {
+  const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
+  const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
+  const acl = closing.keep(
+    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
+    each => each.close(),
+  )
+  await acl.start()
+  return acl
+}
+
+function resolvable(): { promise: Promise<void>; resolve: () => void } {
+  let resolve = () => {}
+  const promise = new Promise<void>(done => (resolve = done))
+  return { promise, resolve }
+}
+
+/** Creates the peerings and the gRPC server for other clusters. New peering tokens contain its port once it is listening. */
+async function openPeering(
+  config: AgentConfig,
+  parts: Omit<PeeringsOptions, 'addresses' | 'locality' | 'enabled' | 'allowPlaintext' | 'ca'> & { ca: CertificateAuthority },
+  closing: Closing,
+): Promise<{ peerings: Peerings; peerPort: GrpcServer | undefined }> {
+  let peerPort: GrpcServer | undefined
+  const { moreListeners } = config
+  const { grpcTls } = config.listeners
+  const peerings = new Peerings({
+    ...parts,
+    locality: config.locality,
+    addresses: () => (peerPort === undefined ? [] : [hostPort(config.advertiseAddrWan, peerPort.port)]),
+    enabled: { peering: config.peering.enabled, connect: config.connect.enabled, grpcTls: grpcTls !== undefined },
+    allowPlaintext: config.peering.allowPlaintext,
+  })
+  closing.keep(peerings, each => each.close())
+  if (grpcTls) {
+    const { ca, logger, clock } = parts
+    const server = await startGrpcServer({
+      address: grpcTls.host,
+      port: grpcTls.port,
+      more: moreListeners.grpcTls.map(({ host }) => host),
+      rules: config.tls.grpc,
+      ca,
+      peerings,
+      logger,
+      clock,
+    })
+    peerPort = closing.keep(server, each => each.close())
+  }
+  return { peerings, peerPort }
+}
+
+/** Metadata of the `consul` service that Consul's own tools expect of a server. */
+function serverMeta(grpcTlsPort: number | undefined): Record<string, string> {
+  return {
+    ...(grpcTlsPort !== undefined && { grpc_tls_port: String(grpcTlsPort) }),
+    non_voter: 'false',
+    raft_version: '3',
+    read_replica: 'false',
+    serf_protocol_current: '2',
+    serf_protocol_max: '5',
+    serf_protocol_min: '1',
+    version: consulVersion,
+  }
+}
+
+async function keepOlderProtocols(configEntries: ConfigEntries, logger: Logger): Promise<void> {
+  const services = await configEntries.keepProtocols()
+  if (services.length === 0) return
+  logger.warn(
+    { services },
+    'service-defaults entries without a protocol now mean tcp; wrote the protocol from proxy-defaults into these, so that they keep it',
+  )
+}

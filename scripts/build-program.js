@@ -73,7 +73,7 @@ export async function buildProgram(dist) {
     entryPoints: [join(source, 'cli', 'launcher.js')],
     outfile: join(bin, 'isthmus.js'),
     format: 'cjs',
-    define: { 'import.meta.dirname': '__dirname' },
+    define: { 'import.meta.dirname': '__dirname', 'import.meta.filename': '__filename' },
   })
   await Promise.all([...bundles, launcher])
   // Starting Node's loader of ES modules takes longer than most commands.

@@ -1,5 +1,6 @@
 #!/usr/bin/env node
 /** dist/bin/isthmus.js: runs the smallest bundle of main.ts that contains the command. scripts/build-program.js says what each bundle leaves out. */
+import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached } from './code-cache.ts'
 
@@ -10,6 +11,10 @@ const bundles = new Map([
   ['gateway', 'proxy'],
   ['run', 'proxy'],
 ])
+
+// pm2 loads this file from a script of its own. Workers and successors are started with this path.
+const started = process.argv[1] ?? ''
+if (!existsSync(started) || realpathSync.native(started) !== import.meta.filename) process.argv[1] = import.meta.filename
 
 const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''

@@ -122,7 +122,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       new LogOutput(1).write(visibleLines(`==> ${job.name} is running${proxy.admin ? `, admin on port ${proxy.admin.port}` : ''}\n`))
       // Before the replaced process may end: the service manager would take the end of the main process for the end of the service.
       await manager.ready(`${job.name} is ready`)
-      reportReady()
+      reportReady(isSuccessor)
     }
     announce().catch((error: unknown) => {
       if (ending) return

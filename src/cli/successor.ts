@@ -119,9 +119,10 @@ export function reportStarted(): void {
   if (process.connected) process.send!({ started: process.pid }, () => undefined)
 }
 
-/** Tells the predecessor that this process is ready, so that it can end. */
-export function reportReady(): void {
+/** Tells the predecessor that this process is ready, so that it can end. Any other parent keeps its channel, and gets the message of pm2's `wait_ready`. */
+export function reportReady(isSuccessor: boolean): void {
   if (!process.connected) return
+  if (!isSuccessor) return void process.send!('ready', () => undefined)
   process.send!({ ready: true }, () => {
     if (process.connected) process.disconnect()
   })

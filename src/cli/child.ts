@@ -40,6 +40,7 @@ const hasGroups = process.platform !== 'win32'
 export class Child {
   readonly #process: ChildProcess
   readonly #hasGroup: boolean
+  readonly #isInShell: boolean
   /** Resolves when the program has ended. Processes that it started may still run. */
   readonly exited: Promise<ChildEnd>
   /** Resolves when all processes of the group have ended. */
@@ -53,6 +54,7 @@ export class Child {
       detached: hasGroups && ownGroup,
     })
     this.#hasGroup = hasGroups && ownGroup
+    this.#isInShell = shell
     this.#process = child
     this.exited = new Promise(resolve => {
       child.once('error', error => resolve({ code: 127, problem: startProblem(program, error, context.env['PATH']) }))
@@ -83,6 +85,15 @@ export class Child {
     watcher.stdin.on('error', () => undefined)
     watcher.unref()
     void this.exited.then(() => watcher.kill('SIGKILL'))
+  }
+
+  /**
+   * Passes a signal on as if it had been sent to the program, which decides what its workers get. The signals of a keyboard go to the whole group, as from a
+   * terminal: a shell ignores them while it waits. So do all signals if this class has put a shell in between.
+   */
+  forward(signal: NodeJS.Signals): void {
+    if (this.#isInShell || signal === 'SIGINT' || signal === 'SIGQUIT') this.kill(signal)
+    else this.#process.kill(signal)
   }
 
   /** Sends the signal to all processes of the group. */

@@ -102,7 +102,12 @@ class Run {
         })
       }
     })
-    for (const signal of otherSignals) process.on(signal, () => this.#child?.kill(signal))
+    for (const signal of otherSignals) process.on(signal, () => this.#child?.forward(signal))
+    // pm2 passes its settings in the environment.
+    if (context.env['treekill'] === 'true')
+      this.#say(
+        'pm2 will stop the program before its callers have left; set treekill: false (--no-treekill), and a kill_timeout above --drain-time',
+      )
   }
 
   /** Resolves with the exit code of the program. */
@@ -152,7 +157,7 @@ class Run {
     if (typeof first === 'string') {
       await Promise.race([sidecar.drainInbound(this.#flags.drainTime), child.exited])
       // With a terminal, the program has got the signal of the keyboard itself.
-      child.kill(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
+      child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
     } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
     const end = await child.exited
     // What it started and left behind.

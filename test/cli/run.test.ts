@@ -1,4 +1,5 @@
 // `isthmus run` and `isthmus gateway` as processes: signals for the program, its last bytes, and a start without an agent.
+import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -26,6 +27,42 @@ t.test('SIGALRM and SIGCONT go to the program', async t => {
     running.child.kill(signal)
     t.ok(await until(`it has got ${signal}`, async () => running.log().includes(`got ${signal}`)))
   }
+})
+
+t.test('a signal goes to the program, which decides what its workers get', async t => {
+  const program = `const worker = require('node:child_process').spawn('sleep', ['60']).on('spawn', () => console.log('listening'))
+    for (const each of ['SIGHUP', 'SIGUSR2']) process.on(each, () => console.log('got', each))
+    process.on('SIGTERM', () => setTimeout(() => worker.kill('SIGKILL'), 200))
+    worker.on('exit', (_, signal) => console.log('the worker ended by', signal))`
+  const running = isthmus(cluster.ports.http, 'run', '--service', file, '--drain-time', '10ms', '--', process.execPath, '-e', program)
+  t.teardown(() => running.stop())
+  await until('the program runs', async () => running.log().includes('listening\n'))
+  for (const signal of ['SIGHUP', 'SIGUSR2'] as const) {
+    running.child.kill(signal)
+    await until(`it has got ${signal}`, async () => running.log().includes(`got ${signal}`))
+  }
+  running.child.kill('SIGTERM')
+  t.same(await once(running.child, 'close'), [0, null])
+  t.match(running.log(), /the worker ended by SIGKILL/)
+})
+
+t.test('a proxy with workers runs under a supervisor like pm2', async t => {
+  // It has a channel to its parent, is loaded by the parent's script, and must not close the channel.
+  const loader = join(cluster.directory, 'loader.cjs')
+  writeFileSync(loader, `process.send('loaded'); process.on('disconnect', () => process.exit(7)); require(${JSON.stringify(cliPath)})`)
+  const env = { ...process.env, ISTHMUS_HTTP_ADDR: `127.0.0.1:${cluster.ports.http}` }
+  const child = fork(loader, ['sidecar', '--service', file, '--workers', '2', '--drain-time', '10ms'], {
+    env,
+    execArgv: [],
+    stdio: 'ignore',
+  })
+  t.teardown(() => child.kill('SIGKILL'))
+  const messages: unknown[] = []
+  child.on('message', message => messages.push(message))
+  await until('it is ready', async () => messages.length > 1)
+  t.same(messages, ['loaded', 'ready'])
+  child.kill('SIGTERM')
+  t.same(await once(child, 'exit'), [0, null])
 })
 
 t.test('what the program writes before its exit arrives', async t => {

@@ -149,7 +149,7 @@ async function reportLeftover(child: Child, done: AbortSignal, context: CliConte
 
 function forward(child: Child): () => void {
   if (process.platform === 'win32') return () => undefined
-  const hand = (signal: NodeJS.Signals) => child.kill(signal)
+  const hand = (signal: NodeJS.Signals) => child.forward(signal)
   for (const each of forwarded) process.on(each, hand)
   return () => {
     for (const each of forwarded) process.off(each, hand)

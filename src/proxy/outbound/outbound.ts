@@ -229,8 +229,9 @@ export class Outbound {
         return serveHttp1(socket, handler, this.#limits)
       }
     }
+    // A warning, because the app sees only a reset.
     const unreachable = (record: RequestRecord) =>
-      failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
+      failures.report('warn', name, `a connection to ${name} failed: no endpoint was reached; "isthmus why" tells the cause`, record)
     const unanswered = metrics.unanswered(name)
     return socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered)
   }

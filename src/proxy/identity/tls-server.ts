@@ -83,8 +83,10 @@ export class TlsServer<C extends Caller> {
       }
     })
     this.#server.on('tlsClientError', (error, socket) => {
-      if (!this.#closed && (options.helloWasRead || socket.bytesRead > 0))
-        this.#countRefused('tls', socket, (error as NodeJS.ErrnoException).code)
+      const { code } = error as NodeJS.ErrnoException
+      // `bytesRead` cannot tell: it counts only decrypted bytes.
+      const hasSpoken = options.helloWasRead || code?.startsWith('ERR_SSL_') || Boolean(socket.authorizationError)
+      if (!this.#closed && hasSpoken) this.#countRefused('tls', socket, code)
       options.logger.debug({ door: options.direction, error: error.message }, 'TLS handshake failed')
       socket.destroy()
     })

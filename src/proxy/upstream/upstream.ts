@@ -30,8 +30,9 @@ import { minGatewayConnections, UpstreamLimits } from './upstream-limits.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../records/request-record.ts'
 
-/** Endpoints tried for one connection. */
-const maxAttempts = 3
+/** Endpoints tried for one connection, and how many of them may use up the connect timeout. */
+const maxAttempts = 8
+const maxTimeouts = 3
 
 const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
 /** Connecting to each of the endpoints timed out repeatedly. */
@@ -289,13 +290,14 @@ export class Upstream {
     const target = this.#target
     const tried = new Set<string>()
     let failure: DialFailure | undefined
-    for (let attempt = 0; attempt < maxAttempts; attempt += 1) {
+    for (let attempt = 0, timeouts = 0; attempt < maxAttempts && timeouts < maxTimeouts; attempt += 1) {
       const endpoint = attempt === 0 && first ? first : this.#pick(tried, hash)
       if (!endpoint) break
       tried.add(addressOf(endpoint))
       const dialled = await this.#reach(endpoint, target)
       if (!dialled.ok) {
         failure = dialled
+        if (dialled.reason === 'timeout') timeouts += 1
         continue
       }
       // If the plan has changed meanwhile, the server may no longer be accepted.

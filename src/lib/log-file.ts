@@ -21,6 +21,7 @@ export class LogFile implements LogSink {
   #descriptor: number | undefined
   #bytes = 0
   #openedMs = 0
+  #inode: number | undefined
 
   constructor(options: LogFileOptions) {
     this.#options = options
@@ -36,6 +37,7 @@ export class LogFile implements LogSink {
 
   write(line: string): void {
     const { maxBytes, maxAgeMs } = this.#options
+    if (this.#descriptor === undefined) this.#tryOpen()
     const size = Buffer.byteLength(line)
     const isFull = maxBytes > 0 && this.#bytes > 0 && this.#bytes + size > maxBytes
     if (this.#descriptor !== undefined && (isFull || this.#now() - this.#openedMs >= maxAgeMs)) this.#rotate()
@@ -53,9 +55,20 @@ export class LogFile implements LogSink {
     if (this.#descriptor !== undefined) return this.#descriptor
     mkdirSync(dirname(this.path), { recursive: true })
     this.#descriptor = openSync(this.path, 'a', 0o640)
-    this.#bytes = fstatSync(this.#descriptor).size
-    this.#openedMs = this.#now()
+    const { size, ino } = fstatSync(this.#descriptor)
+    // The age of a file goes on when it is opened again.
+    if (ino !== this.#inode || size === 0) this.#openedMs = this.#now()
+    this.#bytes = size
+    this.#inode = ino
     return this.#descriptor
+  }
+
+  #tryOpen(): void {
+    try {
+      this.#open()
+    } catch {
+      // The write fails, too, and counts its line as lost.
+    }
   }
 
   /** If that fails, continue with the present file. */

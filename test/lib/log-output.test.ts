@@ -97,6 +97,14 @@ t.test('a log file is put aside by its size and age, and the oldest go', t => {
   file.write('f\n')
   t.same(content().at(-1), ['isthmus.log', 'e\nf\n'])
   file.close()
+  now += 60_000
+  file.write('g\n')
+  t.same(content().at(-1), ['isthmus.log', 'g\n'], 'a file that is opened again keeps its age')
+  file.close()
+  now += 1
+  file.write('hhhhhhhh\n')
+  t.same(content().at(-1), ['isthmus.log', 'hhhhhhhh\n'], 'and its size')
+  file.close()
   t.throws(() => new LogFile({ path: '/dev/null/x', maxBytes: 0, maxAgeMs: 1, keep: 0 }).open())
   t.end()
 })

@@ -102,7 +102,8 @@ export class ServerNodes {
     if (!cleanupDeadServers || lost.length === 0) return
     const stable = all.filter(({ id, joinedAt }) => servers.isAlive(id) && clock.nowMs() - joinedAt >= serverStabilizationTimeMs)
     for (const { id, name, changedAt } of lost) {
-      const successor = stable.find(({ joinedAt }) => joinedAt > changedAt)
+      // It was marked as lost only after these beats.
+      const successor = stable.find(({ joinedAt }) => joinedAt > changedAt - lostAfterBeats * beatMs)
       if (!successor) continue
       await records.leave(id)
       logger.info({ server: name, successor: successor.name }, 'a lost server was replaced, and left the cluster')

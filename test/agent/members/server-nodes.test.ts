@@ -91,6 +91,21 @@ t.test('a lost server leaves when another one has taken its place, unless autopi
   )
 })
 
+t.test('a server that starts before the other is marked as lost replaces it, too', async t => {
+  const { clock, pass, stop } = tickingClock()
+  const cluster = await severalServers({ clock })
+  t.teardown(async () => {
+    await cluster.close()
+    await stop()
+  })
+  const [one, two] = [await cluster.start('one'), await cluster.start('two')]
+  await two.closing.close()
+  await pass(3000)
+  await cluster.start('three')
+  await eventually(() => rosterOf(one)[1] === 'two left true')
+  t.strictSame(rosterOf(one), ['three alive true', 'two left true'])
+})
+
 t.test('a lost server that an operator let leave does not come back by itself', async t => {
   const { clock, pass, stop } = tickingClock()
   const cluster = await severalServers({ clock })

@@ -39,7 +39,11 @@ const textFlags: [flag: string, key: string, what: string][] = [
   ['--data-dir <dir>', 'data_dir', 'directory for stored data; required without --dev'],
   ['--bind <ip>', 'bind_addr', 'address on which the gRPC server for peers listens'],
   ['--advertise <ip>', 'advertise_addr', 'address under which others reach this agent'],
-  ['--client <ip>', 'client_addr', 'address on which HTTP and DNS listen; other than loopback needs --allow-unauthenticated-clients'],
+  [
+    '--client <ip>',
+    'client_addr',
+    'address on which HTTP and DNS listen; other than loopback needs ACLs that deny by default, or --allow-unauthenticated-clients',
+  ],
   ['--domain <name>', 'domain', 'domain that the DNS server answers for'],
   ['--alt-domain <name>', 'alt_domain', 'a second domain for DNS'],
   ['--log-level <level>', 'log_level', 'trace, debug, info, warn or err'],
@@ -51,7 +55,7 @@ export function registerAgent(program: Command, context: CliContext): void {
   const paths: string[] = []
   const addPath = (path: string) => void paths.push(path)
   command
-    .option('--dev', 'run an agent on loopback that stores nothing')
+    .option('--dev', 'run an agent on loopback that keeps nothing after its end')
     .option('--config-file <file>', 'configuration in HCL, JSON or YAML; repeatable, later files override earlier ones', addPath)
     .option('--config-dir <dir>', 'directory with configuration files, read in alphabetical order; repeatable', addPath)
     .option('--config-format <format>', 'format of files without a known extension: hcl, json or yaml', parseConfigFormat)

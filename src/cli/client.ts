@@ -345,7 +345,7 @@ function badAddress(text: string, cause?: unknown): CliError {
 function clientTls(flags: HttpFlags, context: CliContext): ClientTls {
   const own = (flag: string | undefined, name: string) => flag ?? fromEnvironment(context, name)
   return {
-    caFile: own(flags.caFile, 'CACERT'),
+    caFile: flags.caPath === undefined ? own(flags.caFile, 'CACERT') : flags.caFile,
     caPath: own(flags.caPath, 'CAPATH'),
     certFile: own(flags.clientCert, 'CLIENT_CERT'),
     keyFile: own(flags.clientKey, 'CLIENT_KEY'),

@@ -75,7 +75,7 @@ export function registerEnvoy(connect: Command, context: CliContext): void {
     .option('--prometheus-backend-port <port>', "serve there what this port of 127.0.0.1 has, in place of Envoy's metrics")
     .option('--prometheus-cert-file <file>', 'serve it over TLS, with this certificate')
     .option('--prometheus-key-file <file>', 'its key')
-    .option('--prometheus-ca-file <file>', 'CA of the certificates that clients show there')
+    .option('--prometheus-ca-file <file>', 'CA of the certificates that clients show there; a client without one is served, too')
     .option('--prometheus-ca-path <directory>', 'the same as a directory')
     .option('--envoy-binary <file>', 'the program', 'envoy')
     .option('--bootstrap', 'print the bootstrap, with the token, instead of running Envoy')

@@ -25,8 +25,8 @@ export function withGrpcFlags(command: Command, hasTls: boolean): void {
   command.option('--grpc-addr <host:port>', `the agent's ports.grpc${over}; default: $CONSUL_GRPC_ADDR, or as the agent says`)
   if (!hasTls) return
   command
-    .option('--grpc-ca-file <file>', 'CA of the certificate at that port; default: $CONSUL_GRPC_CACERT, or --ca-file')
-    .option('--grpc-ca-path <directory>', 'the same as a directory; default: $CONSUL_GRPC_CAPATH, or --ca-path')
+    .option('--grpc-ca-file <file>', 'CA of the certificate at that port; default: $CONSUL_GRPC_CACERT, or the --ca-file of an HTTPS agent')
+    .option('--grpc-ca-path <directory>', 'the same as a directory; default: $CONSUL_GRPC_CAPATH, or the --ca-path of an HTTPS agent')
 }
 
 /** `caPem` is set for TLS. `self` is undefined if the token may not read the agent. */

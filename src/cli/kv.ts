@@ -130,6 +130,7 @@ function registerDelete(kv: Command, context: CliContext): void {
     const { recurse, cas, modifyIndex } = call.flags
     if (key === '' && !recurse) throw new CliError('Error! Missing KEY argument')
     if (recurse && cas) throw new CliError('Cannot specify both -cas and -recurse!')
+    if (!cas && modifyIndex) throw new CliError('Cannot specify -modify-index without -cas!')
     if (cas && !modifyIndex) throw new CliError('Must specify -modify-index with -cas!')
     const query = { recurse: recurse ? '' : undefined, cas: cas ? modifyIndex : undefined }
     const done = await doing(`deleting ${key}`, call.client.json<boolean>('DELETE', keyPath(key), { query }))

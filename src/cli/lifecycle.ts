@@ -34,7 +34,7 @@ function registerMembership(program: Command, context: CliContext): void {
   agentCommand<{ wan?: boolean }>(
     program,
     'join',
-    'Join another agent (not supported: connect clusters with isthmus peering)',
+    'Fails for any other agent: hosts join with a join token, clusters by isthmus peering',
     context,
     async call => {
       if (call.args.length === 0) throw new CliError('At least one address to join must be specified.')

@@ -42,13 +42,19 @@ function registerRaft(operator: Command, context: CliContext): void {
     })
     say(context, table([['Node', 'ID', 'Address', 'State', 'Voter', 'RaftProtocol', 'Commit Index', 'Trails Leader By'], ...rows]))
   })
-  agentCommand<{ address?: string; id?: string }>(raft, 'remove-peer', 'Remove a server', context, async call => {
-    const { address, id } = call.flags
-    if (!address && !id) throw new CliError('Error removing peer: an address or id is required for the peer to remove')
-    if (address && id) throw new CliError('Error removing peer: cannot give both an address and id')
-    await doing('removing peer', call.client.call('DELETE', '/v1/operator/raft/peer', { query: { address, id } }))
-    say(context, `Removed peer with ${address ? `address ${JSON.stringify(address)}` : `id ${JSON.stringify(id)}`}`)
-  })
+  agentCommand<{ address?: string; id?: string }>(
+    raft,
+    'remove-peer',
+    'Remove a server of Consul; here, use leave or force-leave --prune',
+    context,
+    async call => {
+      const { address, id } = call.flags
+      if (!address && !id) throw new CliError('Error removing peer: an address or id is required for the peer to remove')
+      if (address && id) throw new CliError('Error removing peer: cannot give both an address and id')
+      await doing('removing peer', call.client.call('DELETE', '/v1/operator/raft/peer', { query: { address, id } }))
+      say(context, `Removed peer with ${address ? `address ${JSON.stringify(address)}` : `id ${JSON.stringify(id)}`}`)
+    },
+  )
     .option('--address <address:port>', 'address of the server')
     .option('--id <id>', 'id of the server')
   agentCommand<{ id?: string }>(raft, 'transfer-leader', 'Transfer leadership to another server', context, async call => {

@@ -62,7 +62,7 @@ export function registerRun(program: Command, context: CliContext): void {
   withPlaceFlags(command)
     .option(
       '--admin <address>',
-      'loopback host:port for readiness, metrics and the plan of the sidecar, and for reports of TTL checks',
+      'loopback host:port for readiness, metrics and the plan of the sidecar; on a node of its own, also for reports of TTL checks',
       parseLoopback,
     )
     .option(

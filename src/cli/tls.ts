@@ -37,7 +37,7 @@ function registerCa(ca: Command, context: CliContext): void {
     .option('--domain <name>', 'domain of the cluster', domainName, 'consul')
     .option('--days <number>', 'how long it is valid', wholeNumber, 1825)
     .option('--common-name <name>', 'common name; default: "Consul Agent CA" and a number')
-    .option('--name-constraint', 'let the CA sign for the domain and localhost only')
+    .option('--name-constraint', 'let the CA sign no other DNS names than the domain and localhost')
     .option('--additional-name-constraint <name>', 'with --name-constraint: one more name; repeatable', collectTexts)
     .action(async (flags: Flags) => {
       const { domain, days, nameConstraint, additionalNameConstraint: more } = flags

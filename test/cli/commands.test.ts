@@ -409,6 +409,7 @@ void t.test('kv: put, get and delete, with their conditions', async t => {
     await run(['kv', 'put', '-cas', '-modify-index=0', 'a/b', 'x']),
     failed('Error! Did not write to a/b: CAS performed with index=0 and key already exists.\n'),
   )
+  t.same(await run(['kv', 'delete', '-modify-index=1', 'a/b']), failed('Cannot specify -modify-index without -cas!\n'))
   t.same(await run(['kv', 'delete', '-cas', '-modify-index=1', 'a/b']), failed('Error! Did not delete key a/b: CAS failed\n'))
   t.same(await run(['kv', 'delete', 'b']), ok('Success! Deleted key: b\n'))
   t.same(await run(['kv', 'delete', '-recurse', 'a']), ok('Success! Deleted keys with prefix: a\n'))

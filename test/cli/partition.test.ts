@@ -56,6 +56,11 @@ t.test('a config entry goes to the partition that its file names', async t => {
   t.same(await lists(), ['', ''])
 })
 
+t.test('a team tries a change with nothing but its token', async t => {
+  const entry = 'Kind = "service-intentions" Name = "api" Sources = [{ Name = "web", Action = "allow" }]'
+  t.match(await run(a, 'whatif -', entry), { code: 0, stderr: /^$/ })
+})
+
 t.test('a team exports and lists its services with nothing but its token', async t => {
   await register(a, 'api')
   t.same(await run(a, 'services export -name api -consumer-partitions team-b'), {

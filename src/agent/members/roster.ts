@@ -38,6 +38,12 @@ export class Roster {
     return holders.filter(({ id }) => id !== view.ownId).map(shown)
   }
 
+  isClient(nameOrId: string): boolean {
+    const { members } = this.#options
+    const member = members.get(nameOrId.toLowerCase()) ?? members.named(nameOrId)[0]
+    return member !== undefined && !member.isServer
+  }
+
   /**
    * Lets the lost nodes with this name leave; with `prune` they are no members any more. A connected node stays, as in Consul. `prune` with its id
    * instead of its name removes it, too: its agent has to join again. Of the name of this server, it removes the former nodes. False if there is no such node.

@@ -49,6 +49,7 @@ t.test('members are listed with their state; a token sees those whose nodes it m
 
 t.test('force-leave takes a lost node out of the catalog, and with prune out of the list, too', async t => {
   const { call, members, parts } = await scene(t)
+  t.match(await call('PUT', '/v1/agent/force-leave/app-1?wan=1&prune'), { status: 500, text: /among the servers/ })
   t.strictSame(await call('PUT', '/v1/agent/force-leave/APP-1'), { status: 200, text: '' })
   t.strictSame(
     [await members(), parts.tables.node('app-1').value],

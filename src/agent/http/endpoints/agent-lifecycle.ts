@@ -53,6 +53,9 @@ async function forceLeave(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing node name')
   const suffix = `.${datacenter}`
   const name = call.rest.endsWith(suffix) ? call.rest.slice(0, -suffix.length) : call.rest
+  // The WAN has only servers.
+  if (call.query.has('wan') && call.agent.roster.isClient(name))
+    throw new MeshError('invalid', `agent: No node found with name '${call.rest}' among the servers; leave out -wan`)
   if (await call.agent.roster.forceLeave(name, call.query.has('prune'))) return empty()
   // This server, or a former one. They are nodes of the default partition.
   if (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name)))) return empty()

@@ -81,8 +81,8 @@ async function commands() {
       const name = each.name() + (each.variadic ? '...' : '')
       return each.required ? `<${name}>` : `[${name}]`
     })
-    const own = command.options.filter(option => !isCommon(option) && !option.hidden)
-    const takesCommon = command.options.some(isCommon)
+    const takesCommon = command.options.some(({ long }) => long === '--http-addr')
+    const own = command.options.filter(option => !(takesCommon && isCommon(option)) && !option.hidden)
     const heading = `${path.length > 1 ? '###' : '##'} isthmus ${path.join(' ')}`
     const line = code(['isthmus', ...path, ...usage, ...(own.length > 0 ? ['[flags]'] : [])].join(' '))
     const isGroup = command.commands.length > 0

@@ -14,7 +14,6 @@ import { CliError, type CliContext } from './context.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from './proxy-process.ts'
 import { AgentRegistration } from './registration/agent-registration.ts'
 import { chooseRegistration, isElsewhere } from './registration/choose.ts'
-import { NodeRegistration } from './registration/node-registration.ts'
 import type { Registration } from './registration/registration.ts'
 
 export const gatewayKinds = ['mesh', 'ingress', 'api', 'terminating'] as const
@@ -42,7 +41,7 @@ export function registerGateway(program: Command, context: CliContext): void {
     if ((address === undefined) === (service === undefined)) throw new CliError('give either --address HOST:PORT or --service FILE')
     const registration =
       service === undefined
-        ? fromFlags(flags, client)
+        ? await fromFlags(flags, client)
         : await chooseRegistration({ file: service, kind, inherits: inheritsSockets() }, { ...flags, address: undefined }, client, context)
     await runProxy(flags, {
       name: `gateway ${registration.proxyId}${address ? ` on ${hostPort(address.host, address.port)}` : ''}`,
@@ -117,10 +116,11 @@ export function gatewayDefinition(
   }
 }
 
-function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
+async function fromFlags(flags: GatewayFlags, client: AgentClient): Promise<Registration> {
   const { kind, name = `${kind}-gateway`, address, wanAddress, cacheDir, node } = flags
   const definition = gatewayDefinition(kind, name, address!, wanAddress)
-  if (node !== undefined || isElsewhere(client))
+  if (node !== undefined || isElsewhere(client)) {
+    const { NodeRegistration } = await import('./registration/node-registration.ts')
     return new NodeRegistration({
       definition,
       server: client.endpoint,
@@ -128,6 +128,7 @@ function fromFlags(flags: GatewayFlags, client: AgentClient): Registration {
       address: address!.host,
       addressOfAgent: () => Promise.resolve(undefined),
     })
+  }
   const isKept = cacheDir !== undefined && cachedProxies(cacheDir).some(each => each.proxyId === name)
   return new AgentRegistration({
     client,

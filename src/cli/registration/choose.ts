@@ -8,7 +8,6 @@ import { isTypical, type ServiceDefinition } from '../../mesh/service.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import { CliError, type CliContext } from '../context.ts'
 import { refuseRunning, registrationOf } from './agent-registration.ts'
-import { NodeRegistration } from './node-registration.ts'
 import type { PlaceFlags } from './place-flags.ts'
 import type { Registration } from './registration.ts'
 import { proxyIdOf, readService } from './service-file.ts'
@@ -65,6 +64,8 @@ export async function chooseRegistration(
   if (isOwn) {
     for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
     const { node, address } = flags
+    // Only a node of its own needs the code of checks.
+    const { NodeRegistration } = await import('./node-registration.ts')
     return new NodeRegistration({ definition, server: client.endpoint, node, address, addressOfAgent: () => addressOf(client) })
   }
   if (!inherits) await refuseRunning(proxyIdOf(definition), client, () => addressOf(client))

@@ -18,6 +18,7 @@ import { defaultPartition } from '../mesh/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, type Dialled } from './agent-errors.ts'
 import { CliError, fromEnvironment, type CliContext } from './context.ts'
 import { namedPartition, partitionOption } from './partition-flag.ts'
+import { awaitOwnAgent } from './usual-agent.ts'
 
 /** The flags that every command of the API has, as commander gives them. */
 export interface HttpFlags {
@@ -122,10 +123,14 @@ export class AgentClient {
   readonly partition: string | undefined
   readonly #flags: HttpFlags
   readonly #context: CliContext
-  readonly #target: Target
-  readonly #token: string | undefined
+  #target!: Target
+  #token: string | undefined
   /** A proxy reads the file again, because the token may be replaced while it runs. */
-  readonly #tokenFile: string | undefined
+  #tokenFile: string | undefined
+  /** Proxies read it for each request, so they follow when the agent is found later. */
+  #endpoint: AgentAddress | undefined
+  #hasAnswer = false
+  #isAwaiting = false
   /** `user:password` for a proxy in front of the agent (CONSUL_HTTP_AUTH). */
   readonly #auth: string | undefined
   readonly #query: Record<string, string | undefined>
@@ -140,10 +145,7 @@ export class AgentClient {
     this.#context = context
     this.#timeoutMs = timeoutMs
     this.partition = namedPartition(flags.partition, context)
-    this.#target = targetOf(flags, context)
-    const { token, file } = tokenOf(flags, context)
-    this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
-    this.#token = this.#tokenFile === undefined ? token : readToken(this.#tokenFile)
+    this.#aimAt(flags)
     this.#auth = fromEnvironment(context, 'HTTP_AUTH')
     this.#query = { dc: flags.datacenter, stale: flags.stale ? '' : undefined }
   }
@@ -167,11 +169,34 @@ export class AgentClient {
 
   /** Address and credentials for a proxy of this agent. */
   get endpoint(): AgentAddress {
+    this.#awaitAgent()
+    return (this.#endpoint ??= this.#presentEndpoint())
+  }
+
+  #presentEndpoint(): AgentAddress {
     const { shown, tls } = this.#target
     const token = this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }
     // An agent without partitions would refuse a proxy that names `default`.
     const partition = this.partition === defaultPartition ? undefined : this.partition
     return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }) }
+  }
+
+  #aimAt(flags: HttpFlags): void {
+    this.#target = targetOf(flags, this.#context)
+    const { token, file } = tokenOf(flags, this.#context)
+    this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
+    this.#token = this.#tokenFile === undefined ? token : readToken(this.#tokenFile)
+    if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
+  }
+
+  /** Ends with the first answer: a client never goes over from one agent to another. */
+  #awaitAgent(): void {
+    if (this.#hasAnswer || this.#isAwaiting) return
+    this.#isAwaiting = true
+    awaitOwnAgent(this.#flags, this.#context, () => this.#hasAnswer)
+      .then(flags => flags && !this.#hasAnswer && this.#aimAt(flags))
+      // A file was being replaced: the next request that fails waits again.
+      .catch(() => (this.#isAwaiting = false))
   }
 
   /** A client of the same agent for that partition. */
@@ -247,7 +272,10 @@ export class AgentClient {
     if (this.#token) headers['x-consul-token'] = this.#token
     if (this.#auth) headers['authorization'] = `Basic ${Buffer.from(this.#auth).toString('base64')}`
     return new Promise((resolve, reject) => {
-      const fail = (error: unknown) => reject(unreachable(method, `${shown}${target}`, this.#target, error))
+      const fail = (error: unknown) => {
+        this.#awaitAgent()
+        reject(unreachable(method, `${shown}${target}`, this.#target, error))
+      }
       const send = tls ? nodeHttps().request : httpRequest
       const outgoing = send(
         {
@@ -262,6 +290,7 @@ export class AgentClient {
           timeout: this.#timeoutMs,
         },
         incoming => {
+          this.#hasAnswer = true
           const status = incoming.statusCode ?? 0
           const take = write && status < 300 ? forward(incoming, write) : collect(incoming)
           take.then(body => resolve({ status, headers: incoming.headers, body }), fail)

@@ -182,7 +182,7 @@ class Run {
   }
 
   async #tellWhenServing({ partition }: RunningSidecar, until: AbortSignal): Promise<void> {
-    const { proxyId, place } = this.#registration
+    const { proxyId } = this.#registration
     const beganMs = performance.now()
     let isTold = false
     this.#registration.hurry?.('app', until)
@@ -190,7 +190,9 @@ class Run {
       const problem = await this.#registration.problem().catch(messageOf)
       if (until.aborted) return
       if (problem === undefined)
-        return this.#say(`${proxyId} serves, registered with ${place}${partition ? `, in the partition ${partition}` : ''}`)
+        return this.#say(
+          `${proxyId} serves, registered with ${this.#registration.place}${partition ? `, in the partition ${partition}` : ''}`,
+        )
       if (!isTold && performance.now() - beganMs > patienceMs) {
         this.#say(`the program gets no calls yet: ${problem}`)
         isTold = true

@@ -3,19 +3,42 @@
  * with `secure = true`. Agents on other ports have to be named, so that no command reaches another cluster by accident.
  */
 import { connect } from 'node:net'
-import { ownAgents } from '../lib/own-agents.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import { findOwnAgent, ownAgents } from '../lib/own-agents.ts'
 import type { HttpFlags } from './client.ts'
 import { CliError, fromEnvironment, type CliContext } from './context.ts'
 
 const host = '127.0.0.1'
 const usualPorts = { http: 8500, https: 8501 }
 const connectTimeoutMs = 1000
+const pollMs = 500
 
 /** The flags, with the address of the agent on port 8501 if that is the one to ask. */
 export async function withUsualAgent(flags: HttpFlags, context: CliContext, ports = usualPorts): Promise<HttpFlags> {
   if (namesAgent(flags, context)) return flags
   const secure = ownAgents(context.env['HOME']).find(each => portOf(each.url) === ports.https)
   return secure === undefined || (await listens(ports.http)) ? flags : { ...flags, httpAddr: secure.url }
+}
+
+/**
+ * For a proxy that may have started before its agent, which leaves its address and CA only while it runs. Resolves with the flags for a secure agent of this user
+ * once that runs. Undefined if there is nothing to wait for: the address needs no such agent, another one has the usual port, or `isOver` says so.
+ */
+export async function awaitOwnAgent(
+  flags: HttpFlags,
+  context: CliContext,
+  isOver: () => boolean,
+  ports = usualPorts,
+): Promise<HttpFlags | undefined> {
+  const named = flags.httpAddr ?? fromEnvironment(context, 'HTTP_ADDR')
+  const home = context.env['HOME']
+  if (named !== undefined && (/^(?:http|unix):/.test(named) || findOwnAgent(home, named))) return undefined
+  for (;;) {
+    await delay(pollMs, undefined, { ref: false })
+    if (isOver() || (named === undefined && (await listens(ports.http)))) return undefined
+    const found = await withUsualAgent(flags, context, ports)
+    if (findOwnAgent(home, found.httpAddr ?? named)) return found
+  }
 }
 
 /** Adds to the error of a command without an address, if nothing listens at the usual one, which agents there are instead. */

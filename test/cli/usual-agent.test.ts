@@ -7,10 +7,11 @@ import t, { type Test } from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
 import { AgentClient, type HttpFlags } from '../../src/cli/client.ts'
 import { CliError, type CliContext } from '../../src/cli/context.ts'
-import { withOtherAgents, withUsualAgent } from '../../src/cli/usual-agent.ts'
+import { awaitOwnAgent, withOtherAgents, withUsualAgent } from '../../src/cli/usual-agent.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
+import { eventually } from '../support/until.ts'
 import { isthmus } from './harness.ts'
 
 async function scene(t: Test) {
@@ -166,3 +167,22 @@ async function throughProxy(url: string): Promise<{ status: number; body: string
   const answer = await fetch(`${url}/v1/kv/a`, { headers: { 'x-forwarded-for': '192.0.2.1' } })
   return { status: answer.status, body: await answer.text() }
 }
+
+t.test('a proxy that starts before its secure agent finds it later', async t => {
+  const { home, ports, other, context, secure, listen } = await scene(t)
+  // Nothing else keeps this process alive while it waits.
+  const awake = setInterval(() => {}, 1000)
+  t.teardown(() => clearInterval(awake))
+  const client = new AgentClient({ httpAddr: `https://127.0.0.1:${ports.https}` }, context())
+  const { endpoint } = client
+  await t.rejects(client.call('GET', '/v1/agent/self'))
+  const unnamed = awaitOwnAgent({}, context(), () => false, ports)
+  const beside = awaitOwnAgent({}, context(), () => false, { ...ports, http: other })
+  await listen(other)
+  await secure(ports.https)
+  t.same(await unnamed, { httpAddr: `https://127.0.0.1:${ports.https}` })
+  t.equal(await beside, undefined, 'an agent at the usual port is the one to ask')
+  await eventually(() => endpoint.tokenFile !== undefined)
+  t.match(endpoint, { tls: { caFile: join(home, '.isthmus', String(ports.https), 'ca.pem') } })
+  t.match(await client.call('GET', '/v1/agent/self'), { status: 200 })
+})

@@ -2,6 +2,7 @@
 import { hostPort } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { Backoff } from '../../lib/backoff.ts'
+import { messageOf } from '../../lib/errors.ts'
 import { encode } from '../../lib/shape.ts'
 import { listenAddress, ServiceDefinition } from '../../mesh/service.ts'
 import type { HostPort } from '../address.ts'
@@ -62,8 +63,8 @@ export class AgentRegistration implements Registration {
       const answer = await doing(`registering ${serviceId}`, this.#register())
       if (context) warnOf(answer, serviceId, context)
     } catch (error) {
-      if (!isKept) throw error
-      // It can serve from its cache; register it once the agent is back.
+      if (!isKept && !awaitsServer(error)) throw error
+      // It can serve from its cache, or from the plan that the agent has kept; register it once that is possible.
       this.again()
     }
   }
@@ -90,9 +91,10 @@ export class AgentRegistration implements Registration {
 
   async problem(): Promise<string | undefined> {
     const { client, serviceId } = this.#options
-    const { status, body } = await client.call('GET', apiPath`/v1/agent/health/service/id/${serviceId}`, {}, [404, 429, 503])
+    const { status, headers, body } = await client.call('GET', apiPath`/v1/agent/health/service/id/${serviceId}`, {}, [404, 429, 503])
     if (status === 200 || status === 429) return undefined
     if (status === 404) return `${serviceId} is not registered`
+    if (!headers['content-type']?.includes('json')) return `its health is not known: ${body.toString().trim()}`
     const { Checks = [] } = client.parse(body) as { Checks?: { CheckID: string; Status: string; Output: string }[] }
     const failing = Checks.find(each => each.Status === 'critical')
     return `${failing?.CheckID ?? 'a check'} fails: ${failing?.Output.trim() ?? ''}`
@@ -108,6 +110,11 @@ export class AgentRegistration implements Registration {
   #register(): Promise<Answer> {
     return this.#options.client.call('PUT', '/v1/agent/service/register', { body: this.#options.body })
   }
+}
+
+/** The agent answers, but no server has told it about the token. */
+function awaitsServer(error: unknown): boolean {
+  return messageOf(error).includes('Unexpected response code: 503')
 }
 
 /** Refuses a proxy that runs: it would lose its registration to this one. */
@@ -128,7 +135,7 @@ export async function refuseRunning(
   const { address, port } = listenAddress({ node, service: { address: Address, port: Port, proxy: { config: Proxy?.Config } } })
   if (port > 0 && !(await canListen(address, port))) {
     throw new CliError(
-      `${proxyId} runs already: ${hostPort(address, port)} is in use; stop it, give the service another id, or this one a node of its own (--node NAME)`,
+      `${proxyId} runs already: ${hostPort(address, port)} is in use; stop it, give the service another id, or this one a node of its own (--node NAME; inside an app, ISTHMUS_NODE)`,
     )
   }
 }

@@ -20,7 +20,8 @@ const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'pe
 
 export class AgentClient {
   readonly #address: AgentAddress
-  readonly #connections: HttpConnections | undefined
+  /** One of each kind, because the address may become one with TLS (cli/client.ts). */
+  readonly #connections: { http: HttpConnections; https: HttpsConnections } | undefined
   readonly #connect: (() => Duplex) | undefined
 
   /** `keepAlive`: for a client that calls again and again. `connect`: for one inside the agent. */
@@ -30,13 +31,14 @@ export class AgentClient {
     if (!/^(?:https?|unix):\/\//.test(address.url)) {
       throw new MeshError('bad-request', `the agent address "${address.url}" has no http://, https:// or unix:// in front: add it`)
     }
-    if (keepAlive)
-      this.#connections = new (address.url.startsWith('https:') ? HttpsConnections : HttpConnections)({ keepAlive, maxSockets: 1 })
+    const options = { keepAlive, maxSockets: 1 }
+    if (keepAlive) this.#connections = { http: new HttpConnections(options), https: new HttpsConnections(options) }
   }
 
   /** Closes connections that were kept. */
   close(): void {
-    this.#connections?.destroy()
+    this.#connections?.http.destroy()
+    this.#connections?.https.destroy()
   }
 
   /** The address for error messages, without user and path. */
@@ -85,7 +87,7 @@ export class AgentClient {
     const options: RequestOptions = {
       method,
       path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
-      agent: this.#connections ?? false,
+      agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'] ?? false,
       ...connectByName,
       headers: {
         host: 'localhost',

@@ -3,7 +3,7 @@
  * agents, where a proxy that restarts may find no server to sign another certificate.
  */
 import { createHash } from 'node:crypto'
-import { statSync } from 'node:fs'
+import { existsSync } from 'node:fs'
 import { isAbsolute, join } from 'node:path'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -33,7 +33,7 @@ export class OwnCache {
 
   /** Creates nothing. */
   loadLeaf(): ProxyIdentity | undefined {
-    if (this.#directory === undefined || !statSync(this.#directory, { throwIfNoEntry: false })) return undefined
+    if (this.#directory === undefined || !existsSync(this.#directory)) return undefined
     return this.#open()?.loadLeaf()
   }
 

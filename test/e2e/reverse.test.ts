@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
+import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 import { registerWeb } from '../support/two-clusters.ts'
@@ -54,6 +55,7 @@ t.test('the way is found by itself, and both clusters say it', async t => {
   await until('a call crosses', async () => (await status()) === 200, 60_000)
   await until('both know the way', async () => (await ways()) === reverse)
   t.match((await west.cli('peering', 'list')).stdout, /out direct, in reverse/)
+  t.match((await east.api('GET', `${viewsPath}?view=:peer%3Fname=west`)).text, /"outgoing":"reverse"/, 'for the web UI')
   t.match((await east.api('GET', '/v1/agent/metrics?format=prometheus')).text, /^isthmus_peering_outgoing_reverse\{.*\} 1$/m)
 })
 

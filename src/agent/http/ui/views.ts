@@ -87,8 +87,8 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       const peering = reads.read(agent.peerings.read(query.get('name').toLowerCase()))
       if (!peering) return null
       // The stored record has more members than the API shows.
-      const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, createIndex, modifyIndex } = peering
-      return { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, createIndex, modifyIndex }
+      const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex } = peering
+      return { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex }
     },
   },
   entries: {

@@ -65,9 +65,11 @@ export function peerTarget(
   const meta = peerMetaOf(instances)
   // The roots stay while the peer sends no gateway, so that the proxy lets calls end that are under way.
   if (!rootsOfPeer(peer, builder, context) || meta === undefined) return undefined
-  const name = names.upstream(service, peer)
+  const isChosenLocal = gatewayMode(dialled, builder, context) === 'local'
+  // Two upstreams may lead to this service in different modes.
+  const name = names.upstream(service, peer) + (isChosenLocal && hasOtherModes(dialled, builder, context) ? '&gateways=local' : '')
   // Otherwise the peer's gateways, from the virtual proxies that it sent: their WAN addresses and health.
-  const local = gatewayMode(dialled, builder, context) === 'local' || needsOwnGateway(peer, builder, context)
+  const local = isChosenLocal || needsOwnGateway(peer, builder, context)
   const theirs = wanEndpoints(instances)
   const endpoints = local
     ? { ...lanEndpoints(builder.read(context.tables.gateways())), behind: theirs.endpoints.filter(each => each.healthy).map(addressOf) }
@@ -75,6 +77,12 @@ export function peerTarget(
   if (hasNoInstance(service, peer, builder, context)) builder.add('endpoints', name, allDown(endpoints))
   else builder.add('endpoints', name, { ...endpoints, instances: healthyInstances(service, peer, builder, context) })
   return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name }
+}
+
+/** Whether an upstream of the proxy has another mode than `local`. */
+function hasOtherModes({ proxy, client }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
+  const global = builder.read(tables.configEntry('proxy-defaults', 'global'))
+  return (proxy.proxy.upstreams ?? []).some(each => chosenGatewayMode(client, global, each, proxy.proxy) !== 'local')
 }
 
 /** The peer's data about the service; undefined if missing or unusable. */

@@ -367,6 +367,15 @@ t.test('the mode of the mesh gateway decides who is dialled, and the most partic
   t.same(health(name), { '10.0.0.9:8443': false }, 'a service that is down there')
 })
 
+t.test('two upstreams that lead to one service of a peer keep their own modes', async t => {
+  await world.peer('east', east)
+  await world.importedProxies('east', 'api', [{ wan: '192.0.2.1' }])
+  await world.service({ id: 'gateway', service: 'mesh-gateway', kind: 'mesh-gateway', address: '10.0.0.9', port: 8443 })
+  await world.entry({ kind: 'service-resolver', name: 'via', redirect: { service: 'api', peer: 'east' } })
+  await world.meshService('web', { upstreams: [{ ...upstream('via'), localBindPort: 9999, meshGateway: { mode: 'local' } }, peered] })
+  t.same([health(name), health(`${name}&gateways=local`)], [{ '192.0.2.1:9443': true }, { '10.0.0.9:8443': true }])
+})
+
 t.test('a sidecar learns nothing of services, peers and intentions that are not its own', async t => {
   await world.peer('east', east)
   await world.peer('west', 'west.consul')

@@ -24,6 +24,7 @@ import { partitionOfNode } from './client/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
 import { KeptNames } from './client/kept-names.ts'
 import { KeptSnapshots } from './client/kept-snapshots.ts'
+import { KeptTokens } from './client/kept-tokens.ts'
 import { measureLink } from './client/link-metrics.ts'
 import { Membership } from './client/membership.ts'
 import { NodeAuthority } from './client/node-authority.ts'
@@ -128,8 +129,24 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   membership.follow(connection)
   measureLink(connection, metrics, clock)
 
+  const secret = membership.identity.privateKeyPem
+  const extendsTokens = ['extend-cache', 'async-cache'].includes(config.acl.remote.downPolicy)
+  const keptTokens =
+    dataDir && extendsTokens
+      ? closing.keep(new KeptTokens(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
+      : undefined
   const acl = closing.keep(
-    new ClientAccess({ link: connection, store, kept: clusterAcl, settings: config.acl, dataDir, node: nodeName, clock, logger }),
+    new ClientAccess({
+      link: connection,
+      store,
+      kept: clusterAcl,
+      keptTokens,
+      settings: config.acl,
+      dataDir,
+      node: nodeName,
+      clock,
+      logger,
+    }),
     each => each.close(),
   )
   const defaultToken = () => acl.agentTokens.get('default')
@@ -221,7 +238,6 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     }),
     each => each.close(),
   )
-  const secret = membership.identity.privateKeyPem
   const kept = new KeptSnapshots({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
   const snapshots = closing.keep(
     new ProxySnapshots({
@@ -232,7 +248,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       corrections: new OwnHost(tables, nodeName),
       localAgent,
       resolver: acl.resolver,
-      extendsTokens: ['extend-cache', 'async-cache'].includes(config.acl.remote.downPolicy),
+      extendsTokens,
       defaultToken,
       async onAccepted(proxyId, token) {
         if (!(await adoptSidecarToken(proxyId, token, { localAgent, tokens, resolver: acl.resolver }))) return

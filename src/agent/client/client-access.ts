@@ -1,6 +1,6 @@
 /**
  * Access control of an agent that is not a server: the mode of its cluster, its own tokens, and the resolver. The mode is kept in the store of this
- * agent, so that a start without servers does not open it; no rule and no secret is.
+ * agent, so that a start without servers does not open it.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -19,6 +19,7 @@ import { keys } from '../catalog/keys.ts'
 import type { Change } from '../catalog/records.ts'
 import type { PrivateTable } from '../catalog/tables.ts'
 import type { Topics } from '../catalog/topics.ts'
+import type { KeptTokens } from './kept-tokens.ts'
 import { RemoteResolver } from './remote-resolver.ts'
 import type { ServerLink } from './server-link.ts'
 
@@ -47,6 +48,8 @@ export interface ClientAccessOptions {
   store: Pick<AccessControlOptions['store'], 'txn' | 'seal'>
   /** Of the tables of this agent. */
   kept: KeptClusterAcl
+  /** Without it, what tokens may do is in memory only. */
+  keptTokens?: KeptTokens | undefined
   settings: AclSettings
   dataDir: string | undefined
   node: string

@@ -15,6 +15,7 @@ import type { Asking, Denials } from '../acl/denials.ts'
 import type { Resolved, Resolver } from '../acl/resolver.ts'
 import { recoverySource, RuleCompiler, ruleSource } from '../acl/rule-compiler.ts'
 import { DeniedRequests } from './denied-requests.ts'
+import type { KeptTokens } from './kept-tokens.ts'
 import { type KnownToken, RemoteTokens } from './remote-tokens.ts'
 import type { ServerLink } from './server-link.ts'
 
@@ -28,6 +29,7 @@ export interface RemoteResolverOptions {
   downPolicy: DownPolicy
   agentTokens: Pick<AgentTokens, 'isRecovery'>
   denials: Denials
+  keptTokens?: KeptTokens | undefined
   /** What the cluster said before this start, if that is known. */
   cluster: ClusterAcl | undefined
   /** Called when requests and streams have to be judged anew. It must touch `aclModeTopic`, which all of them depend on. */

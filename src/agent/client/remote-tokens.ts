@@ -10,6 +10,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { nodeApi } from '../../wire/node-link.ts'
 import { maxTokensAsked, TokenAnswer, type ClusterAcl, type TokenQuestion, type TokenRules } from '../../wire/token-rules.ts'
+import type { KeptTokens } from './kept-tokens.ts'
 import type { ServerLink } from './server-link.ts'
 
 export interface KnownToken {
@@ -26,6 +27,7 @@ export interface RemoteTokensOptions {
   ttlMs: number
   /** What the cluster said before this start, if that is known. */
   cluster: ClusterAcl | undefined
+  keptTokens?: KeptTokens | undefined
   /** Called when requests and streams have to be judged anew. */
   onChange: (cluster: ClusterAcl | undefined) => void
 }
@@ -47,6 +49,8 @@ const quietMs = 300_000
 const gatherMs = 100
 /** The shortest time between two questions about the same token, however short the ttl is. */
 const minCycleMs = 2000
+/** Tokens that stay the same are written this often, for the time of their confirmation. */
+const saveEveryMs = 600_000
 
 export class RemoteTokens {
   readonly #options: RemoteTokensOptions
@@ -63,6 +67,7 @@ export class RemoteTokens {
   #next: Promise<void> | undefined
   #asking: Promise<void> = Promise.resolve()
   #failedMs = -Infinity
+  #savedMs = -Infinity
   /** When open requests are judged by `down_policy`, unless a server answers before. */
   #judgeAtMs: number
   #isGathering = false
@@ -95,7 +100,28 @@ export class RemoteTokens {
   }
 
   get(secret: string): KnownToken | undefined {
-    return this.#known.get(secret) ?? this.#refused.get(secret)
+    return this.#known.get(secret) ?? this.#refused.get(secret) ?? this.#restored(secret)
+  }
+
+  /** A token from before this start. It counts only as one that is extended, and only while no server answers. */
+  #restored(secret: string): KnownToken | undefined {
+    const { keptTokens, link, clock, ttlMs } = this.#options
+    const kept = link.isUp && !this.isFailing ? undefined : keptTokens?.get(secret)
+    if (kept === undefined) return undefined
+    const token = { rules: kept.rules, confirmedMs: this.#nowMs() - Math.max(clock.nowMs() - kept.confirmedAtMs, ttlMs + requestMs) }
+    this.#known.set(secret, token)
+    return token
+  }
+
+  #save(): void {
+    const { keptTokens, clock } = this.#options
+    this.#savedMs = this.#nowMs()
+    keptTokens?.save(
+      [...this.#known.entries()].map(([secret, token]) => [
+        secret,
+        { rules: token.rules, confirmedAtMs: clock.nowMs() - this.ageMs(token) },
+      ]),
+    )
   }
 
   ageMs({ confirmedMs }: KnownToken): number {
@@ -220,6 +246,7 @@ export class RemoteTokens {
     this.#judgeAtMs = this.#endOfTtl()
     this.#failedMs = -Infinity
     let isChanged = JSON.stringify(cluster) !== JSON.stringify(this.#cluster)
+    let isUnsaved = nowMs - this.#savedMs >= saveEveryMs
     this.#cluster = cluster
     tokens.forEach((rules, i) => {
       const secret = secrets[i]!
@@ -230,10 +257,12 @@ export class RemoteTokens {
       }
       // Also when a token that was refused exists by now.
       if (before || (rules.refusal === undefined && this.#refused.has(secret))) isChanged = true
+      if (before || rules.refusal === undefined) isUnsaved = true
       const [from, to] = rules.refusal === undefined ? [this.#refused, this.#known] : [this.#known, this.#refused]
       from.delete(secret)
       to.set(secret, { rules, confirmedMs: nowMs })
     })
+    if (isUnsaved) this.#save()
     if (isChanged) void this.#learnExpected().then(() => this.#options.onChange(this.#cluster))
   }
 

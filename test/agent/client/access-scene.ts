@@ -4,6 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import type { Test } from 'tap'
+import type { KeptTokens } from '../../../src/agent/client/kept-tokens.ts'
 import { ClientAccess, KeptClusterAcl } from '../../../src/agent/client/client-access.ts'
 import type { ServerLink } from '../../../src/agent/client/server-link.ts'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
@@ -84,6 +85,7 @@ export interface AccessScene {
 
 export interface AccessSceneOptions {
   server?: AgentPartsOptions
+  keptTokens?: KeptTokens
   remote?: Partial<AclSettings['remote']>
   tokens?: AclSettings['tokens']
   clock?: Clock
@@ -112,6 +114,7 @@ export async function accessScene(t: Test, options: AccessSceneOptions = {}): Pr
     link: (await options.linkTo?.(calls, server)) ?? link,
     store,
     kept: new KeptClusterAcl(new Topics()),
+    keptTokens: options.keptTokens,
     settings,
     dataDir: other.dir,
     node: 'web-1',

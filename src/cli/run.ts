@@ -54,7 +54,9 @@ export function registerRun(program: Command, context: CliContext): void {
       throw new CliError(
         `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
       )
-    const code = await new Run(registration, flags, args, context).end()
+    // While the sidecar waits for its agent, nothing else keeps this process alive.
+    const awake = setInterval(() => undefined, 2 ** 30)
+    const code = await new Run(registration, flags, args, context).end().finally(() => clearInterval(awake))
     if (code !== 0) throw new CliError('', code)
   })
     .argument('[child...]', 'program to run, with its arguments')

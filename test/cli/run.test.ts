@@ -3,6 +3,7 @@ import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { lastWords, startSink } from '../support/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
@@ -88,6 +89,15 @@ t.test('what the program writes before its exit arrives', async t => {
   t.same(await once(running.child, 'close'), [0, null])
   await until('the connection has ended', async () => sizes.length > 0)
   t.same(sizes, [10_000_000])
+})
+
+t.test('it waits for a server that is away', async t => {
+  const running = isthmus(1, 'run', '--service', file, '--http-addr', 'http://127.0.0.1:1', '--address', '127.0.0.1', '--', 'true')
+  t.teardown(() => running.stop('SIGKILL'))
+  await until('it says so', async () => running.log().includes('the program starts when its sidecar is ready'))
+  await delay(300)
+  running.child.kill('SIGTERM')
+  t.same(running.child.exitCode ?? (await once(running.child, 'close'))[0], 143)
 })
 
 t.test('without an agent, the error names --cache-dir', async t => {

@@ -18,10 +18,6 @@ const kinds = [
   'jwt-provider',
 ] as const
 
-interface Named {
-  Datacenter: string
-}
-
 export interface AgentEntries {
   entries: EntrySet
   context: OutcomeContext
@@ -32,14 +28,14 @@ export interface AgentEntries {
 export async function agentEntries(client: AgentClient, more: readonly ConfigEntry[] = []): Promise<AgentEntries> {
   const read = <T>(path: string) => doing('reading the entries of the agent', client.json<T>('GET', path))
   const self = await doing('reading the entries of the agent', client.call('GET', '/v1/agent/self', {}, [403]))
+  // The token of a partition may not ask about the agent.
+  const about =
+    self.status === 403 ? await doing('reading the entries of the agent', client.call('GET', '/v1/discovery-chain/consul')) : self
   const lists = await Promise.all(kinds.map(kind => read<Record<string, unknown>[]>(`/v1/config/${kind}`)))
   const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
-  // The token of a partition may not ask about the agent.
-  const { Datacenter: datacenter } =
-    self.status === 403
-      ? (await read<{ Chain: Named }>('/v1/discovery-chain/consul')).Chain
-      : (client.parse(self.body) as { Config: Named }).Config
-  const defaultAction = self.headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
+  const { Config, Chain } = client.parse(about.body) as Partial<Record<'Config' | 'Chain', { Datacenter: string }>>
+  const datacenter = (Config ?? Chain)!.Datacenter
+  const defaultAction = about.headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
   const services = Object.keys(await read<Record<string, string[]>>('/v1/catalog/services')).filter(
     each => !each.endsWith('-sidecar-proxy'),
   )

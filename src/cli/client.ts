@@ -3,7 +3,7 @@
  * text and the next step, and never contain a token.
  */
 import type { Command } from 'commander'
-import { readFileSync } from 'node:fs'
+import { readFileSync, statSync } from 'node:fs'
 import { request as httpRequest, type IncomingHttpHeaders, type IncomingMessage, type RequestOptions } from 'node:http'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../lib/client-tls.ts'
@@ -189,9 +189,20 @@ export class AgentClient {
     if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
   }
 
+  /** A proxy deregisters long after its start. */
+  #readTokenAgain(): void {
+    try {
+      // A pipe can be read only once.
+      if (this.#tokenFile !== undefined && statSync(this.#tokenFile).isFile()) this.#token = readToken(this.#tokenFile) || this.#token
+    } catch {
+      // The file is gone or being replaced: the last token is tried.
+    }
+  }
+
   /** Ends with the first answer: a client never goes over from one agent to another. */
   #awaitAgent(): void {
-    if (this.#hasAnswer || this.#isAwaiting) return
+    const needsNothing = this.#target.authority !== undefined && this.hasToken
+    if (this.#hasAnswer || this.#isAwaiting || needsNothing) return
     this.#isAwaiting = true
     awaitOwnAgent(this.#flags, this.#context, () => this.#hasAnswer)
       .then(flags => flags && !this.#hasAnswer && this.#aimAt(flags))
@@ -269,6 +280,7 @@ export class AgentClient {
     const headers: Record<string, string | number> = { connection: 'close' }
     if (payload) headers['content-length'] = payload.length
     if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
+    this.#readTokenAgain()
     if (this.#token) headers['x-consul-token'] = this.#token
     if (this.#auth) headers['authorization'] = `Basic ${Buffer.from(this.#auth).toString('base64')}`
     return new Promise((resolve, reject) => {

@@ -1,4 +1,5 @@
 /** A server and its etcd at the start: three with the files of Consul servers, one that waits for etcd, and mistakes that an operator has to mend. */
+import { randomUUID } from 'node:crypto'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { startAgent, type Agent } from '../../src/agent/agent.ts'
@@ -25,7 +26,7 @@ function logged(): { lines: string[]; logger: ReturnType<typeof createLogger> } 
 /** The text with which a start fails. */
 async function failure(t: Test, etcd: Record<string, unknown>): Promise<string> {
   const { logger, lines } = logged()
-  const error = await startAgent(serverWith(etcd, { data_dir: join(t.testdir({}), 'data') }), { logger }).then(
+  const error = await startAgent(serverWith(etcd, { data_dir: join(t.testdir({}), randomUUID()) }), { logger }).then(
     async agent => {
       await agent.close()
       return undefined

@@ -91,6 +91,23 @@ t.test('what the program writes before its exit arrives', async t => {
   t.same(sizes, [10_000_000])
 })
 
+t.test('on a node of its own, a sidecar keeps the port of its cached plan', async t => {
+  const address = '127.0.7.26'
+  const begin = async (name: string) => {
+    const own = join(cluster.directory, `${name}.json`)
+    writeFileSync(own, JSON.stringify({ service: { name } }))
+    const flags = ['--service', own, '--address', address, '--cache-dir', join(cluster.directory, name), '--drain-time', '10ms']
+    const running = isthmus(cluster.ports.http, 'run', ...flags, '--', 'sleep', '60')
+    t.teardown(() => running.stop())
+    await until('it serves', async () => running.log().includes('serves'))
+    const [found] = (await cluster.api('GET', `/v1/catalog/connect/${name}`)).json as { ServicePort: number }[]
+    return { running, port: found!.ServicePort }
+  }
+  const [first, second] = [await begin('first'), await begin('second')]
+  await Promise.all([first.running.stop(), second.running.stop()])
+  t.equal((await begin('second')).port, second.port)
+})
+
 t.test('it waits for a server that is away', async t => {
   const running = isthmus(1, 'run', '--service', file, '--http-addr', 'http://127.0.0.1:1', '--address', '127.0.0.1', '--', 'true')
   t.teardown(() => running.stop('SIGKILL'))

@@ -61,15 +61,21 @@ export async function chooseRegistration(
   if (problem !== undefined) throw new CliError(`${file}: ${problem}`)
   const named = otherPartition(definition.partition, client.partition ?? defaultPartition)
   if (isOwn && named !== undefined) throw new CliError(`${file}: the service is in the partition ${named}; add --partition ${named}`)
+  const kept = flags.cacheDir === undefined ? undefined : cachedProxies(flags.cacheDir).find(each => each.proxyId === proxyIdOf(definition))
   if (isOwn) {
     for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
     const { node, address } = flags
     // Only a node of its own needs the code of checks.
     const { NodeRegistration } = await import('./node-registration.ts')
-    return new NodeRegistration({ definition, server: client.endpoint, node, address, addressOfAgent: () => addressOf(client) })
+    return new NodeRegistration({
+      definition,
+      server: client.endpoint,
+      node,
+      address,
+      formerPort: kept?.port,
+      addressOfAgent: () => addressOf(client),
+    })
   }
   if (!inherits) await refuseRunning(proxyIdOf(definition), client, () => addressOf(client))
-  const { cacheDir } = flags
-  const isKept = cacheDir !== undefined && cachedProxies(cacheDir).some(each => each.proxyId === proxyIdOf(definition))
-  return registrationOf(definition, client, isKept, context)
+  return registrationOf(definition, client, kept !== undefined, context)
 }

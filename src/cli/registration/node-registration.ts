@@ -25,6 +25,8 @@ export interface NodeOptions {
   node: string | undefined
   /** Under which others reach the proxy. Default: that of this host on the way to the server. */
   address: string | undefined
+  /** That of the cached plan, at which the sidecar listens until a server answers. */
+  formerPort?: number | undefined
   /** The address of the agent's host for others, if it may be asked. */
   addressOfAgent: () => Promise<string | undefined>
 }
@@ -83,7 +85,7 @@ export class NodeRegistration implements Registration {
     const dialled = definition.connect?.sidecarService?.address || definition.address || address
     const listensAt = (await canListen(dialled, 0)) ? undefined : dialled.includes(':') ? '::' : '0.0.0.0'
     const hasPort = Boolean(definition.kind || definition.connect?.sidecarService?.port)
-    if (!hasPort) this.#reserved = await reserveSidecarPort(listensAt ?? dialled)
+    if (!hasPort) this.#reserved = await reserveSidecarPort(listensAt ?? dialled, this.#options.formerPort)
     const port = this.#reserved?.port ?? 0
     this.#place = { id: randomUUID(), name: node ?? this.#nextName(), address, port, ...(listensAt && { listensAt }) }
     this.#open(logger)

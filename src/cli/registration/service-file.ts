@@ -93,11 +93,12 @@ export interface ReservedPort {
 }
 
 /**
- * The highest free port. Proxies that start at the same time must not choose the same one, so each holds the UDP port of that number until it
+ * The `former` port if it is free, or else the highest free one. Proxies that start at the same time must not choose the same one, so each holds the UDP port of that number until it
  * listens.
  */
-export async function reserveSidecarPort(address: string): Promise<ReservedPort> {
-  for (let port = sidecarPorts.max; port >= sidecarPorts.min; port -= 1) {
+export async function reserveSidecarPort(address: string, former?: number): Promise<ReservedPort> {
+  const ports = Array.from({ length: sidecarPorts.max - sidecarPorts.min + 1 }, (_, i) => sidecarPorts.max - i)
+  for (const port of former !== undefined && ports.includes(former) ? [former, ...ports] : ports) {
     const held = await holdUdp(address, port)
     if (held === undefined) continue
     if (await canListen(address, port)) return { port, release: () => held.close() }

@@ -118,6 +118,8 @@ export interface CachedProxy {
   proxyId: string
   /** The service of a sidecar; empty for a gateway. */
   serviceId: string
+  /** That of a sidecar for its callers. */
+  port: number
 }
 
 /** Lists the proxies with a saved snapshot in a cache directory, newest first. Used to start without the agent. */
@@ -129,11 +131,13 @@ export function cachedProxies(dir: string): CachedProxy[] {
     try {
       const { proxyId, savedAtMs, resources } = SavedSet.parse(JSON.parse(readFileSync(join(dir, name), 'utf8')))
       const self = resources.map(each => parseLine(JSON.stringify(each))).find(each => each?.kind === 'self')
-      return self?.kind === 'self' && self.value ? [{ proxyId, serviceId: self.value.serviceId, savedAtMs }] : []
+      return self?.kind === 'self' && self.value
+        ? [{ proxyId, serviceId: self.value.serviceId, port: self.value.listen.port, savedAtMs }]
+        : []
     } catch {
       // Loading this proxy will report the error.
       return []
     }
   })
-  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ proxyId, serviceId }) => ({ proxyId, serviceId }))
+  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ savedAtMs: _, ...proxy }) => proxy)
 }

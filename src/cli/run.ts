@@ -158,6 +158,8 @@ class Run {
     await this.#deregister()
     if (typeof first === 'string') {
       await Promise.race([sidecar.drainInbound(this.#flags.drainTime), child.exited])
+      // While no server answers, callers have not heard of the end, and would keep the program busy.
+      await sidecar.endInbound(0)
       // With a terminal, the program has got the signal of the keyboard itself.
       child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
     } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))

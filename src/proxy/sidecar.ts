@@ -28,6 +28,8 @@ export interface RunningSidecar extends RunningProxy {
   port(name: string): number | undefined
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
+  /** The same, and closes the public port. */
+  endInbound(limitMs: number): Promise<void>
   /** Resolves when no connection is open, or after `limitMs`: for the last bytes of an app that has ended. */
   idle(limitMs: number): Promise<void>
 }
@@ -99,7 +101,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   /** Like `drainInbound`, and closes the public port, so that callers who were not told of the end try other instances. */
-  protected endInbound(limitMs: number): Promise<void> {
+  endInbound(limitMs: number): Promise<void> {
     this.#awaitsKeys = false
     this.#inbound.drain()
     return this.stopAccepting(() => this.#publicListener?.listener.close(), limitMs, 'inbound')

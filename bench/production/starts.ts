@@ -17,6 +17,7 @@ import type { Figure } from './answers.ts'
 import type { ProductionCluster } from './cluster.ts'
 
 const afterStartMs = 3000
+const replicationMs = 1000
 
 export interface Proxy {
   role: string
@@ -52,6 +53,8 @@ export async function prepareProxies(cluster: ProductionCluster, directory: stri
       proxies.push({ role, admin, start: () => start(process.execPath, [cliPath, ...ours, '--admin', `127.0.0.1:${admin}`], env) })
     } else if (envoy !== undefined) {
       const flags = ['-bootstrap', '-ignore-envoy-compatibility', '-admin-bind', `127.0.0.1:${admin}`, '-grpc-addr', `127.0.0.1:${grpc}`]
+      // A server of Consul may not have the new token yet, and a client agent remembers a refusal.
+      await delay(replicationMs)
       const made = await consulCli(http, 'connect', 'envoy', ...theirs, ...flags, '-token', token)
       if (made.code !== 0) throw new Error(`no bootstrap for the ${role}: ${made.stderr}`)
       const path = join(directory, `envoy-${admin}.json`)

@@ -139,5 +139,5 @@ export function cachedProxies(dir: string): CachedProxy[] {
       return []
     }
   })
-  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ savedAtMs: _, ...proxy }) => proxy)
+  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ proxyId, serviceId, port }) => ({ proxyId, serviceId, port }))
 }

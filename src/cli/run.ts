@@ -10,6 +10,7 @@ import { messageOf } from '../lib/errors.ts'
 import { visible, visibleLines } from '../lib/escaped-text.ts'
 import { LogOutput } from '../lib/log-output.ts'
 import { createLogger, parseLogLine, type Logger } from '../lib/log.ts'
+import { whileAlive } from '../lib/while-alive.ts'
 import type { RunningSidecar } from '../proxy/sidecar.ts'
 import type { HostPort } from './address.ts'
 import { parseLoopback } from './address.ts'
@@ -54,9 +55,7 @@ export function registerRun(program: Command, context: CliContext): void {
       throw new CliError(
         `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
       )
-    // While the sidecar waits for its agent, nothing else keeps this process alive.
-    const awake = setInterval(() => undefined, 2 ** 30)
-    const code = await new Run(registration, flags, args, context).end().finally(() => clearInterval(awake))
+    const code = await whileAlive(new Run(registration, flags, args, context).end())
     if (code !== 0) throw new CliError('', code)
   })
     .argument('[child...]', 'program to run, with its arguments')

@@ -11,6 +11,7 @@ import { sidecarsOf, type ServiceView } from '../cli/registration/sidecars-of.ts
 import { withUsualAgent } from '../cli/usual-agent.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { createLogger, type Logger } from '../lib/log.ts'
+import { whileAlive } from '../lib/while-alive.ts'
 import { leaveProcessToApp } from '../lib/own-handles.ts'
 import { parseMeshName, type Place } from '../mesh/mesh-names.ts'
 import { sidecarId } from '../mesh/service-name.ts'
@@ -197,14 +198,4 @@ async function findProxy(serviceId: string, client: AgentClient, cacheDir: strin
 /** True unless the agent has read the registration and refused it. */
 function isUnanswered(error: unknown): boolean {
   return !/Unexpected response code: 4/.test(messageOf(error))
-}
-
-/** The sockets of the mesh do not keep the process alive, so waiting for them has to. */
-async function whileAlive<T>(work: Promise<T>): Promise<T> {
-  const keeper = setInterval(() => {}, 2 ** 31 - 1)
-  try {
-    return await work
-  } finally {
-    clearInterval(keeper)
-  }
 }

@@ -8,6 +8,7 @@ import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
+import { extendsTokens } from '../mesh/acl/settings.ts'
 import type { Node } from '../mesh/node.ts'
 import { nodeApi, type NodeSet } from '../wire/node-link.ts'
 import type { Topics } from './catalog/topics.ts'
@@ -130,9 +131,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   measureLink(connection, metrics, clock)
 
   const secret = membership.identity.privateKeyPem
-  const extendsTokens = ['extend-cache', 'async-cache'].includes(config.acl.remote.downPolicy)
+  const { downPolicy } = config.acl.remote
   const keptTokens =
-    dataDir && extendsTokens
+    dataDir && extendsTokens(downPolicy)
       ? closing.keep(new KeptTokens(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
       : undefined
   const acl = closing.keep(
@@ -248,7 +249,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       corrections: new OwnHost(tables, nodeName),
       localAgent,
       resolver: acl.resolver,
-      extendsTokens,
+      extendsTokens: extendsTokens(downPolicy),
       defaultToken,
       async onAccepted(proxyId, token) {
         if (!(await adoptSidecarToken(proxyId, token, { localAgent, tokens, resolver: acl.resolver }))) return

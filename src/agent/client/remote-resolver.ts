@@ -7,7 +7,7 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { anonymousAccessorId, managementAuthorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import { maxExtendedMs, type AclMode, type DownPolicy } from '../../mesh/acl/settings.ts'
+import { extendsTokens, maxExtendedMs, type AclMode, type DownPolicy } from '../../mesh/acl/settings.ts'
 import type { ClusterAcl } from '../../wire/token-rules.ts'
 import { aclModeTopic } from '../acl/acl-tables.ts'
 import type { AgentTokens } from '../acl/agent-tokens.ts'
@@ -112,9 +112,7 @@ export class RemoteResolver implements Resolver {
   }
 
   #isExtended(known: KnownToken): boolean {
-    const { downPolicy } = this.#options
-    const extends_ = downPolicy === 'extend-cache' || downPolicy === 'async-cache'
-    return extends_ && known.rules.refusal === undefined && this.#tokens.ageMs(known) < maxExtendedMs
+    return extendsTokens(this.#options.downPolicy) && known.rules.refusal === undefined && this.#tokens.ageMs(known) < maxExtendedMs
   }
 
   #judged({ rules }: KnownToken): Resolved | MeshError {

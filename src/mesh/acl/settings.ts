@@ -35,3 +35,8 @@ export interface AclSettings {
 
 /** Those that can be set while the agent runs. */
 export type AgentTokenName = 'default' | 'agent' | 'agentRecovery' | 'replication' | 'configFileServiceRegistration'
+
+/** Whether a known token keeps its permissions while no server answers. */
+export function extendsTokens(policy: DownPolicy): boolean {
+  return policy === 'extend-cache' || policy === 'async-cache'
+}

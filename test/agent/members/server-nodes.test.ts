@@ -1,5 +1,5 @@
 /** What the catalog and the list of members say of the servers of one cluster. */
-import t from 'tap'
+import t, { type Test } from 'tap'
 import { clusterHealth } from '../../../src/agent/http/endpoints/autopilot.ts'
 import { eventually } from '../../support/until.ts'
 import { tickingClock } from '../../support/ticking-clock.ts'
@@ -8,13 +8,18 @@ import { severalServers, type OneOfSeveral } from '../../support/several-servers
 const healthOf = ({ parts }: OneOfSeveral, node: string) => parts.tables.checkOf(node, 'serfHealth')?.status
 const rosterOf = ({ parts }: OneOfSeveral) => parts.roster.list().map(({ name, state, isServer }) => `${name} ${state} ${isServer}`)
 
-t.test('a server that is restarted keeps the sessions of its host; one that is away for longer is lost, until it is back', async t => {
+async function tickingCluster(t: Test) {
   const { clock, pass, stop } = tickingClock()
   const cluster = await severalServers({ clock })
   t.teardown(async () => {
     await cluster.close()
     await stop()
   })
+  return { cluster, pass }
+}
+
+t.test('a server that is restarted keeps the sessions of its host; one that is away for longer is lost, until it is back', async t => {
+  const { cluster, pass } = await tickingCluster(t)
   const [one, two, three] = [await cluster.start('one'), await cluster.start('two'), await cluster.start('three')]
   t.strictSame(rosterOf(two), ['one alive true', 'three alive true'])
   const session = await two.parts.sessions.create({
@@ -67,12 +72,7 @@ t.test('a server that is stopped for good leaves the catalog, and is listed as l
 })
 
 t.test('a lost server leaves when another one has taken its place, unless autopilot is told otherwise', async t => {
-  const { clock, pass, stop } = tickingClock()
-  const cluster = await severalServers({ clock })
-  t.teardown(async () => {
-    await cluster.close()
-    await stop()
-  })
+  const { cluster, pass } = await tickingCluster(t)
   const [one, two] = [await cluster.start('one'), await cluster.start('two')]
   await two.closing.close()
   await eventually(() => rosterOf(one)[0] === 'two failed true')
@@ -92,12 +92,7 @@ t.test('a lost server leaves when another one has taken its place, unless autopi
 })
 
 t.test('a server that starts before the other is marked as lost replaces it, too', async t => {
-  const { clock, pass, stop } = tickingClock()
-  const cluster = await severalServers({ clock })
-  t.teardown(async () => {
-    await cluster.close()
-    await stop()
-  })
+  const { cluster, pass } = await tickingCluster(t)
   const [one, two] = [await cluster.start('one'), await cluster.start('two')]
   await two.closing.close()
   await pass(3000)
@@ -107,12 +102,7 @@ t.test('a server that starts before the other is marked as lost replaces it, too
 })
 
 t.test('a lost server that an operator let leave does not come back by itself', async t => {
-  const { clock, pass, stop } = tickingClock()
-  const cluster = await severalServers({ clock })
-  t.teardown(async () => {
-    await cluster.close()
-    await stop()
-  })
+  const { cluster, pass } = await tickingCluster(t)
   const [one, two, three] = [await cluster.start('one'), await cluster.start('two'), await cluster.start('three')]
   await three.closing.close()
   await eventually(() => rosterOf(two)[1] === 'three failed true')

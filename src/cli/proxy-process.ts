@@ -15,7 +15,7 @@ import type { SocketSource } from '../proxy/sockets/listening-sockets.ts'
 import type { RunningProxy } from '../proxy/proxy-base.ts'
 import { parseLoopback, type HostPort } from './address.ts'
 import { durationMs } from './command.ts'
-import { withCacheAdvice } from './cache-advice.ts'
+import { withStartingAgent } from './absent-agent.ts'
 import { CliError } from './context.ts'
 import { PidFile } from './pid-file.ts'
 import { usableProcessors } from './processors.ts'
@@ -99,9 +99,8 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
     if (!isSuccessor) {
       pidFile.write()
       await job.begin?.(new Set(inherited.keys()))
-      await registration?.begin(logger).catch((error: unknown) => {
-        throw withCacheAdvice(error, flags.cacheDir)
-      })
+      if (registration)
+        await withStartingAgent(() => registration.begin(logger), { cacheDir: flags.cacheDir, say: text => logger.warn(text) })
     } else await registration?.takeOver?.(logger)
     const sockets = new InheritedSockets(inherited, isSuccessor)
     const proxy =

@@ -14,7 +14,7 @@ import { whileAlive } from '../lib/while-alive.ts'
 import type { RunningSidecar } from '../proxy/sidecar.ts'
 import type { HostPort } from './address.ts'
 import { parseLoopback } from './address.ts'
-import { withCacheAdvice } from './cache-advice.ts'
+import { withStartingAgent } from './absent-agent.ts'
 import { Child, type ChildEnd } from './child.ts'
 import { agentCommand } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -115,9 +115,8 @@ class Run {
   async end(): Promise<number> {
     const { cacheDir, admin } = this.#flags
     const registration = this.#registration
-    await registration.begin(this.#logger).catch((error: unknown) => {
-      throw withCacheAdvice(error, cacheDir)
-    })
+    const isEnding = () => this.#signal !== undefined
+    await withStartingAgent(() => registration.begin(this.#logger), { cacheDir, say: text => this.#say(text), isEnding })
     // Loaded only here, so that other commands start faster.
     const { startSidecar } = await import('../proxy/sidecar.ts')
     const { proxyId, agent, report } = registration

@@ -1,7 +1,7 @@
 /** `isthmus sidecar`: runs the registered sidecar proxy of a service, or registers a service and runs its sidecar. */
 import type { Command } from 'commander'
 import { sidecarId } from '../mesh/service-name.ts'
-import { withCacheAdvice } from './cache-advice.ts'
+import { withStartingAgent } from './absent-agent.ts'
 import type { AgentClient } from './client.ts'
 import { agentCommand, doing } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -27,9 +27,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
     const registration = service === undefined ? undefined : await register(service)
     const proxyId =
       registration?.proxyId ??
-      (await proxyIdOf(client, flags).catch((error: unknown) => {
-        throw withCacheAdvice(error, cacheDir)
-      }))
+      (await withStartingAgent(() => proxyIdOf(client, flags), { cacheDir, say: text => context.stderr.write(`${text}\n`) }))
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,
       registration,

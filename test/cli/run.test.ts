@@ -125,9 +125,12 @@ t.test('without an agent, the error names --cache-dir', async t => {
       /has no plan of this proxy yet/,
     ],
   ] as const
-  for (const [args, advice] of cases) {
+  const fails = async ([args, advice]: (typeof cases)[number]) => {
     const running = isthmus(1, ...args)
     t.same(await once(running.child, 'close'), [1, null])
     t.match(running.log(), advice)
   }
+  const beganMs = performance.now()
+  await Promise.all(cases.map(fails))
+  t.ok(performance.now() - beganMs >= 10_000, 'after the time that an agent needs to start')
 })

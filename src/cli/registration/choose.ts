@@ -72,7 +72,7 @@ export async function chooseRegistration(
       server: client.endpoint,
       node,
       address,
-      formerPort: kept?.port,
+      former: kept?.listen,
       addressOfAgent: () => addressOf(client),
     })
   }

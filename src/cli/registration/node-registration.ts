@@ -4,6 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { hostname } from 'node:os'
+import { setTimeout as delay } from 'node:timers/promises'
 import { isLoopbackHost } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -14,9 +15,10 @@ import { ownNodePrefix } from '../../wire/internal-api.ts'
 import type { HostPort } from '../address.ts'
 import { CliError } from '../context.ts'
 import { NodeChecks, type TtlReport } from './node-checks.ts'
-import { addressTowards, NodeReports } from './node-reports.ts'
+import { NodeReports } from './node-reports.ts'
 import type { Registration } from './registration.ts'
 import { appOf, canListen, expandService, proxyIdOf, reserveSidecarPort, serviceIdOf, type ReservedPort } from './service-file.ts'
+import { addressTowards, knock } from './way-to-server.ts'
 
 export interface NodeOptions {
   definition: ServiceDefinition
@@ -25,8 +27,8 @@ export interface NodeOptions {
   node: string | undefined
   /** Under which others reach the proxy. Default: that of this host on the way to the server. */
   address: string | undefined
-  /** That of the cached plan, at which the sidecar listens until a server answers. */
-  formerPort?: number | undefined
+  /** Where the sidecar listens by its cached plan until a server answers. */
+  former?: { address: string; port: number } | undefined
   /** The address of the agent's host for others, if it may be asked. */
   addressOfAgent: () => Promise<string | undefined>
 }
@@ -48,6 +50,9 @@ export const proxyNodeVariable = 'ISTHMUS_PROXY_NODE'
 const maxNames = 1000
 /** How often checks run while their service starts. A proxy waits for its own check before it is ready. */
 const hurryMs = { proxy: 100, app: 500 } as const
+type Hurried = keyof typeof hurryMs
+const settleEveryMs = 1000
+const notYet = 'the server does not answer yet; registering once it does'
 
 export class NodeRegistration implements Registration {
   readonly proxyId: string
@@ -58,6 +63,10 @@ export class NodeRegistration implements Registration {
   #reports: NodeReports | undefined
   #reserved: ReservedPort | undefined
   #number = 1
+  /** Why the address or the port is not known yet. */
+  #awaited: string | undefined
+  readonly #hurried = new Map<Hurried, AbortSignal>()
+  #isOver = false
 
   constructor(options: NodeOptions) {
     this.#options = options
@@ -79,15 +88,19 @@ export class NodeRegistration implements Registration {
   }
 
   async begin(logger: Logger): Promise<void> {
-    const { definition, node } = this.#options
-    const address = this.#options.address ?? (await this.#ownAddress())
-    // Behind a port that a container host forwards, for instance.
-    const dialled = definition.connect?.sidecarService?.address || definition.address || address
-    const listensAt = (await canListen(dialled, 0)) ? undefined : dialled.includes(':') ? '::' : '0.0.0.0'
-    const hasPort = Boolean(definition.kind || definition.connect?.sidecarService?.port)
-    if (!hasPort) this.#reserved = await reserveSidecarPort(listensAt ?? dialled, this.#options.formerPort)
-    const port = this.#reserved?.port ?? 0
-    this.#place = { id: randomUUID(), name: node ?? this.#nextName(), address, port, ...(listensAt && { listensAt }) }
+    const { definition, node, former } = this.#options
+    this.#place = { id: randomUUID(), name: node ?? this.#nextName(), address: '', port: 0 }
+    this.#share()
+    // At once, because the proxy listens by its cached plan before a server answers.
+    if (former && this.#choosesPort) this.#reserved = await reserveSidecarPort(await bindable(former.address), former.port)
+    const problem = await this.#settle()
+    if (problem !== undefined) {
+      // A wrong definition fails the start, whatever the address will be.
+      expandService(definition, { address: '127.0.0.1', listensAt: undefined, port: 1 })
+      logger.warn({ problem }, notYet)
+      void this.#beginLater(logger, problem).catch((error: unknown) => logger.error({ error: messageOf(error) }, 'cannot register'))
+      return
+    }
     this.#open(logger)
     await this.#register(logger)
     this.#share()
@@ -102,23 +115,27 @@ export class NodeRegistration implements Registration {
   }
 
   async handedOver(): Promise<void> {
+    this.#isOver = true
     this.#checks?.close()
     await this.#reports?.stop()
     this.#reports?.close()
   }
 
-  hurry(what: 'proxy' | 'app', until: AbortSignal): void {
+  hurry(what: Hurried, until: AbortSignal): void {
     const isOver = () => {
-      this.#reserved?.release()
+      // With another port than the cached one, the proxy may be ready before it listens at the reserved one.
+      const { port = this.#reserved?.port } = this.#options.former ?? {}
+      if (port === this.#reserved?.port) this.#reserved?.release()
       // Until a successor serves, its predecessor reports.
       this.#reports?.start()
     }
     if (what === 'proxy') until.addEventListener('abort', isOver, { once: true })
-    const serviceId = what === 'proxy' ? this.proxyId : serviceIdOf(this.#options.definition)
-    this.#checks?.hurry(serviceId, hurryMs[what], until)
+    this.#hurried.set(what, until)
+    this.#hurryChecks(what, until)
   }
 
   problem(): Promise<string | undefined> {
+    if (this.#awaited !== undefined) return Promise.resolve(`it is not registered yet: ${this.#awaited}`)
     const failing = this.#checks?.all.find(({ status }) => status === 'critical')
     return Promise.resolve(failing && `${failing.checkId} fails: ${failing.output}`)
   }
@@ -128,6 +145,7 @@ export class NodeRegistration implements Registration {
   }
 
   async end(): Promise<void> {
+    this.#isOver = true
     this.#checks?.close()
     await this.#reports?.stop()
     // A server that is away notices later that this proxy is gone.
@@ -144,11 +162,59 @@ export class NodeRegistration implements Registration {
     }
   }
 
+  get #choosesPort(): boolean {
+    const { kind, connect } = this.#options.definition
+    return !kind && !connect?.sidecarService?.port
+  }
+
+  /** Finds the address and the port. Returns why that has to wait, as on a host whose network is not up yet. */
+  async #settle(): Promise<string | undefined> {
+    const { definition, server } = this.#options
+    const needsPort = this.#choosesPort && this.#reserved === undefined
+    let address: string
+    try {
+      address = this.#options.address ?? (await this.#ownAddress())
+      // Until a server answers, the ports are left to sidecars that serve from their cache: callers know them there.
+      if (needsPort) await knock(server)
+    } catch (error) {
+      if (error instanceof MeshError && error.code === 'unavailable') return error.message
+      throw error
+    }
+    // Behind a port that a container host forwards, for instance.
+    const dialled = definition.connect?.sidecarService?.address || definition.address || address
+    const at = await bindable(dialled)
+    if (needsPort) this.#reserved = await reserveSidecarPort(at)
+    Object.assign(this.#known, { address, port: this.#reserved?.port ?? 0 }, at !== dialled && { listensAt: at })
+    return undefined
+  }
+
+  async #beginLater(logger: Logger, problem: string | undefined): Promise<void> {
+    while (problem !== undefined) {
+      this.#awaited = problem
+      await delay(settleEveryMs, undefined, { ref: false })
+      if (this.#isOver) return
+      problem = await this.#settle()
+      if (problem !== undefined && problem !== this.#awaited) logger.warn({ problem }, notYet)
+    }
+    if (this.#isOver) return
+    this.#open(logger)
+    this.#share()
+    this.#checks!.start()
+    this.#reports!.start(0)
+    this.#awaited = undefined
+    for (const [what, until] of this.#hurried) if (!until.aborted) this.#hurryChecks(what, until)
+  }
+
   /** A server on this host is reached over loopback, where others do not reach this proxy. */
   async #ownAddress(): Promise<string> {
     const { server, addressOfAgent } = this.#options
     const found = await addressTowards(server)
     return isLoopbackHost(found) ? ((await addressOfAgent()) ?? found) : found
+  }
+
+  #hurryChecks(what: Hurried, until: AbortSignal): void {
+    const serviceId = what === 'proxy' ? this.proxyId : serviceIdOf(this.#options.definition)
+    this.#checks?.hurry(serviceId, hurryMs[what], until)
   }
 
   #open(logger: Logger): void {
@@ -181,7 +247,7 @@ export class NodeRegistration implements Registration {
           })
         }
         this.#reports!.problem = messageOf(error)
-        logger.warn({ problem: messageOf(error) }, 'the server does not answer yet; registering once it does')
+        logger.warn({ problem: messageOf(error) }, notYet)
         return
       }
     }
@@ -205,6 +271,11 @@ export class NodeRegistration implements Registration {
     const number = this.#number++
     return `${ownNodePrefix(name)}${host}${number === 1 ? '' : `-${number}`}`
   }
+}
+
+/** The address itself if this host has it, else all of its family. */
+async function bindable(address: string): Promise<string> {
+  return (await canListen(address, 0)) ? address : address.includes(':') ? '::' : '0.0.0.0'
 }
 
 /** A certificate does not become valid by waiting. */

@@ -2,8 +2,6 @@
  * Reports a node without an agent to the server: at once after a change, and every few seconds, so that the server knows that the proxy runs. While
  * no server answers, it keeps trying; the first report after that registers everything again.
  */
-import { createSocket } from 'node:dgram'
-import { lookup } from 'node:dns/promises'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { Backoff } from '../../lib/backoff.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -57,8 +55,8 @@ export class NodeReports {
   }
 
   /** Reports from now on. */
-  start(): void {
-    this.#schedule(proxyReportMs)
+  start(firstMs = proxyReportMs): void {
+    this.#schedule(firstMs)
   }
 
   /** Something has changed. */
@@ -117,35 +115,5 @@ export class NodeReports {
       this.problem = problem
       this.#schedule(this.#backoff.nextMs())
     }
-  }
-}
-
-/**
- * The address of this host on the way to the server, under which the server's network reaches it. A UDP socket that is connected sends nothing, and needs no
- * server that answers.
- */
-export async function addressTowards({ url }: AgentAddress): Promise<string> {
-  if (url.startsWith('unix://')) return '127.0.0.1'
-  const host = new URL(url).hostname.replace(/^\[|\]$/g, '')
-  const { address, family } = await lookup(host).catch((error: unknown) => {
-    throw new MeshError('unavailable', `cannot find the server ${host}: ${messageOf(error)}`, { cause: error })
-  })
-  const socket = createSocket(family === 6 ? 'udp6' : 'udp4')
-  try {
-    await new Promise<void>((resolve, reject) => {
-      socket.once('error', reject)
-      // As a callback of `connect`, it would also get the error.
-      socket.once('connect', resolve)
-      socket.connect(9, address)
-    })
-    return socket.address().address
-  } catch (error) {
-    throw new MeshError(
-      'unavailable',
-      `this host has no route to the server ${host}: ${messageOf(error)}; give the address of the proxy (--address)`,
-      { cause: error },
-    )
-  } finally {
-    socket.close()
   }
 }

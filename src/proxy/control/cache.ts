@@ -118,8 +118,8 @@ export interface CachedProxy {
   proxyId: string
   /** The service of a sidecar; empty for a gateway. */
   serviceId: string
-  /** That of a sidecar for its callers. */
-  port: number
+  /** Where a sidecar listens for its callers. */
+  listen: { address: string; port: number }
 }
 
 /** Lists the proxies with a saved snapshot in a cache directory, newest first. Used to start without the agent. */
@@ -131,13 +131,11 @@ export function cachedProxies(dir: string): CachedProxy[] {
     try {
       const { proxyId, savedAtMs, resources } = SavedSet.parse(JSON.parse(readFileSync(join(dir, name), 'utf8')))
       const self = resources.map(each => parseLine(JSON.stringify(each))).find(each => each?.kind === 'self')
-      return self?.kind === 'self' && self.value
-        ? [{ proxyId, serviceId: self.value.serviceId, port: self.value.listen.port, savedAtMs }]
-        : []
+      return self?.kind === 'self' && self.value ? [{ proxyId, serviceId: self.value.serviceId, listen: self.value.listen, savedAtMs }] : []
     } catch {
       // Loading this proxy will report the error.
       return []
     }
   })
-  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ proxyId, serviceId, port }) => ({ proxyId, serviceId, port }))
+  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ proxyId, serviceId, listen }) => ({ proxyId, serviceId, listen }))
 }

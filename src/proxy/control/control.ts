@@ -82,7 +82,7 @@ export class Control {
     this.#cache = cacheDir ? new ProxyCache(cacheDir, proxyId, logger) : undefined
     this.#ownCache =
       cacheDir === undefined
-        ? new OwnCache({ proxyId, agent: [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
+        ? new OwnCache({ proxyId, agent: () => [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
         : undefined
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
@@ -165,7 +165,7 @@ export class Control {
   }
 
   start(): void {
-    const leaf = (this.#cache ?? this.#ownCache)?.loadLeaf()
+    const leaf = this.#cache?.loadLeaf()
     if (leaf) this.#leaf.restore(leaf)
     const saved = this.#cache?.loadResources()
     const { partition } = this.#options.agent
@@ -274,6 +274,9 @@ export class Control {
       return
     }
     this.#rejection = undefined
+    // Only now is it certain which agent this proxy has.
+    const kept = this.#plan ? undefined : this.#ownCache?.loadLeaf()
+    if (kept) this.#leaf.restore(kept)
     if (plan.self.deregistered && !this.#plan?.self.deregistered) {
       const text =
         'this proxy was deregistered; it keeps its ports and its last plan, and asks callers to reconnect elsewhere: register it again, or stop it'

@@ -12,23 +12,24 @@ import { ProxyCache } from './cache.ts'
 
 export interface OwnCacheOptions {
   proxyId: string
-  /** The address of the agent: proxies of several agents may have the same id and the same user. */
-  agent: string
+  /** The address of the agent: proxies of several agents may have the same id and the same user. It changes when a secure agent starts after its proxy. */
+  agent: () => string
   logger: Logger
   env?: Readonly<Record<string, string | undefined>>
 }
 
 export class OwnCache {
   readonly #options: OwnCacheOptions
-  readonly #directory: string | undefined
-  #cache: ProxyCache | undefined
   #hasFailed = false
 
   constructor(options: OwnCacheOptions) {
     this.#options = options
-    const { agent, env = process.env } = options
+  }
+
+  get #directory(): string | undefined {
+    const { agent, env = process.env } = this.#options
     const base = baseDirectory(env)
-    this.#directory = base && join(base, `proxies-${createHash('sha256').update(agent).digest('hex').slice(0, 12)}`)
+    return base && join(base, `proxies-${createHash('sha256').update(agent()).digest('hex').slice(0, 12)}`)
   }
 
   /** Creates nothing. */
@@ -42,11 +43,11 @@ export class OwnCache {
   }
 
   #open(): ProxyCache | undefined {
-    if (this.#cache || this.#hasFailed) return this.#cache
+    if (this.#hasFailed) return undefined
     const { proxyId, logger } = this.#options
     try {
       if (this.#directory === undefined) throw new Error('this user has no home directory')
-      return (this.#cache = new ProxyCache(this.#directory, proxyId, logger))
+      return new ProxyCache(this.#directory, proxyId, logger)
     } catch (error) {
       this.#hasFailed = true
       logger.warn(

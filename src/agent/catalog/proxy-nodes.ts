@@ -73,6 +73,8 @@ interface Life {
   last?: LastReport
   /** By this server, since the last look. */
   isJudged: boolean
+  /** By this process. */
+  wasHeard?: true
 }
 
 /** Most reports are the same as the one before: they need no parsing and no comparison. */
@@ -94,6 +96,13 @@ export interface ProxyNodesOptions {
 
 export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
   return meta?.[mark] !== undefined
+}
+
+function portsOf(services: readonly NodeService[]): string {
+  return services
+    .map(({ id, port }) => `${id} ${port}`)
+    .sort()
+    .join()
 }
 
 export class ProxyNodes {
@@ -140,7 +149,7 @@ export class ProxyNodes {
   /** Writes what differs from the catalog. Throws `conflict` if the name belongs to another node. */
   report({ node, services, checks }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
     return this.#locked(node.node, async () => {
-      this.#refuseTaken(node)
+      this.#refuseTaken(node, services)
       const { node: name, address } = node
       const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
       const health = { checkId: livenessId, name: proxyLivenessName, status: 'passing', output: 'The proxy is connected to a server' }
@@ -202,6 +211,7 @@ export class ProxyNodes {
   #hear(life: Life): void {
     const { clock, shared } = this.#options
     life.heardMs = clock.monotonicMs()
+    life.wasHeard = true
     if (shared && !this.#judges(life)) shared.tell({ heard: [this.#idPrefix + life.id] }, 'later')
   }
 
@@ -246,7 +256,7 @@ export class ProxyNodes {
     return shared.isAlive(present) ? present : shared.ownId
   }
 
-  #refuseTaken({ node: name, id }: Node): void {
+  #refuseTaken({ node: name, id, address }: Node, services: readonly NodeService[]): void {
     const known = this.#options.tables.node(name).value
     if (known === undefined || known.id === id) return
     if (!isProxyNode(known)) {
@@ -258,6 +268,10 @@ export class ProxyNodes {
     const life = this.#lifeOf(known)
     const isGone = life.lostMs !== undefined || (life.streams === 0 && life.leftMs !== undefined)
     if (isGone || (this.#options.shared && this.#isCritical(name))) return
+    // Both were restarted: the former process has not reported to this one, and the new one has its address and ports.
+    const isUnheard = !this.#options.shared && life.streams === 0 && !life.wasHeard
+    const former = this.#options.tables.nodeServices(name).value?.services ?? []
+    if (isUnheard && known.address === address && portsOf(former) === portsOf(services)) return
     throw new MeshError(
       'conflict',
       `node ${JSON.stringify(name)} belongs to another running proxy, at ${known.address}; choose another name (--node)`,

@@ -132,13 +132,26 @@ t.test('after a restart of the server, proxies have time to come back', async t 
   before.nodes.close()
   const { nodes, clock } = world(t)
   t.equal(nodes.nameOf(ids[0]), 'api--h1')
-  await t.rejects(nodes.report(set(ids[1])), { code: 'conflict' }, 'nobody else takes the name meanwhile')
+  const atOtherPort = { ...set(ids[1]), services: [checkedService({ service: 'api', port: 81 })] }
+  const atOtherAddress = { ...set(ids[1]), node: checkedNode({ id: ids[1], node: 'api--h1', address: '10.0.0.2' }, 'dc1') }
+  for (const other of [atOtherPort, atOtherAddress])
+    await t.rejects(nodes.report(other), { code: 'conflict' }, 'nobody else takes the name meanwhile')
   await clock.advance(proxyNodeLimits.restartMs - proxyNodeLimits.sweepMs)
   t.same(state(), [['api--h1', 'passing']])
   await clock.advance(2 * proxyNodeLimits.sweepMs)
   await becomes([['api--h1', 'critical']])
   await nodes.report(set(ids[1]))
   t.same([state(), nodes.nameOf(ids[0]), nodes.nameOf(ids[1])], [[['api--h1', 'passing']], undefined, 'api--h1'], 'now it may be taken')
+  await nodes.leave({ node: 'api--h1', id: ids[1] })
+})
+
+t.test('a proxy that restarted with the server gets its node back, if it listens where it did', async t => {
+  const before = world(t)
+  await before.nodes.report(set(ids[0]))
+  before.nodes.close()
+  const { nodes } = world(t)
+  await nodes.report(set(ids[1]))
+  t.same([nodes.nameOf(ids[0]), nodes.nameOf(ids[1])], [undefined, 'api--h1'])
   await nodes.leave({ node: 'api--h1', id: ids[1] })
 })
 

@@ -19,7 +19,7 @@ import type { UpstreamName } from '../mesh/snapshot.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { AppSidecar } from './app-sidecar.ts'
-import { passPortsOn } from './inherited-ports.ts'
+import { passPortsOn, promisePorts } from './inherited-ports.ts'
 import { completeWritesWhenSent } from './memory-socket.ts'
 import { hookConnections } from './node-hooks.ts'
 import type { Caller, RunningMesh } from './running-mesh.ts'
@@ -68,6 +68,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
       const problem = (await sidecar.status.notReady()).join('; ')
       if (required)
         throw new MeshError('unavailable', `${service} has no mesh after ${waitMs / 1000} s, and ISTHMUS_REQUIRED is set: ${problem}`)
+      if (this.#hasHook) promisePorts()
       if (waitMs > 0)
         this.#logger.warn({ service, problem }, 'the app starts without the mesh; its calls fail until the agent has sent the plan')
     } catch (error) {

@@ -1,44 +1,106 @@
-/** The ports of the upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. */
+/**
+ * The ports of the upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. An app that starts without the
+ * mesh passes on the name of a file instead, which is written when the plan has come.
+ */
+import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import type { Place } from '../mesh/mesh-names.ts'
 import { nameKey } from '../mesh/service-name.ts'
 import { names } from '../mesh/snapshot.ts'
-import type { NamedPort, UpstreamPorts } from './upstream-ports.ts'
+import type { ListenAddress } from '../proxy/sockets/listener.ts'
+import { reaches, type NamedPort, type UpstreamPorts } from './upstream-ports.ts'
 
 const variable = 'ISTHMUS_MESH_PORTS'
 const placeVariable = 'ISTHMUS_MESH_PLACE'
+const fileVariable = 'ISTHMUS_MESH_PORTS_FILE'
 /** The system starts no program with a variable of more than 128 KiB. */
 const maxLength = 65_536
 
-type Row = [name: string, protocol: string, address: string, port: number, socketPath: string]
+/** `spare` is there if the mesh does not listen at the address; null if it has no spare one either. */
+type Row = [name: string, protocol: string, address: string, port: number, socketPath: string, spare?: ListenAddress | null]
+
+interface Passed {
+  rows: Row[]
+  place: Place | undefined
+}
+
+let promisedFile: string | undefined
+
+/** For an app that starts before its plan. */
+export function promisePorts(): void {
+  // Those of a parent that runs another service.
+  for (const name of [variable, placeVariable, fileVariable]) delete process.env[name]
+  try {
+    const directory = mkdtempSync(join(tmpdir(), 'isthmus-ports-'))
+    process.once('exit', () => rmSync(directory, { recursive: true, force: true }))
+    process.env[fileVariable] = promisedFile = join(directory, 'ports.json')
+  } catch {
+    // Without a place for the file, its workers reach upstreams only by their ports.
+  }
+}
 
 export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, { partition, datacenter }: Place): void {
-  process.env[placeVariable] = JSON.stringify({ partition, datacenter })
-  const rows = [...upstreams].map((each): Row => [
-    nameKey(each.name),
-    each.protocol,
-    each.listen.address,
-    each.port() ?? 0,
-    each.listen.socketPath ?? '',
-  ])
+  const place = { partition, datacenter }
+  const rows = [...upstreams].map((each): Row => {
+    const { address, socketPath = '' } = each.listen
+    const row = [nameKey(each.name), each.protocol, address, each.port() ?? 0, socketPath] as const
+    return each.isBound() ? [...row] : [...row, each.spare() ?? null]
+  })
   const text = JSON.stringify(rows)
+  process.env[placeVariable] = JSON.stringify(place)
   process.env[variable] = text.length > maxLength ? '[]' : text
+  if (promisedFile === undefined || rows.length === 0) return
+  try {
+    writeFileSync(`${promisedFile}.new`, JSON.stringify({ rows, place } satisfies Passed))
+    renameSync(`${promisedFile}.new`, promisedFile)
+  } catch {
+    // The disk is full, or the directory was cleaned away: tried again with the next plan.
+  }
 }
 
 /** `absence` says who has the mesh. Names that were not passed on fail with it, instead of being looked up in DNS. */
 export function inheritedPorts(absence: string): UpstreamPorts {
+  const place = process.env[placeVariable]
   const rows = JSON.parse(process.env[variable] ?? '[]') as Row[]
+  let known = tableOf({ rows, place: place === undefined ? undefined : (JSON.parse(place) as Place) })
+  let awaitedFile = rows.length === 0 ? process.env[fileVariable] : undefined
+  const table = () => {
+    const passed = awaitedFile === undefined ? undefined : readPassed(awaitedFile)
+    if (passed) [known, awaitedFile] = [tableOf(passed), undefined]
+    return known
+  }
+  return {
+    get place() {
+      return table().place
+    },
+    at: (host, port) => table().moved.find(({ listen }) => !listen.socketPath && listen.port === port && reaches(host, listen.address)),
+    atPath: path => table().moved.find(({ listen }) => listen.socketPath === path),
+    named: name => table().ports.get(names.of(name)),
+    whyUnknown: () => (awaitedFile ? 'the mesh has no plan from the agent yet' : `it was no upstream at the start; ${absence}`),
+  }
+}
+
+function tableOf({ rows, place }: Passed): { ports: Map<string, NamedPort>; moved: NamedPort[]; place: Place | undefined } {
   const ports = new Map(
-    rows.map(([name, protocol, address, port, socketPath]) => [
+    rows.map(([name, protocol, address, port, socketPath, spare]): [string, NamedPort] => [
       name,
-      { protocol, listen: { address, port, socketPath }, port: () => port },
+      {
+        protocol,
+        listen: { address, port, socketPath },
+        port: () => port,
+        isBound: () => spare === undefined,
+        spare: () => spare ?? undefined,
+      },
     ]),
   )
-  const place = process.env[placeVariable]
-  return {
-    place: place === undefined ? undefined : (JSON.parse(place) as Place),
-    at: () => undefined,
-    atPath: () => undefined,
-    named: name => ports.get(names.of(name)),
-    whyUnknown: () => `it was no upstream at the start; ${absence}`,
+  return { ports, moved: [...ports.values()].filter(each => !each.isBound()), place }
+}
+
+function readPassed(file: string): Passed | undefined {
+  try {
+    return JSON.parse(readFileSync(file, 'utf8')) as Passed
+  } catch {
+    return undefined
   }
 }

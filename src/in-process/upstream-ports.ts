@@ -9,6 +9,7 @@ import { hostOf, parseForeignServiceName, parseMeshName, type Place } from '../m
 import { shown } from '../mesh/service-name.ts'
 import type { UpstreamName } from '../mesh/snapshot.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
+import type { ListenAddress } from '../proxy/sockets/listener.ts'
 import { connectFromApp } from './memory-socket.ts'
 import { nameOfStandIn } from './stand-ins.ts'
 
@@ -20,15 +21,15 @@ export interface Destination {
 }
 
 /** Without `serve`, another process or thread has the mesh. */
-export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port'> & Partial<Pick<UpstreamPort, 'serve'>>
+export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port' | 'isBound' | 'spare'> & Partial<Pick<UpstreamPort, 'serve'>>
 
 /** The mesh of this process, or what stands for it where another process or thread has the mesh. */
 export interface UpstreamPorts {
   /** Undefined until the plan is known. */
   readonly place?: Place | undefined
   /** By its local address. */
-  at(host: string, port: number): UpstreamPort | undefined
-  atPath(path: string): UpstreamPort | undefined
+  at(host: string, port: number): NamedPort | undefined
+  atPath(path: string): NamedPort | undefined
   named(name: UpstreamName): NamedPort | undefined
   /** Why `named` has found none, with the next step. */
   whyUnknown(name: UpstreamName): string
@@ -56,13 +57,22 @@ export function takeConnection(socket: Socket, destination: Destination, ports: 
     upstream.serve(connectFromApp(socket, { port: path ? 0 : port, hostName, isAnyProtocol }))
     return 'taken'
   }
-  if (name === undefined) return undefined
+  // Another process has the upstream's own address, and would make the call as another service.
+  const spare = upstream.isBound() ? undefined : upstream.spare()
+  if (name === undefined) return spare && destinationOf(spare)
+  if (!upstream.isBound() && spare === undefined) {
+    const text = `${hostOf(name)}: the mesh of this app cannot listen for this upstream; its log says why`
+    return fail(socket, Object.assign(new Error(text), { code: 'ECONNREFUSED' }))
+  }
   if (socket instanceof TLSSocket && !isAnyProtocol) {
     const text = `${shown(name)} is called with TLS, which the mesh adds by itself: call http://${hostOf(name)}`
     return fail(socket, Object.assign(new Error(text), { code: 'EPROTO' }))
   }
-  const { address, socketPath } = upstream.listen
-  return socketPath ? { path: socketPath } : { host: isWildcard(address) ? '127.0.0.1' : address, port: upstream.port() }
+  return destinationOf(spare ?? { ...upstream.listen, port: upstream.port() ?? 0 })
+}
+
+function destinationOf({ address, port, socketPath }: ListenAddress): Destination {
+  return socketPath ? { path: socketPath } : { host: isWildcard(address) ? '127.0.0.1' : address, port }
 }
 
 /** The error of a failed lookup, which clients treat as they do that of any unknown name. */

@@ -71,7 +71,15 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       dialApp: link?.dialApp,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })
-    this.#outbound = new Outbound({ metrics, recorder, logger, sockets, ...limits, countConnection: link?.countOutbound })
+    this.#outbound = new Outbound({
+      metrics,
+      recorder,
+      logger,
+      sockets,
+      ...limits,
+      countConnection: link?.countOutbound,
+      hasSpares: link !== undefined,
+    })
     this.#expose = new Expose(logger, sockets)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)

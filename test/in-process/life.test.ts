@@ -15,7 +15,7 @@ const cluster = await ClusterProcess.start('dc1', { bind_addr: '127.0.0.2' })
 const apps = new Apps(cluster)
 t.teardown(() => apps.stop().then(() => cluster.stop()))
 
-const [upstream, nobody, ...appPorts] = (await freePorts(15)) as [number, number, ...number[]]
+const [upstream, nobody, ...appPorts] = (await freePorts(16)) as [number, number, ...number[]]
 const defaults = { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } }
 await cluster.api('PUT', '/v1/config', defaults)
 await registerWeb(cluster, [{ DestinationName: 'api', LocalBindPort: upstream }])
@@ -183,6 +183,30 @@ t.test('with NODE_OPTIONS, npm leaves the mesh to the app, and the workers of a 
   t.same([await app.ended(), app.log()], [0, 'stays\nstays\n'])
 })
 
+t.test('workers call as their own app, also if another one has the port of the upstream, and after it has ended', async t => {
+  const [port] = (await freePorts(1)) as [number]
+  const file = (name: string, to: string) =>
+    apps.write(
+      `${name}.hcl`,
+      `service { name = "${name}", connect { sidecar_service { proxy { upstreams { destination_name = "${to}", local_bind_port = ${port} } } } } }`,
+    )
+  const first = await apps.run(`console.log('runs'); setInterval(() => {}, 1000)`, { service: file('first', 'nothing') })
+  await says(first, /runs/)
+  const text = `import cluster from 'node:cluster'
+    const ask = url => fetch(url, { headers: { connection: 'close' } }).then(answer => answer.text(), error => error.cause.code)
+    const askBoth = async () => console.log(await ask('http://api.virtual.consul'), await ask('http://127.0.0.1:${port}'))
+    if (cluster.isPrimary) cluster.fork().on('exit', () => process.off('SIGHUP', tell))
+    else await askBoth()
+    const tell = () => cluster.workers[1].send('again')
+    if (cluster.isPrimary) process.on('SIGHUP', tell)
+    else process.once('message', () => askBoth().then(() => cluster.worker.disconnect()))`
+  const second = await apps.run(text, { service: file('second', 'api') })
+  t.equal(await says(second, /^\w+ /), 'stays stays')
+  await first.stop('SIGTERM')
+  second.child.kill('SIGHUP')
+  t.same([await second.ended(), second.lines()], [0, ['stays stays', 'stays stays']])
+})
+
 t.test('what cannot work is refused before the app runs', async t => {
   apps.write('two.hcl', 'services { name = "a" }\nservices { name = "b" }')
   const worker = `import cluster from 'node:cluster'
@@ -229,6 +253,11 @@ t.test('an app starts while the agent is away: from its cache, or without the me
   await cluster.killAgent()
   t.same(await apps.output(calls, cached), ['stays', 'reached'])
   const text = `service { name = "late", connect { sidecar_service { proxy { upstreams { destination_name = "api", local_bind_port = ${appPorts.pop()} } } } } }`
+  const inWorker = `import cluster from 'node:cluster'
+    if (cluster.isPrimary) cluster.fork()
+    else { ${calls}; cluster.worker.disconnect() }`
+  const forking = apps.write('forking.hcl', text.replace('late', 'forking').replace(/port = \d+/, `port = ${appPorts.pop()}`))
+  const primary = await apps.run(inWorker, { service: forking, env: { ISTHMUS_WAIT: '100ms' } })
   const late = await Promise.all(
     ['job', apps.write('late.hcl', text)].map(service => apps.run(calls, { service, env: { ISTHMUS_WAIT: '100ms' } })),
   )
@@ -236,7 +265,8 @@ t.test('an app starts while the agent is away: from its cache, or without the me
     t.match(await says(app, /./), /^api.virtual.consul: the mesh has no plan from the agent yet \(.*ECONNREFUSED/)
     t.match(app.log(), /the app starts without the mesh/)
   }
+  t.equal(await says(primary, /^api/), 'api.virtual.consul: the mesh has no plan from the agent yet')
   await cluster.restartAgent()
-  for (const app of late) t.same([await app.ended(), app.lines().at(-1)], [0, 'reached'])
+  for (const app of [...late, primary]) t.same([await app.ended(), app.lines().at(-1)], [0, 'reached'])
   t.equal(stays.child.exitCode, null)
 })

@@ -13,7 +13,7 @@ import type { SidecarBinding } from '../control/binding.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits, type Http1Limits } from '../http1/limits.ts'
 import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.ts'
-import { Listener } from '../sockets/listener.ts'
+import { Listener, type ListenAddress } from '../sockets/listener.ts'
 import { keepAlive } from '../io/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
@@ -35,6 +35,8 @@ export interface OutboundOptions {
   sockets: ListeningSockets
   limits?: Partial<Http1Limits & Http2Limits>
   countConnection?: ((via: Via) => void) | undefined
+  /** An upstream whose address is taken gets a spare one. */
+  hasSpares?: boolean
 }
 
 /** The local address of an upstream, for an app in the same process. */
@@ -45,6 +47,8 @@ export interface UpstreamPort {
   /** The port of `listen`, or the one that the system has chosen. */
   port(): number | undefined
   isBound(): boolean
+  /** Where it listens instead, if `listen` was taken at first. It stays when `listen` is bound later. */
+  spare(): ListenAddress | undefined
   /** Serves a connection that was made in memory, like one from the listener. */
   serve(socket: Socket): void
 }
@@ -54,6 +58,9 @@ interface OpenListener extends UpstreamPort {
   router: Router
   realm: string
   listener: Listener
+  spareListener?: Listener
+  /** Resolves after the first attempt to bind the port, and the spare one. */
+  tried: Promise<void>
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
   connections: Map<Socket, ServedConnection>
@@ -120,7 +127,7 @@ export class Outbound {
       const next = planned.get(name)
       if (next && keyOf(next) === open.key) continue
       this.#listeners.delete(name)
-      open.listener.close()
+      stopListening(open)
       if (!next && plan.roots.has(open.realm)) gone.push(open)
       else cut(open)
       if (next) continue
@@ -135,7 +142,7 @@ export class Outbound {
         open.router = next.router
         open.realm = next.realm
         for (const connection of open.connections.values()) connection.reauthorize()
-      } else tried.push(this.#add(next).listener.firstAttempt())
+      } else tried.push(this.#add(next).tried)
     }
     for (const open of this.#ending) {
       const next = planned.get(open.name)
@@ -153,7 +160,7 @@ export class Outbound {
   }
 
   close(): void {
-    for (const open of this.#listeners.values()) open.listener.close()
+    for (const open of this.#listeners.values()) stopListening(open)
     for (const open of [...this.#listeners.values(), ...this.#ending]) cut(open)
     this.#listeners.clear()
     this.#ending.clear()
@@ -173,7 +180,7 @@ export class Outbound {
   }
 
   #add(planned: ListenerPlan): OpenListener {
-    const { logger, sockets, countConnection } = this.#options
+    const { logger, sockets, countConnection, hasSpares = false } = this.#options
     const { name, protocol, listen } = planned
     const connections: OpenListener['connections'] = new Map()
     const http2 = isHttp2(protocol)
@@ -189,14 +196,23 @@ export class Outbound {
       if (this.#draining) served.drain()
     }
     const onConnection = (socket: Socket) => accept(socket, 'socket')
-    const listener = new Listener({ at: listen, purpose: `upstream ${name}`, logger, sockets, plain: !http2, onConnection })
+    const common = { logger, sockets, plain: !http2, onConnection }
+    const listener = new Listener({ ...common, at: listen, purpose: `upstream ${name}`, logsOnce: hasSpares })
+    const spareAt = spareOf(listen)
+    const openSpare = async () => {
+      if (!hasSpares || listener.listening || this.#listeners.get(name) !== open) return
+      open.spareListener = new Listener({ ...common, at: spareAt, purpose: `spare of upstream ${name}`, onFailure: () => false })
+      await open.spareListener.firstAttempt()
+    }
     const open: OpenListener = {
       ...planned,
       listener,
       key: keyOf(planned),
       connections,
       port: () => listen.port || listener.port,
+      tried: listener.firstAttempt().then(openSpare),
       isBound: () => listener.listening,
+      spare: () => (open.spareListener?.listening ? { ...spareAt, port: open.spareListener.port ?? 0 } : undefined),
       serve: socket => accept(socket, 'memory'),
     }
     this.#listeners.set(name, open)
@@ -235,6 +251,16 @@ export class Outbound {
     const unanswered = metrics.unanswered(name)
     return socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered)
   }
+}
+
+/** Open to no more users than `listen` is. */
+function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
+  return { address: '127.0.0.1', port: 0, ...(socketPath && { socketPath: `${socketPath}.${process.pid}`, socketMode }) }
+}
+
+function stopListening({ listener, spareListener }: OpenListener): void {
+  listener.close()
+  spareListener?.close()
 }
 
 function cut({ connections }: OpenListener): void {

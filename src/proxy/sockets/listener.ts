@@ -26,6 +26,8 @@ export interface ListenerOptions {
   /** Connections are read directly, not by TLS or HTTP/2. */
   plain?: boolean
   onConnection: (socket: Socket) => void
+  /** The proxy can do without the port, so only the first failure is logged, as a warning. */
+  logsOnce?: boolean
   /** Called for each failed attempt. Returning false stops the retries. */
   onFailure?: (code: string) => boolean
 }
@@ -39,6 +41,7 @@ export class Listener {
   #onListening: (() => void)[] = []
   #server: Server | undefined
   #retry: NodeJS.Timeout | undefined
+  #hasFailed = false
   #closed = false
 
   constructor(options: ListenerOptions) {
@@ -82,7 +85,7 @@ export class Listener {
   }
 
   async #listen(): Promise<void> {
-    const { at, purpose, logger, plain = false, onConnection, onFailure } = this.#options
+    const { at, purpose, logger, plain = false, onConnection, onFailure, logsOnce } = this.#options
     this.#retry = undefined
     if (this.#sockets.stopped) return this.#attempted()
     const { address, port, socketPath: path, socketMode } = at
@@ -100,7 +103,9 @@ export class Listener {
       if (onFailure?.(code) === false) return
       const waitMs = Math.round(this.#backoff.nextMs())
       const next = code === 'ENAMETOOLONG' ? shortenPath : 'free the address or register another one'
-      logger.error({ ...fields, code, retryMs: waitMs }, `cannot listen: ${next}; retrying`)
+      const level = !logsOnce ? 'error' : this.#hasFailed ? 'debug' : 'warn'
+      this.#hasFailed = true
+      logger[level]({ ...fields, code, retryMs: waitMs }, `cannot listen: ${next}; retrying`)
       this.#retry = setTimeout(() => void this.#listen(), waitMs)
       this.#retry.unref()
       const where = path ?? `${isIP(address) === 6 ? `[${address}]` : address}:${port}`

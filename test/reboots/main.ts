@@ -111,6 +111,8 @@ start(process.execPath, [cliPath, 'run', '--service', 'web.json', '--', process.
 startServices()
 await look('the first start')
 
+// Until the agent has stored the plans.
+await delay(11_000)
 await stop(['server', 'agent', ...names], 'SIGKILL')
 // Until the programs of `isthmus run` have noticed.
 await delay(2000)

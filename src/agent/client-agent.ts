@@ -132,10 +132,12 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 
   const secret = membership.identity.privateKeyPem
   const { downPolicy } = config.acl.remote
-  const keptTokens =
-    dataDir && extendsTokens(downPolicy)
-      ? closing.keep(new KeptTokens(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
-      : undefined
+  const onDisk = dataDir
+    ? closing.keep(new KeptTokens(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
+    : undefined
+  const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
+  // What is not kept up to date must not count again under another policy.
+  if (!keptTokens) onDisk?.save([])
   const acl = closing.keep(
     new ClientAccess({
       link: connection,

@@ -16,7 +16,7 @@ import { shellWord } from '../lib/shell-word.ts'
 import { decodeText } from '../lib/text-file.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, type Dialled } from './agent-errors.ts'
-import { CliError, fromEnvironment, type CliContext } from './context.ts'
+import { AnswerError, CliError, fromEnvironment, type CliContext } from './context.ts'
 import { namedPartition, partitionOption } from './partition-flag.ts'
 import { awaitOwnAgent } from './usual-agent.ts'
 
@@ -256,7 +256,7 @@ export class AgentClient {
       return new CliError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
     const reason = answer.body.toString().trim()
     const next = !this.hasToken && reason.includes('anonymous token lacks permission') ? `\nTo give a token, ${giveToken}.` : ''
-    return new CliError(`Unexpected response code: ${answer.status} (${reason})${next}`)
+    return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status)
   }
 
   /** With `write`, the body of a successful response is passed there and not returned. */

@@ -54,6 +54,21 @@ export class CliError extends Error {
   }
 }
 
+/** An answer of the agent that a command cannot use. */
+export class AnswerError extends CliError {
+  readonly status: number
+
+  constructor(message: string, status: number) {
+    super(message)
+    this.status = status
+  }
+}
+
+/** The status of the answer that an error was made from; undefined if there was none. */
+export function statusOf(error: unknown): number | undefined {
+  return error instanceof AnswerError ? error.status : error instanceof Error ? statusOf(error.cause) : undefined
+}
+
 /** The environment variable `ISTHMUS_NAME`, or else `CONSUL_NAME`. */
 export function fromEnvironment(context: CliContext, name: string): string | undefined {
   return context.env[`ISTHMUS_${name}`] || context.env[`CONSUL_${name}`] || undefined

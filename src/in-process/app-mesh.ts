@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AgentClient, flagsFor } from '../cli/client.ts'
-import type { CliContext } from '../cli/context.ts'
+import { statusOf, type CliContext } from '../cli/context.ts'
 import type { Registration } from '../cli/registration/registration.ts'
 import { sidecarsOf, type ServiceView } from '../cli/registration/sidecars-of.ts'
 import { withUsualAgent } from '../cli/usual-agent.ts'
@@ -198,5 +198,6 @@ async function findProxy(serviceId: string, client: AgentClient, cacheDir: strin
 
 /** True unless the agent has read the registration and refused it. */
 function isUnanswered(error: unknown): boolean {
-  return !/Unexpected response code: 4/.test(messageOf(error))
+  const status = statusOf(error)
+  return status === undefined || status >= 500
 }

@@ -2,7 +2,6 @@
 import { hostPort } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { Backoff } from '../../lib/backoff.ts'
-import { messageOf } from '../../lib/errors.ts'
 import { encode } from '../../lib/shape.ts'
 import { listenAddress, ServiceDefinition } from '../../mesh/service.ts'
 import type { HostPort } from '../address.ts'
@@ -10,7 +9,7 @@ import { isNothingAnswers } from '../agent-errors.ts'
 import { apiPath } from '../agent-path.ts'
 import type { AgentClient, Answer } from '../client.ts'
 import { doing, warnOf } from '../command.ts'
-import { CliError, type CliContext } from '../context.ts'
+import { CliError, statusOf, type CliContext } from '../context.ts'
 import type { Registration } from './registration.ts'
 import { appOf, canListen, proxyIdOf, serviceIdOf } from './service-file.ts'
 
@@ -114,7 +113,7 @@ export class AgentRegistration implements Registration {
 
 /** The agent answers, but no server has told it about the token. */
 function awaitsServer(error: unknown): boolean {
-  return messageOf(error).includes('Unexpected response code: 503')
+  return statusOf(error) === 503
 }
 
 /** Refuses a proxy that runs: it would lose its registration to this one. */

@@ -159,6 +159,11 @@ t.test('whatif lists the requests of clients that begin or stop working', async 
     'edge https://shop.test GET /api/items: allow deny',
   ])
   has(await whatif([{ Kind: 'service-defaults', Name: 'db', Protocol: 'http' }]), 'edge http://shop.test GET /db: unreachable allow')
+  const onlyGlobal = [
+    { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } },
+    { Kind: 'service-defaults', Name: 'web' },
+  ]
+  has(await whatif(onlyGlobal), 'edge http://any.test GET /: allow unreachable')
   const ingress = { Kind: 'ingress-gateway', Name: 'in', Listeners: [{ Port: 1, Protocol: 'http', Services: [{ Name: '*' }] }] }
   has(await whatif([ingress]), 'in http://web.ingress.consul GET /: unreachable allow')
   const tcp = [

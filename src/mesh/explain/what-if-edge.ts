@@ -4,11 +4,11 @@ import { routeMatchOf } from '../edge/edge-routes.ts'
 import { providersOfListeners, tokenRefusal } from '../edge/edge-tokens.ts'
 import type { TokenReader } from '../jwt.ts'
 import type { EdgeListener, EdgeRule } from '../edge/listener.ts'
-import { isHttpLike } from '../protocol.ts'
+import { chainProtocol, isHttpLike } from '../protocol.ts'
 import { nameKey } from '../service-name.ts'
 import { reachedFrom, requestsOf, rulesOf, unrewritten, type BoundaryCase, type Rule } from './boundary-cases.ts'
 import { EdgeAdmission, originText, schemeOf, speaks, type AdmittedTarget, type Origin } from './edge-admission.ts'
-import { listenersIn, servicesBehind, sourcesIn, type EdgeEntry } from './edge-gateways.ts'
+import { listenersIn, servicesBehind, type EdgeEntry } from './edge-gateways.ts'
 import { listenerText, tokensText } from './edge-text.ts'
 import type { EntrySet } from './entry-set.ts'
 import { settled, unreachable, type Outcome, type OutcomeCall, type Outcomes, type TargetOutcome } from './outcome.ts'
@@ -66,7 +66,7 @@ export class EdgeOutcomes {
     if (request === undefined) return fails('the rewritten path is malformed')
     const { name, partition } = backendNamed(service)
     if (partition) return this.#outcomes.of({ ...call, destination: { service: name, peer: '', partition }, request }).targets
-    const protocol = sourcesIn(this.entries).protocolOf(service)
+    const protocol = chainProtocol(this.entries.serviceDefaults(service), this.entries.proxyDefaults())
     if (isHttpLike(protocol) !== (listener.protocol === 'http')) return fails(`its protocol ${protocol} does not fit the listener`)
     const { targets, text } = this.#outcomes.of({ ...call, destination: { service, peer: '' }, request })
     return targets.length > 0 ? targets : fails(text)

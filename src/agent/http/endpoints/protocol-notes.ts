@@ -1,6 +1,6 @@
 /** Warns of a change of config entries that gives a service another protocol: its proxies then close their open connections at once. */
 import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from '../../../mesh/config/config-entry.ts'
-import { protocolOf } from '../../../mesh/protocol.ts'
+import { chainProtocol, protocolOf } from '../../../mesh/protocol.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import { readRegistrations } from '../ui/registrations.ts'
 
@@ -13,7 +13,13 @@ export function protocolNotes(tables: Tables, { kind, name }: { kind: string; na
     `the protocol of ${what} changes from ${from} to ${to}, which closes the open connections to its proxies`,
   ]
   if (kind === 'service-defaults') {
-    const [from, to] = [protocolOf(defaultsOf(name), global), protocolOf(entry as ServiceDefaults | undefined, global).toLowerCase()]
+    const own = entry as ServiceDefaults | undefined
+    const called = chainProtocol(defaultsOf(name), global)
+    if (own && !own.protocol && called !== 'tcp')
+      return [
+        `without Protocol, callers reach ${JSON.stringify(name)} by tcp and no longer by ${called}: its routes and retries end, and HTTP listeners of gateways answer 503; add Protocol = ${JSON.stringify(called)}`,
+      ]
+    const [from, to] = [protocolOf(defaultsOf(name), global), protocolOf(own, global).toLowerCase()]
     return from !== to && hasProxies(name) ? note(JSON.stringify(name), from, to) : []
   }
   if (kind !== 'proxy-defaults' || (entry === undefined && name.toLowerCase() !== 'global')) return []

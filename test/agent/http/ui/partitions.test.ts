@@ -158,4 +158,5 @@ t.test('a change of the protocol of a service with proxies is answered with a no
   )
   t.match((await send(a, 'DELETE', '/v1/config/service-defaults/api')).headers['x-isthmus-note'], /"api" changes from http to grpc/)
   t.match((await preview(defaults('web', 'grpc'))).Notes, [/"web" changes from http to grpc/])
+  t.match(await noteOf({ Kind: 'service-defaults', Name: 'api' }), /^without Protocol, callers reach "api" by tcp .* Protocol = "grpc"$/)
 })

@@ -114,6 +114,8 @@ export interface SidecarPlan {
   revision: number
   self: Self
   authorizer: Authorizer
+  /** Changes with all that the authorizer is made of, except the peers that may call. */
+  rulesVersion: string
   /** The app's protocol has requests, and each is authorized. Otherwise the connection is. */
   l7: boolean
   /** By realm: those of the local cluster and of every known peer. */
@@ -231,7 +233,7 @@ class Compiler {
       kind: 'sidecar',
       revision,
       self,
-      authorizer: this.#authorizer(inbound),
+      ...this.#authorizer(inbound),
       l7: isHttpLike(self.protocol),
       roots,
       inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
@@ -351,7 +353,7 @@ class Compiler {
     return [...roots.values()].filter(({ peer }) => peer !== '' && wanted.has(peer))
   }
 
-  #authorizer(inbound: readonly RootsPlan[]): Authorizer {
+  #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'rulesVersion'> {
     const self = this.#self
     const intentions = valueOf(this.#resources, 'intentions', self.service)
     // A missing list is not an empty one: without it, all callers are denied.
@@ -360,16 +362,15 @@ class Compiler {
     const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
     const httpLike = isHttpLike(self.protocol)
     const peers = inbound.map(({ peer, trustDomain, exportedPartition }) => [peer, { trustDomain, exportedPartition }] as const)
-    const version = JSON.stringify([
+    const rulesVersion = JSON.stringify([
       intentions?.version,
       defaultAction,
       httpLike,
       self.trustDomain,
       self.partition,
       self.inboundPartitions,
-      peers,
     ])
-    return this.#memo.part('authorizer', version, () =>
+    const authorizer = this.#memo.part('authorizer', rulesVersion + JSON.stringify(peers), () =>
       compileIntentions(intentions?.value.sources ?? [], {
         localTrustDomain: self.trustDomain,
         localPartition: self.partition,
@@ -379,6 +380,7 @@ class Compiler {
         httpLike,
       }),
     )
+    return { authorizer, rulesVersion }
   }
 
   #endpoints(name: string): EndpointsPlan {

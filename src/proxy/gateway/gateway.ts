@@ -57,6 +57,9 @@ export const gatewayLimits: GatewayLimits = {
   changeLimitMs: 300_000,
 }
 
+/** How long a connection waits for the certificate that a gateway asks for with its first router or splitter. */
+const certificateWaitMs = 1000
+
 const refusalReasons: Partial<Record<RefusalReason, Reason>> = {
   'unknown-server-name': 'gateway-route-missing',
   'no-endpoint': 'endpoint-unreachable',
@@ -98,6 +101,8 @@ export class Gateway {
   /** Open streams of reverse sessions, by peer. */
   readonly #streams = new Map<string, number>()
   readonly #forwarded = new Set<ForwardedConnection>()
+  /** Continue the connections that wait for the certificate. */
+  readonly #waiting = new Set<() => void>()
   readonly #dialer: RouteDialer
   readonly #reverse: ReverseSessions
   readonly #listeners = new Map<Table, { address: string; listener: Listener }>()
@@ -166,6 +171,7 @@ export class Gateway {
       else if (route.upstream !== undefined) connection.tunnel.drain(this.#limits.requestsLimitMs, this.#limits.changeLimitMs)
       else if (!hasEndpoint(route, connection.endpoint)) this.#drainConnection(connection)
     }
+    if (this.#terminator.ready) for (const resume of this.#waiting) resume()
     await Promise.all(tried)
   }
 
@@ -261,6 +267,8 @@ export class Gateway {
   async #forward(client: Client, lookUp: LookUp, hello: Buffer, sni: string): Promise<void> {
     const route = lookUp(sni)
     if (!route) return this.#refuse(client, 'unknown-server-name', sni)
+    if (route.upstream !== undefined && !this.#terminator.ready)
+      return this.#awaitCertificate(client, () => void this.#forward(client, lookUp, hello, sni))
     if (route.upstream !== undefined) return this.#terminate(client, hello)
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service) : undefined
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
@@ -292,9 +300,20 @@ export class Gateway {
     if (tunnel.closed) onClose()
   }
 
+  #awaitCertificate(client: Client, next: () => void): void {
+    const resume = () => {
+      clearTimeout(timer)
+      this.#waiting.delete(resume)
+      if (client.destroyed) return
+      if (this.#terminator.ready) next()
+      else this.#refuse(client, 'not-ready')
+    }
+    const timer = setTimeout(resume, certificateWaitMs).unref()
+    this.#waiting.add(resume)
+  }
+
   /** Ends TLS here. The ClientHello is put back for the handshake. */
   #terminate(client: Client, hello: Buffer): void {
-    if (!this.#terminator.ready) return this.#refuse(client, 'not-ready')
     const socket = client instanceof MuxStream ? asDuplex(client) : client
     socket.unshift(hello)
     this.#terminator.accept(socket as Socket)

@@ -41,6 +41,17 @@ interface GatewayCaller extends Caller {
   service: ExportedService
 }
 
+/** A server name whose TLS ended here, and is now passed through. */
+interface FormerRoute {
+  upstream: string
+  /** The last plan in which it ended here. */
+  plan: RoutedPlan
+  timer: NodeJS.Timeout
+}
+
+/** Time for a drained caller's requests that were already on their way. */
+const formerRouteMs = 2000
+
 export interface TerminatorOptions {
   metrics: ProxyMetrics
   recorder: Recorder
@@ -52,6 +63,8 @@ export class Terminator {
   readonly #tlsServer: TlsServer<GatewayCaller>
   readonly #upstreams: Upstreams
   readonly #services = new Map<string, ExportedService>()
+  /** By server name. */
+  readonly #former = new Map<string, FormerRoute>()
   readonly #failures: FailureLog
   #plan: GatewayPlan | undefined
   #identity: ProxyIdentity | undefined
@@ -82,13 +95,15 @@ export class Terminator {
 
   /** Applies a new plan or certificate, and closes or drains the connections that no longer fit. */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
+    this.#keepFormerRoutes(plan)
     this.#plan = plan
     this.#identity = identity
     // The handshake accepts the roots of every peer. `#rootsOf` then narrows them to one.
     const pems = [...plan.roots.values()].flatMap(roots => (roots.peer === '' ? [] : roots.pems))
     if (identity !== undefined) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
-    const releaseOld = identity && this.#upstreams.update(plan, identity)
-    const protocols = protocolsOf(plan)
+    const routed = withFormerRoutes(plan, [...this.#former.values()])
+    const releaseOld = identity && this.#upstreams.update(routed, identity)
+    const protocols = protocolsOf(routed)
     for (const [name, service] of this.#services) if (protocols.get(name) !== service.protocol) this.#services.delete(name)
     if (identity !== undefined) for (const [name, protocol] of protocols) this.#addService(name, protocol)
     for (const caller of this.#tlsServer.callers) this.#review(caller)
@@ -107,6 +122,33 @@ export class Terminator {
   close(): void {
     this.#tlsServer.close()
     this.#upstreams.close()
+    for (const servername of this.#former.keys()) this.#forgetRoute(servername)
+  }
+
+  /** Called before `next` is applied. A name that is exported no longer keeps nothing. */
+  #keepFormerRoutes(next: GatewayPlan): void {
+    const isPassed = (servername: string) => next.wan.has(servername) && next.wan.get(servername)!.upstream === undefined
+    for (const servername of this.#former.keys()) if (!isPassed(servername)) this.#forgetRoute(servername)
+    const plan = this.#plan
+    if (plan === undefined) return
+    for (const [servername, { upstream }] of plan.wan) {
+      if (upstream === undefined || !isPassed(servername)) continue
+      const timer = setTimeout(() => this.#endFormerRoute(servername), formerRouteMs).unref()
+      this.#former.set(servername, { upstream, plan, timer })
+    }
+  }
+
+  #endFormerRoute(servername: string): void {
+    this.#forgetRoute(servername)
+    // Their next request would find no route.
+    for (const { socket, served } of this.#tlsServer.callers)
+      if (normalizedServerName(socket.servername) === servername) served.closeIfIdle?.()
+    this.update(this.#plan!, this.#identity)
+  }
+
+  #forgetRoute(servername: string): void {
+    clearTimeout(this.#former.get(servername)?.timer)
+    this.#former.delete(servername)
   }
 
   #addService(name: string, protocol: string): void {
@@ -126,7 +168,7 @@ export class Terminator {
   }
 
   #serviceOf(servername: string): ExportedService | undefined {
-    const name = this.#routeOf(servername)?.upstream
+    const name = this.#routeOf(servername)?.upstream ?? this.#former.get(servername)?.upstream
     return name === undefined ? undefined : this.#services.get(name)
   }
 
@@ -142,10 +184,13 @@ export class Terminator {
 
   /** Starts to serve an authenticated caller. Undefined if the plan has changed since the ClientHello. */
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): GatewayCaller | undefined {
-    const service = this.#serviceOf(normalizedServerName(socket.servername))
+    const servername = normalizedServerName(socket.servername)
+    const service = this.#serviceOf(servername)
     if (service === undefined || this.#identity === undefined) return undefined
     const xfcc = xfccElement(this.#identity.uri, tlsPeer)
-    return { socket, tlsPeer, service, served: this.#serveRequests(socket, service, tlsPeer, xfcc) }
+    const served = this.#serveRequests(socket, service, tlsPeer, xfcc)
+    if (this.#former.has(servername)) served.drain()
+    return { socket, tlsPeer, service, served }
   }
 
   #serveRequests(socket: TLSSocket, { name, http2, requests }: ExportedService, { uri }: PeerIdentity, xfcc: string): ServedConnection {
@@ -171,9 +216,25 @@ export class Terminator {
     const { socket, service, served } = caller
     // The service is no longer exported, or the peer's roots have changed.
     if (!this.#tlsServer.isStillTrusted(caller)) return void socket.destroy()
-    if (this.#serviceOf(normalizedServerName(socket.servername)) !== service || this.#plan!.self.draining) served.drain()
+    const servername = normalizedServerName(socket.servername)
+    if (this.#serviceOf(servername) !== service || this.#former.has(servername) || this.#plan!.self.draining) served.drain()
     else served.reauthorize()
   }
+}
+
+/** Adds the chains and upstreams of former routes, where the plan has none of these names. */
+function withFormerRoutes(plan: RoutedPlan, former: readonly FormerRoute[]): RoutedPlan {
+  if (former.length === 0) return plan
+  const [upstreams, chains] = [new Map(plan.upstreams), new Map(plan.chains)]
+  for (const { upstream: name, plan: before } of former) {
+    const chain = before.chains.get(name)
+    if (chain && !chains.has(name)) chains.set(name, chain)
+    for (const target of chain ? Object.values(chain.resource.targets) : [name]) {
+      const upstream = before.upstreams.get(target)
+      if (upstream && !upstreams.has(target)) upstreams.set(target, upstream)
+    }
+  }
+  return { ...plan, upstreams, chains }
 }
 
 /** Protocols by the name of an upstream or chain. */

@@ -107,6 +107,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     this.draining = true
   }
 
+  closeIfIdle(): void {
+    if (this.phase === idle) this.expire()
+  }
+
   close(): void {
     if (this.tunnel === undefined) this.exchange.abort('internal', 'closed')
     else this.tunnel.close('closed')

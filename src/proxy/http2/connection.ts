@@ -80,6 +80,11 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     else if (this.hasServed) this.session!.close()
   }
 
+  closeIfIdle(): void {
+    this.http1?.closeIfIdle?.()
+    if (!this.hasServed && this.exchanges.size === 0) this.session?.close()
+  }
+
   close(): void {
     this.http1?.close()
     this.session?.destroy(errorCode.noError)

@@ -18,6 +18,8 @@ import type { RequestRecord } from '../records/request-record.ts'
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
   binding: () => SidecarBinding
+  /** Has the present intentions, and still knows peers whose routes led here a moment ago. Asked only about callers behind a gateway. */
+  formerAuthorizer?: () => Authorizer | undefined
   /** The proxy runs in the process of its app. */
   isInApp?: boolean
   /** Counts a decision and returns its metric label. */
@@ -128,11 +130,13 @@ export class InboundAuthorizer {
     const { binding, tlsPeer } = this.#options
     const { authorizer } = binding().plan
     const { xfcc, head, tokens, record } = request
-    const decision = principal
+    let decision = principal
       ? authorizer.authorizeForwarded(principal, xfcc, head, tokens)
       : Date.now() < tlsPeer.validUntilMs
         ? unknownCaller
         : expiredCaller
+    if (decision.reason === 'identity' && principal !== undefined && xfcc !== undefined)
+      decision = this.#options.formerAuthorizer?.()?.authorizeForwarded(principal, xfcc, head, tokens) ?? decision
     if (record !== undefined) {
       record.decision = decision
       record.xfcc = xfcc

@@ -9,7 +9,8 @@ import { keepAlive } from '../io/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Decision, Principal } from '../../mesh/authorize.ts'
+import type { Authorizer, Decision, Principal } from '../../mesh/authorize.ts'
+import type { SidecarPlan } from '../../mesh/plan.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { FailureLog } from '../failure-log.ts'
@@ -43,6 +44,8 @@ export const maxHandshakes = 1024
 
 /** Time for the gateway to get a change of routes, and the certificate that it needs for it. */
 const gatewayChangeMs = 1000
+/** Time for requests that the gateway has sent by a route that is gone. */
+const formerPeersMs = 2000
 
 interface InboundCaller extends Caller {
   /** Protocol of the service when the connection began. When it changes, the connection is closed. */
@@ -93,6 +96,7 @@ export class Inbound {
   #muxStreams = 0
   /** The binding that was applied last. */
   #binding: SidecarBinding | undefined
+  #formerAuthorizer: Authorizer | undefined
   #appAddress = ''
   #hasLoggedError = false
   #closed = false
@@ -257,6 +261,7 @@ export class Inbound {
     const authorizer = new InboundAuthorizer({
       tlsPeer,
       binding,
+      formerAuthorizer: () => this.#formerAuthorizer,
       isInApp: this.#options.dialApp !== undefined,
       countDecision: (decision, xfcc) => this.#countDecision(decision, tlsPeer, xfcc),
     })
@@ -320,6 +325,7 @@ export class Inbound {
     this.#tlsServer.setIdentity(binding.identity, binding.inboundPems, binding.plan.self.incomingTls)
     const before = this.#binding
     this.#binding = binding
+    if (before) this.#keepFormerPeers(before.plan, binding.plan)
     const { app, protocol, draining } = binding.plan.self
     const appAddress = JSON.stringify(app)
     if (appAddress !== this.#appAddress) {
@@ -335,6 +341,22 @@ export class Inbound {
       if (draining || caller.outside !== this.#outsideOf(caller.socket)) caller.served.drain()
     }
     if (before && before.plan.self.peerRoutes !== binding.plan.self.peerRoutes) this.#drainPeers(binding.plan.self.trustDomain)
+  }
+
+  /**
+   * When the last route from an exported name to this service goes, the gateway may still send requests by it. Their peers stay known for
+   * `formerPeersMs`, unless the intentions change. The gateway itself refuses a peer to which the name is exported no longer.
+   */
+  #keepFormerPeers({ self, authorizer, rulesVersion }: SidecarPlan, next: SidecarPlan): void {
+    if (rulesVersion !== next.rulesVersion) return void (this.#formerAuthorizer = undefined)
+    if (self.peerRoutes === undefined || self.inboundPeers.every(peer => next.self.inboundPeers.includes(peer))) return
+    this.#formerAuthorizer = authorizer
+    const forget = () => {
+      if (this.#formerAuthorizer !== authorizer) return
+      this.#formerAuthorizer = undefined
+      for (const { served } of this.#tlsServer.callers) served.reauthorize()
+    }
+    setTimeout(forget, formerPeersMs).unref()
   }
 
   /** Their connections pass through the gateway unread, so only this end can tell them to connect again. */

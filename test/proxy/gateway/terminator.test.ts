@@ -22,6 +22,7 @@ import {
   gatewaySelf,
   Load,
   passing,
+  sidecarSelf,
   source,
   startScene,
   until,
@@ -214,6 +215,51 @@ t.test('a service changes between passing through and ending here, and back: no 
   await pause()
   await load.stop()
   t.same(Object.keys(load.statuses), ['200'], JSON.stringify(load.statuses))
+})
+
+t.test('a connection waits for the first certificate of the gateway', async t => {
+  const scene = await startScene()
+  t.teardown(() => scene.close())
+  const leaf = await scene.mint.leaf(scene.eastRoot, { san: `URI:${webId}` })
+  const sign = scene.mint.sign.bind(scene.mint)
+  const answer = new Promise<string>(resolve => {
+    scene.mint.sign = async (...request) => {
+      const [certPem, say] = [await sign(...request), await startSessionless(scene, leaf)]
+      resolve(say('GET / HTTP/1.1\r\nhost: api\r\n\r\n').catch(String))
+      await new Promise(resolve => setTimeout(resolve, 100))
+      return certPem
+    }
+  })
+  endAtGateway(scene)
+  t.match(await answer, /^HTTP\/1\.1 200 OK/)
+})
+
+t.test('when the last route goes, open connections are served by it for 2 s, unless the intentions change', async t => {
+  const request = 'GET / HTTP/1.1\r\nhost: api\r\n\r\n'
+  const self = (scene: Scene, more: object) =>
+    scene.west.tell('api-sidecar-proxy', [['self', 'api-sidecar-proxy', sidecarSelf('west', 'api', 'http', scene.apiApp.port, more)]])
+  // In steps, so that a process that was held up still has its turns.
+  const pause = async () => {
+    for (let step = 0; step < 15; step += 1) await new Promise(resolve => setTimeout(resolve, 10))
+  }
+  const [scene, staleGateway] = await Promise.all([startEnding(t), startEnding(t)])
+  for (const each of [scene, staleGateway]) self(each, { peerRoutes: 'a router' })
+  const [late, denied, idle] = await Promise.all([startSessionless(scene), startSessionless(scene), startSessionless(scene)])
+  const idleEnded = idle('')
+  await pause()
+  for (const each of [scene, staleGateway]) self(each, { inboundPeers: [] })
+  scene.west.tell('gateway', [
+    ['exported', apiSni, passing],
+    ['upstream', 'api', null],
+  ])
+  await pause()
+  t.match(await late(request), /^HTTP\/1\.1 200 OK[^]*\r\nconnection: close\r\n/i)
+  scene.west.tell('api-sidecar-proxy', [['intentions', 'api', { sources: [source('web', 'deny', 'partner-east')] }]])
+  await pause()
+  t.match(await denied(request), /^HTTP\/1\.1 403 /)
+  t.equal(await idleEnded, '', 'a connection without a request is closed')
+  const say = () => startSessionless(staleGateway).then(open => open(request, '\r\n\r\n'))
+  await until(async () => (await say()).startsWith('HTTP/1.1 403 '))
 })
 
 t.test('what is taken back ends at once', async t => {

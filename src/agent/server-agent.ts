@@ -9,7 +9,7 @@ import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { CertificateAuthority } from './ca/authority.ts'
-import { Backup } from './catalog/backup.ts'
+import { Backup, reportUnfinishedRestore } from './catalog/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
@@ -136,6 +136,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ...data
     } = opened
     const { store, tables, catalog, sessions, servers } = data
+    await reportUnfinishedRestore(store, logger)
     const writes = new WriteFailures(clock)
     store.onWrite = storeMetrics(metrics, writes)
     const isLeading = () => servers.isLeading

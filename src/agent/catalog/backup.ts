@@ -1,7 +1,7 @@
 /**
  * Saves and restores everything in the store. Secrets stay sealed in an archive: with the cluster key, a restored cluster has the identity of
  * the saved one. Local services are saved, too; on a restore the agent decides which of them to take over. A restore takes many
- * transactions. If a crash interrupts it, restore the same archive again.
+ * transactions. A record marks it from before the first to after the last, so that a start can tell that it was interrupted.
  */
 import { createHash, type Hash } from 'node:crypto'
 import type { Readable } from 'node:stream'
@@ -12,7 +12,7 @@ import { batches } from '../store/batches.ts'
 import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
 import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import type { Entry, Op } from '../store/store.ts'
+import type { Entry, Op, Store } from '../store/store.ts'
 import { pack, unpack } from './archive.ts'
 import { continueIndexes, isOfEveryServer } from './continued-indexes.ts'
 import { generationIn, nextGeneration } from './generation.ts'
@@ -114,7 +114,7 @@ export class Backup {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is under way; wait for it to end')
     this.#restoring = true
     try {
-      const { store, logger, maxUnpackedBytes } = this.#options
+      const { store, clock, logger, maxUnpackedBytes } = this.#options
       const state = new StateReader()
       const digest = createHash('sha256')
       const meta = await unpack(digested(archive, digest), chunk => state.push(chunk), maxUnpackedBytes)
@@ -123,10 +123,12 @@ export class Backup {
       const { saved, closed } = openState(this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
       await tryOut(saved)
       const finish = this.#options.prepareRestore(saved.filter(({ key }) => isLocal(key)))
+      await this.#write([{ op: 'put', key: keys.restore(), value: Buffer.from(JSON.stringify({ startedMs: clock.nowMs() })) }])
       await continueIndexes(this.#options, meta)
       if (hasKey) this.#addKeys(meta)
       const notes = await this.#replace(saved, closed, { hasKey, managesAcl: access.managesAcl })
       await finish()
+      await this.#write([{ op: 'delete', key: keys.restore() }])
       // Not every client shows the answer.
       for (const note of notes) logger.warn(note)
       return notes
@@ -196,6 +198,17 @@ export class Backup {
       await tables.reached(revision)
     }
   }
+}
+
+/** For the start of a server. It starts all the same: the restore may be repeated over its API, or be under way at another server. */
+export async function reportUnfinishedRestore(store: Pick<Store, 'get'>, logger: Logger): Promise<void> {
+  const record = await store.get(keys.restore())
+  if (record === undefined) return
+  const { startedMs } = JSON.parse(Buffer.from(record.value).toString()) as { startedMs: number }
+  logger.error(
+    { started: new Date(startedMs).toISOString() },
+    'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
+  )
 }
 
 async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash): AsyncGenerator<Buffer> {

@@ -20,7 +20,7 @@ export function belongsToStore(stored: string): boolean {
 
 /** True for what the servers of one store agree on. No archive has it. */
 export function isOfEveryServer(key: string): boolean {
-  return [keys.clusterKey(), keys.dataFormat()].some(prefix => key.startsWith(prefix))
+  return [keys.clusterKey(), keys.dataFormat(), keys.restore()].some(prefix => key.startsWith(prefix))
 }
 
 /** `meta` is the archive's meta.json. Call before anything is restored. */

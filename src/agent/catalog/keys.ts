@@ -97,6 +97,8 @@ export const keys = {
   removedNode: (id: string) => `removed-node/${part(id)}`,
   /** -> number: see generation.ts. */
   generation: () => 'cluster/generation',
+  /** -> { startedMs }: a restore has begun and not ended. No table reads it, and no archive has it. */
+  restore: () => 'cluster/restore',
   /** -> JoinToken, with a digest of its secret. */
   joinToken: (id: string) => `join-token/${part(id)}`,
   /** -> AclToken, including its secret. Only agent/acl reads keys under `acl/`. */

@@ -13,6 +13,7 @@ import type { Backup } from '../../../src/agent/catalog/backup.ts'
 import { addToKeyFile, readKeyFile } from '../../../src/agent/store/cluster-key.ts'
 import { Seal } from '../../../src/agent/store/seal.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
+import { createLogger } from '../../../src/lib/log.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
 
 const pack = ({ meta, state }: { meta: Buffer; state: Buffer }, atMs: number) =>
@@ -58,6 +59,35 @@ t.test('a snapshot puts everything back as it was, and leaves what the agent was
   t.equal((await ca.issueLeaf('mine')).uri.includes(ca.trustDomain), true)
   await t.rejects(Promise.all([backup.restore([archive]), backup.restore([archive])]), { code: 'conflict' })
   void configEntries
+})
+
+t.test('each start after a restore that was cut short logs an error, until a restore ends', async t => {
+  const dir = t.testdir()
+  const errors: string[] = []
+  const logger = createLogger({ level: 'error', stream: { write: (line: string) => void errors.push(line) } })
+  let agent = await agentParts({ dir, logger })
+  t.teardown(() => agent.close())
+  const errorsOfNextStart = async () => {
+    await agent.close()
+    errors.length = 0
+    agent = await agentParts({ dir, logger })
+    return errors.map(line => (JSON.parse(line) as { msg: string }).msg).join()
+  }
+  await agent.parts.kv.put('k', Buffer.from('saved'))
+  const archive = await save(agent.parts.backup)
+  await agent.parts.kv.put('k', Buffer.from('later'))
+  await t.rejects(agent.parts.backup.restore([archive.subarray(0, 100)]))
+  t.equal(await errorsOfNextStart(), '', 'an archive that was refused has changed nothing')
+
+  const txn = agent.store.txn.bind(agent.store)
+  agent.store.txn = each => (each.ops.some(op => 'key' in op && op.key === 'kv/k') ? Promise.reject(new Error('crash')) : txn(each))
+  await t.rejects(agent.parts.backup.restore([archive]), /crash/)
+  const unfinished = /^a restore of a backup has not finished.*isthmus snapshot restore FILE$/
+  t.match(await errorsOfNextStart(), unfinished)
+  t.match(await errorsOfNextStart(), unfinished)
+  t.notMatch((await unpack(await save(agent.parts.backup))).state.toString(), 'cluster/restore')
+  await agent.parts.backup.restore([archive])
+  t.equal(await errorsOfNextStart(), '')
 })
 
 t.test('another cluster becomes the one that was saved, CA included', async t => {

@@ -33,9 +33,11 @@ export interface EtcdMember {
   directory: string
   /** The plain address of its metrics and of /health. */
   health: string
+  peerUrl: string
   child: ChildProcess
   log(): string
-  start(): Promise<void>
+  /** `flags` replace those of the first start. */
+  start(flags?: Record<string, string>): Promise<void>
   /** Ends the process at once, unless told otherwise. */
   stop(signal?: NodeJS.Signals): Promise<void>
 }
@@ -69,15 +71,16 @@ export async function startEtcd({ members: count = 1, tls, flags = {} }: EtcdOpt
       ...(tls && { 'cert-file': tls.cert, 'key-file': tls.key, 'trusted-ca-file': tls.ca, 'client-cert-auth': 'true' }),
       ...flags,
     }
-    const args = Object.entries(settings).map(([name, value]) => `--${name}=${value}`)
     let log = ''
     const member: EtcdMember = {
       endpoint,
       directory: join(directory, `m${i}`),
       health: `http://127.0.0.1:${metrics}`,
+      peerUrl: settings['listen-peer-urls'],
       child: undefined!,
       log: () => log,
-      async start() {
+      async start(changed = {}) {
+        const args = Object.entries({ ...settings, ...changed }).map(([name, value]) => `--${name}=${value}`)
         const child = spawn(program!, args, { stdio: ['ignore', 'pipe', 'pipe'] })
         member.child = child
         for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk: Buffer) => (log = (log + chunk).slice(-50_000)))

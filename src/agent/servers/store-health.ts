@@ -14,7 +14,7 @@ const everyMs = 10_000
 
 export class StoreHealth implements Duty {
   readonly #options: StoreHealthOptions
-  /** Their problems, by name; empty for one that does not answer. */
+  /** Their problems, by name; empty for one that does not answer, `stray` for one of another cluster. */
   readonly #failed = new Map<string, string>()
   #timer: Timer | undefined
   /** Changes with each start and stop. */
@@ -52,12 +52,19 @@ export class StoreHealth implements Duty {
 
   #compare(members: readonly StoreMember[]): void {
     const { logger } = this.#options
-    for (const { name, address, isHealthy, problem = '', reason } of members) {
+    // An endpoint that is no member is listed only while it is stray. The list is empty if the store did not answer.
+    if (members.length > 0) for (const name of this.#failed.keys()) if (!members.some(each => each.name === name)) this.#failed.delete(name)
+    for (const { name, address, isHealthy, stray, problem = stray ? 'stray' : '', reason } of members) {
       const known = this.#failed.get(name)
       if (isHealthy && this.#failed.delete(name)) logger.info({ member: name, address }, 'a member of etcd is well again')
       if (isHealthy || known === problem) continue
       this.#failed.set(name, problem)
-      if (problem !== '') logger.error({ member: name, address, problem }, 'etcd takes no writes because of one member')
+      if (stray)
+        logger.error(
+          { member: name, address },
+          'an endpoint belongs to another cluster of etcd; correct store.etcd.endpoints, or add the stray member to the cluster again (docs/operations.md#watch-and-repair)',
+        )
+      else if (problem !== '') logger.error({ member: name, address, problem }, 'etcd takes no writes because of one member')
       else
         logger.warn(
           { member: name, address, error: reason },

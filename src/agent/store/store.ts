@@ -134,6 +134,8 @@ export interface StoreMember {
   problem?: string
   /** Why it does not answer, if that is known. */
   reason?: string
+  /** Another cluster answers at its address. `unlisted`: it is only a configured endpoint, and counts for no majority. */
+  stray?: 'member' | 'unlisted'
 }
 
 export interface Store {

@@ -61,11 +61,14 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
       }
     else yield { kind: 'server-down', text: `Server ${node} is down${margin}.`, advice: 'Start it, or remove it: isthmus force-leave' }
   }
-  for (const { name, address, isHealthy, problem, reason } of sees(ownNode) ? storeMembers : []) {
+  for (const { name, address, isHealthy, problem, reason, stray } of sees(ownNode) ? storeMembers : []) {
     if (isHealthy) continue
     const member = isOperator ? `member ${name} (${address})` : 'a member'
     if (problem !== undefined) yield storeFailing(`etcd takes no writes because of ${member}`, problem)
-    else if (reason?.includes('certificate')) {
+    else if (stray) {
+      const advice = 'Add it to the cluster again with an empty directory, or correct store.etcd.endpoints.'
+      yield { kind: 'store-member-down', text: `In etcd, ${member} belongs to another cluster${margin}.`, advice }
+    } else if (reason?.includes('certificate')) {
       const text = `This server can open no new connection to ${member} of etcd${isOperator ? `: ${reason}` : ''}.`
       yield {
         kind: 'store-member-down',

@@ -1,6 +1,7 @@
 /** The log of the leading server names members of the store that fail, once each. */
 import t from 'tap'
 import { StoreHealth } from '../../../src/agent/servers/store-health.ts'
+import type { StoreMember } from '../../../src/agent/store/store.ts'
 import { createLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 
@@ -21,5 +22,20 @@ t.test('a member that fails is named once, and again when it is back', async t =
   health.stop()
   failed = ['m1']
   await clock.advance(20_000)
+  t.equal(lines.length, 2)
+})
+
+t.test('a member that was away and comes back as a cluster of its own is named as that, once', async t => {
+  const clock = new FakeClock()
+  const lines: object[] = []
+  const logger = createLogger({ stream: { write: (line: string) => void lines.push(JSON.parse(line) as object) } })
+  const member: StoreMember = { name: 'm2', address: '10.0.0.2:2379', isHealthy: false }
+  const health = new StoreHealth({ members: () => Promise.resolve([member]), clock, logger })
+  await health.start()
+  await clock.advance(10_000)
+  member.stray = 'member'
+  for (let turns = 0; turns < 2; turns += 1) await clock.advance(10_000)
+  health.stop()
+  t.match(lines, [{ msg: /does not answer/ }, { member: 'm2', address: '10.0.0.2:2379', msg: /belongs to another cluster of etcd/ }])
   t.equal(lines.length, 2)
 })

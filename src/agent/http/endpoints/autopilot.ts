@@ -78,7 +78,8 @@ export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> 
   const takesWrites = leader !== undefined && storeMembers?.some(each => each.problem !== undefined) !== true
   const healthy = list.filter(each => each.isHealthy).length
   const healthyMembers = storeMembers?.filter(each => each.isHealthy).length ?? 0
-  const spareMembers = storeMembers ? healthyMembers - (Math.floor(storeMembers.length / 2) + 1) : Number.POSITIVE_INFINITY
+  const voters = storeMembers?.filter(each => each.stray !== 'unlisted')
+  const spareMembers = voters ? healthyMembers - (Math.floor(voters.length / 2) + 1) : Number.POSITIVE_INFINITY
   return {
     isHealthy: takesWrites && healthy === list.length && healthyMembers === (storeMembers?.length ?? 0),
     failureTolerance: takesWrites ? Math.max(0, Math.min(healthy - 1, spareMembers)) : 0,
@@ -133,10 +134,11 @@ async function state(call: Call): Promise<Reply> {
     Voters: list.map(each => each.ID),
     // Not part of Consul's answer.
     ...(storeMembers && {
-      StoreMembers: storeMembers.map(({ name, address, isHealthy, problem }) => ({
+      StoreMembers: storeMembers.map(({ name, address, isHealthy, problem, stray }) => ({
         Name: name,
         Address: address,
         Healthy: isHealthy,
+        ...(stray && { Problem: 'it belongs to another cluster of etcd' }),
         ...(problem && { Problem: problem }),
       })),
     }),

@@ -16,34 +16,52 @@ const problems: Readonly<Record<number, string>> = {
 
 /**
  * A member is healthy if it answers a read for which it has to reach a majority. It is asked at the configured endpoints first: members often advertise
- * addresses that only they themselves can use, such as localhost.
+ * addresses that only they themselves can use, such as localhost. `cluster` is the one that has the store. A member that has begun another one
+ * may have its former id.
  */
 export async function membersOf(
   connection: Connection,
   { endpoints, keys }: { endpoints: readonly string[]; keys: KeySpace },
+  cluster: bigint | undefined,
 ): Promise<StoreMember[]> {
   const reasons = new Map<string, string>()
   const answering = async (url: string) => {
     const answer = await connection
       .callAt(url, etcdApi.range, readRevision(keys.head), answerMs)
       .catch((error: unknown) => void reasons.set(url, reasonOf(error)))
-    return answer && { id: answer.header!.memberId, url }
+    return answer && { id: answer.header!.memberId, cluster: answer.header!.clusterId, url }
   }
   const asked = Promise.all(endpoints.map(answering))
+  const askedAnonymously = Promise.all(
+    endpoints.map(async url => {
+      const answer = await connection.callAnonymously(url, etcdApi.memberList, {}, answerMs).catch(() => undefined)
+      return answer && { id: answer.header!.memberId, cluster: answer.header!.clusterId, url }
+    }),
+  )
   // With users, it may be that only the administrator may ask.
   const alarmed = connection.call(etcdApi.alarms, {}, answerMs).then(
     ({ alarms }) => alarms,
     () => [],
   )
   try {
-    const { members } = await connection.call(etcdApi.memberList, {}, answerMs)
+    const { header, members } = await connection.call(etcdApi.memberList, {}, answerMs)
     const [found, alarms] = [await asked, await alarmed]
-    return await Promise.all(
-      members.map(async ({ id, name, clientUrls: [advertised], peerUrls, isLearner }) => {
+    const heard = (await askedAnonymously).map((each, at) => found[at] ?? each)
+    // If the list itself is that of a stray member, the others must not be taken for strays.
+    const strays = header!.clusterId === cluster ? heard.flatMap(each => (each && each.cluster !== cluster ? each : [])) : []
+    const named = new Set<string>()
+    const listed = await Promise.all(
+      members.map(async ({ id, name, clientUrls: [advertised], peerUrls, isLearner }): Promise<StoreMember> => {
+        const isWell = found.some(each => each?.id === id && each.cluster === cluster)
+        const stray = isWell ? undefined : strays.find(each => each.id === id || (advertised && hostOf(each.url) === hostOf(advertised)))
+        if (stray) {
+          named.add(stray.url)
+          return { name, address: hostOf(stray.url), isHealthy: false, stray: 'member' }
+        }
         const answer = found.find(each => each?.id === id) ?? (advertised === undefined ? undefined : await answering(advertised))
         const answers = answer?.id === id && !isLearner
         const url = answers ? answer.url : (advertised ?? peerUrls[0] ?? '')
-        const address = URL.canParse(url) ? new URL(url).host : url
+        const address = hostOf(url)
         const alarm = alarms.find(({ memberId }) => memberId === id)?.alarm
         const reason = answers
           ? undefined
@@ -51,7 +69,16 @@ export async function membersOf(
         return { name, address, isHealthy: answers && !alarm, ...(alarm && { problem: problems[alarm] }), ...(reason && { reason }) }
       }),
     )
+    const unlisted = strays.filter(({ url }) => !named.has(url))
+    return [
+      ...listed,
+      ...unlisted.map(({ url }): StoreMember => ({ name: url, address: hostOf(url), isHealthy: false, stray: 'unlisted' })),
+    ]
   } catch (error) {
     throw failure(error, keys.prefix)
   }
+}
+
+function hostOf(url: string): string {
+  return URL.canParse(url) ? new URL(url).host : url
 }

@@ -114,6 +114,17 @@ export class Connection {
     }
   }
 
+  /** The same without a login; undefined if no user is set. An etcd without users does not answer a call with the token of another cluster. */
+  async callAnonymously<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res | undefined> {
+    if (this.#options.username === undefined) return undefined
+    const member = new Member(parseEndpoint(url, this.#options.tls?.() ?? this.#options))
+    try {
+      return await member.call(method, request, new Metadata(), timeoutMs)
+    } finally {
+      member.close()
+    }
+  }
+
   close(): void {
     this.#closed = true
     this.#member?.close()

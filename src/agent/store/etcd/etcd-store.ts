@@ -137,7 +137,7 @@ class EtcdStore implements Store {
 
   members(): Promise<StoreMember[]> {
     this.#checkOpen()
-    return membersOf(this.#connection, this.#options)
+    return membersOf(this.#connection, this.#options, this.#feed.cluster)
   }
 
   async close(): Promise<void> {

@@ -105,6 +105,11 @@ export class Feed {
     logger.warn({ prefix: keys.prefix, others }, text)
   }
 
+  /** The id of the cluster of etcd that has the store. Undefined with a single endpoint. */
+  get cluster(): bigint | undefined {
+    return this.#cluster
+  }
+
   /** True while calls go to the member whose history is that of the mirror. Only then may a write be sent: its conditions are revisions. */
   get isFollowing(): boolean {
     return this.#followed !== undefined && this.#followed === this.#options.connection.member

@@ -10,7 +10,7 @@ import t from 'tap'
 import { openEtcdStore, type EtcdStoreOptions } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import { messageOf } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
-import { skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
+import { quickElection, skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
 import { freePorts } from '../../../support/free-ports.ts'
 import { Mint } from '../../../support/mint.ts'
 import { eventually } from '../../../support/until.ts'
@@ -193,19 +193,30 @@ void t.test('the store logs in again when etcd takes its token no longer', { ski
   t.ok((await store.txn({ ops: [{ op: 'put', key: 'k', value: Buffer.from('x') }] })).ok, 'a user was added since')
 })
 
-void t.test('a member of etcd that was restarted, and has forgotten the token, is healthy', { skip }, async t => {
-  const etcd = await startEtcd({ members: 3 })
-  t.teardown(() => etcd.close())
-  await introduceUsers(etcd.endpoints[0]!)
-  const store = await openEtcdStore({ endpoints: etcd.endpoints, ...user, prefix: 'isthmus', logger })
-  t.teardown(() => store.close())
-  const health = async () => (await store.members!())!.map(({ isHealthy }) => isHealthy)
-  t.same(await health(), [true, true, true])
-  await etcd.members[2]!.stop()
-  t.equal((await health()).filter(Boolean).length, 2)
-  await etcd.members[2]!.start()
-  await eventually(async () => !(await health()).includes(false))
-})
+void t.test(
+  'a member of etcd that was restarted, and has forgotten the token, is healthy, unless it has begun a cluster of its own',
+  { skip },
+  async t => {
+    const etcd = await startEtcd({ members: 3 })
+    t.teardown(() => etcd.close())
+    await introduceUsers(etcd.endpoints[0]!)
+    const store = await openEtcdStore({ endpoints: etcd.endpoints, ...user, prefix: 'isthmus', logger })
+    t.teardown(() => store.close())
+    const health = async () => (await store.members!())!.map(({ isHealthy }) => isHealthy)
+    t.same(await health(), [true, true, true])
+    await etcd.members[2]!.stop()
+    t.equal((await health()).filter(Boolean).length, 2)
+    await etcd.members[2]!.start()
+    await eventually(async () => !(await health()).includes(false))
+
+    const lost = etcd.members[2]!
+    await lost.stop()
+    await lost.start({ 'data-dir': `${lost.directory}.new`, 'initial-cluster': `m2=${lost.peerUrl}`, ...quickElection })
+    const others = async () => (await store.members!()!.catch(() => [])).filter(({ isHealthy }) => !isHealthy)
+    await eventually(async () => (await others()).some(({ stray }) => stray))
+    t.same(await others(), [{ name: 'm2', address: new URL(lost.endpoint).host, isHealthy: false, stray: 'member' }])
+  },
+)
 
 void t.test('what is wrong with the configuration or with etcd is said', { skip }, async t => {
   const [port] = await freePorts(1)

@@ -168,6 +168,14 @@ void t.test('an endpoint that is a cluster of its own is named and not used, and
   })
   t.equal(String((await store.get('k'))?.value), 'kept')
   t.match(JSON.parse(await until('a line', async () => lines[0])), { strays: [stray.member.endpoint], msg: /another cluster of etcd/ })
+  const members = await until('a stray member', async () => {
+    const all = await store.members!()!
+    return all.length === 2 && all[0]!.isHealthy && all
+  })
+  t.same(members, [
+    { name: 'm0', address: new URL(own.member.endpoint).host, isHealthy: true },
+    { name: stray.member.endpoint, address: new URL(stray.member.endpoint).host, isHealthy: false, stray: 'unlisted' },
+  ])
   t.equal(await refusal(() => own.open({ endpoints, prefix: 'new', startMs: 1 }), /different clusters of etcd/), 'refused')
   await own.member.stop()
   t.equal(await refusal(() => own.open({ endpoints, startMs: 1 }), /has fewer members than/), 'refused')

@@ -29,6 +29,9 @@ const patienceMs = (timeoutS + 120) * 1000
 /** Files that measure time, memory or processors, or use fixed ports: they run alone, one after another. */
 const alone =
   /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns-server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
+/** Left out of a run of all files without --deep, which has to end within the time of CI. */
+const onlyDeep =
+  /dist\/test\/(?:interop\/testssl|e2e\/(?:dev-servers|upheaval|replaced-server)|servers\/peering|ui\/tabs|in-process\/real-apps)\.test/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
@@ -109,9 +112,10 @@ async function runTogether(members) {
 
 const found = readdirSync(join(root, 'dist', 'test'), { recursive: true }).filter(name => name.endsWith('.test.js'))
 const everyFile = found.map(name => join('dist', 'test', name)).sort()
+const usual = everyFile.filter(file => deep || !onlyDeep.test(file))
 const again = everyFile.filter(file => alsoInProcess.test(file) && startsSidecars.test(readFileSync(join(root, file), 'utf8')))
 const chosen =
-  files.length > 0 ? files : args.includes('--changed') ? besideChanges() : [...everyFile, ...again.map(file => file + inProcess)]
+  files.length > 0 ? files : args.includes('--changed') ? besideChanges() : [...usual, ...again.map(file => file + inProcess)]
 
 /** Tests in the folders that mirror those of changed sources, and changed tests. */
 function besideChanges() {

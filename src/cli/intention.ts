@@ -92,7 +92,13 @@ function registerCreate(intention: Command, context: CliContext): void {
     const shown = `${source} => ${destination} (${Action})`
     if (replace) {
       const body = { Action, ...(meta ? { Meta: meta } : {}) }
+      const before = await call.client
+        .json<{ Permissions?: unknown[] | null }>('GET', `${base}/exact`, { query: { source, destination } })
+        .catch(() => undefined)
       await doing(`replacing intention "${shown}"`, call.client.call('PUT', `${base}/exact`, { query: { source, destination }, body }))
+      const rules = before?.Permissions
+      if (rules?.length)
+        printNotes(call.context, [`${shown} now holds for every request; these permissions are gone: ${JSON.stringify(rules)}`])
       return printCreateNotes(call, names, Action, known)
     }
     const { service, partition } = splitPartition(source)

@@ -6,7 +6,10 @@ const steps: readonly [error: RegExp, next: string][] = [
     /^Error creating session: .*Missing node registration/,
     "a session belongs to the node of the agent, which is not in this partition's catalog; ask a client agent of the partition",
   ],
-  [/^Error creating intention .* more than once/, 'this intention exists; add --replace to change it'],
+  [
+    /^Error creating intention .* more than once/,
+    'this intention exists; add --replace to change it, which also removes its rules for paths, if it has any',
+  ],
   [
     /incompatible with L7 intentions permissions|does not permit advanced routing/,
     `set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | isthmus config write -`,

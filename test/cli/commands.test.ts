@@ -295,6 +295,10 @@ void t.test('intention: created, checked, matched, listed, shown and deleted', a
   t.match((await run(['intention', 'create', 'a'])).stderr, 'requires exactly two arguments')
   t.same(await run(['intention', 'create', 'default/c', 'default/b']), ok('Created: c => b (allow)\n'))
   t.match((await run(['intention', 'create', 'east/web', 'b'])).stderr, 'east/web: there are no namespaces; write web, or web@east')
+  const Sources = [{ Name: 'a', Permissions: [{ Action: 'deny', HTTP: { PathPrefix: '/admin' } }] }]
+  await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-defaults', Name: 'd', Protocol: 'http' }))
+  await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-intentions', Name: 'd', Sources }))
+  t.match((await run(['intention', 'create', '-replace', 'a', 'd'])).stderr, /^Note: .* these permissions are gone: .*"\/admin"/)
 })
 
 void t.test("intention: a peer's caller is sent to config entries, with the entry to write", async t => {

@@ -108,6 +108,17 @@ t.test('on a node of its own, a sidecar keeps the port of its cached plan', asyn
   t.equal((await begin('second')).port, second.port)
 })
 
+t.test('checks that a crashed version has left are replaced; `services register` keeps and names them', async t => {
+  const checks = async () => Object.keys((await cluster.api('GET', '/v1/agent/checks')).json as object)
+  await cluster.api('PUT', '/v1/agent/service/register', { Name: 'job', Check: { CheckID: 'ready', Name: 'ready', TTL: '1m' } })
+  t.match((await cluster.cli('services', 'register', file)).stderr, /its earlier check "ready" stays/)
+  t.ok((await checks()).includes('ready'))
+  const running = isthmus(cluster.ports.http, 'run', '--service', file, '--drain-time', '10ms', '--', 'sleep', '60')
+  t.teardown(() => running.stop())
+  await until('it serves', async () => running.log().includes('serves'))
+  t.notOk((await checks()).includes('ready'))
+})
+
 t.test('it waits for a server that is away', async t => {
   const running = isthmus(1, 'run', '--service', file, '--http-addr', 'http://127.0.0.1:1', '--address', '127.0.0.1', '--', 'true')
   t.teardown(() => running.stop('SIGKILL'))

@@ -63,6 +63,8 @@ export interface LocalAgentOptions {
 export interface RegisterOptions {
   /** Removes checks of the service that the definition does not name. */
   replaceExistingChecks?: boolean
+  /** Gets the ids of earlier checks that stay, although the definition does not have them. */
+  onLeftChecks?: (ids: string[]) => void
   scripts?: ScriptSource
   /** Of the request. That of the definition wins over it. */
   token?: string
@@ -195,8 +197,9 @@ export class LocalAgent {
         await this.#options.tokens?.keep(service.id, definition.token || options.token || '')
         const added = [{ service, checks: definedChecks(definition) }]
         if (sidecar) added.push({ ...sidecar, service: withTaggedAddresses(sidecar.service) })
-        await this.#addServices(added, replace, { scripts, authorize })
+        const left = await this.#addServices(added, replace, { scripts, authorize })
         this.#options.logger.debug({ service: service.id, sidecar: sidecar?.service.id }, 'service registered')
+        options.onLeftChecks?.(left)
       } finally {
         this.#ports.release(sidecarId(service.id))
       }
@@ -307,9 +310,10 @@ export class LocalAgent {
     await this.#checks.close()
   }
 
-  async #addServices(given: readonly Sidecar[], replace: boolean, change: LocalChange & { scripts: ScriptSource }): Promise<void> {
+  /** Returns the ids of the other checks of these services, unless they were replaced. */
+  async #addServices(given: readonly Sidecar[], replace: boolean, change: LocalChange & { scripts: ScriptSource }): Promise<string[]> {
     const added: Added[] = []
-    const gone: string[] = []
+    const others: string[] = []
     for (const { service, checks } of given) {
       const own = checks.map((definition, i) => {
         const checkId = serviceCheckId(service.id, checks, i)
@@ -317,17 +321,12 @@ export class LocalAgent {
         return { check: healthCheckOf(definition, { node: this.#node, checkId, name, service }, true), definition }
       })
       added.push({ service, checks: await this.#withFirstResults(own, change.scripts) })
-      const isGone = ({ checkId }: HealthCheck) =>
+      const isOther = ({ checkId }: HealthCheck) =>
         !checkId.startsWith(serviceMaintenancePrefix) && !own.some(each => each.check.checkId === checkId)
-      if (replace)
-        gone.push(
-          ...this.#checks
-            .ofService(service.id)
-            .filter(isGone)
-            .map(({ checkId }) => checkId),
-        )
+      for (const { checkId } of this.#checks.ofService(service.id).filter(isOther)) others.push(checkId)
     }
-    await this.#write({ ...change, added, removed: { checks: gone } })
+    await this.#write({ ...change, added, removed: { checks: replace ? others : [] } })
+    return replace ? [] : others
   }
 
   /** A service that serves must not become critical only because a new check of it has not run yet. */

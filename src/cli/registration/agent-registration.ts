@@ -107,7 +107,9 @@ export class AgentRegistration implements Registration {
   }
 
   #register(): Promise<Answer> {
-    return this.#options.client.call('PUT', '/v1/agent/service/register', { body: this.#options.body })
+    // A version that crashed may have left checks that this one would never pass.
+    const query = { 'replace-existing-checks': 'true' }
+    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#options.body })
   }
 }
 

@@ -58,8 +58,16 @@ async function register(call: Call): Promise<Reply> {
   authorize()
   const replace = call.query.get('replace-existing-checks')
   const replaceExistingChecks = call.query.has('replace-existing-checks') && (replace === '' || replace === 'true')
-  await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize })
-  return empty(noteHeader(registrationNotes(definition, config.datacenter)))
+  const leftNotes: string[] = []
+  const onLeftChecks = (ids: string[]) => leftNotes.push(...ids.slice(0, maxLeftChecks).map(leftCheckNote))
+  await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize, onLeftChecks })
+  return empty(noteHeader([...registrationNotes(definition, config.datacenter), ...leftNotes]))
+}
+
+const maxLeftChecks = 3
+
+function leftCheckNote(id: string): string {
+  return `its earlier check ${JSON.stringify(id)} stays and counts for its health; to remove it, deregister the service first, or use ?replace-existing-checks`
 }
 
 function known(call: Call): string {

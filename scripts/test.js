@@ -114,8 +114,7 @@ const found = readdirSync(join(root, 'dist', 'test'), { recursive: true }).filte
 const everyFile = found.map(name => join('dist', 'test', name)).sort()
 const usual = everyFile.filter(file => deep || !onlyDeep.test(file))
 const again = everyFile.filter(file => alsoInProcess.test(file) && startsSidecars.test(readFileSync(join(root, file), 'utf8')))
-const chosen =
-  files.length > 0 ? files : args.includes('--changed') ? besideChanges() : [...usual, ...again.map(file => file + inProcess)]
+const chosen = files.length > 0 ? files : args.includes('--changed') ? besideChanges() : [...usual, ...again.map(file => file + inProcess)]
 
 /** Tests in the folders that mirror those of changed sources, and changed tests. */
 function besideChanges() {

@@ -143,7 +143,7 @@ t.test('without the right key the start names the file and the ways out', async 
 
 t.test('each class of keys is known to be secret or not', t => {
   const secret = ['query', 'check', 'peeringSecrets', 'caKey', 'localService', 'localCheck', 'localToken', 'aclToken', 'aclAuthMethod']
-  const open = `node service configEntry kv session queryName peering trustBundle imported importedChunk virtualIp virtualAddress
+  const open = `restore node service configEntry kv session queryName peering trustBundle imported importedChunk virtualIp virtualAddress
     caConfiguration caRoot caLedger member joinToken aclSecret aclPolicy aclRole aclName aclBindingRule aclBootstrap aclMode localNode localConfigured localEpoch lockDelay upkeep removedNode generation server clusterKey
     proxySightings importedFreshness autopilot dataFormat partition`
   const ofSeveral = 'ofQuery importedChunks importedGeneration importedPrefixes localAll localRecordOf'

@@ -42,9 +42,10 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     if (keys) say(context, 'It contains the cluster key, which opens all secrets in it: keep it like a key')
     else if (found) {
       const why = call.flags.withoutKey ? '' : ` (${found.problem})`
-      say(
-        context,
-        `It does not contain the cluster key ${found.id}${why}, which a restore of the CA and the peerings on another host needs: keep a copy of ${found.file}`,
+      // Unless it was asked for, it must also reach those who discard the output of a timer.
+      const to = call.flags.withoutKey ? context.stdout : context.stderr
+      to.write(
+        `It does not contain the cluster key ${found.id}${why}, which a restore of the CA and the peerings on another host needs: keep a copy of ${found.file}\n`,
       )
     }
   })

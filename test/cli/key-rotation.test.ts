@@ -1,13 +1,27 @@
 // `isthmus operator key rotate` beside a running agent: tokens and earlier snapshots go on, and each snapshot says which key opens it.
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { execFile } from 'node:child_process'
+import { readFileSync, rmSync } from 'node:fs'
+import { join, relative } from 'node:path'
+import { promisify } from 'node:util'
 import t from 'tap'
 import { keyFileOf, readKeyFile, writeKeyFile } from '../../src/agent/store/cluster-key.ts'
 import { agentWithHttp } from '../support/agent-parts.ts'
+import { cliPath } from '../support/processes.ts'
 import { isthmus } from './harness.ts'
 
 const root = '11111111-2222-3333-4444-555555555555'
 const acl = { enabled: true, default_policy: 'deny', enable_token_persistence: true, tokens: { initial_management: root } }
+
+t.test('with a relative data_dir, a command in another directory finds the key', async t => {
+  const dir = t.testdir({})
+  const agent = await agentWithHttp({ grpc: false, dir: relative(process.cwd(), join(dir, 'data')) })
+  t.teardown(() => agent.close())
+  const env = { ...process.env, ISTHMUS_HTTP_ADDR: agent.url }
+  const save = () => promisify(execFile)(process.execPath, [cliPath, 'snapshot', 'save', 'all.tgz'], { cwd: dir, env })
+  t.match(await save(), { stdout: /\nIt contains the cluster key/, stderr: /^$/ })
+  rmSync(join(dir, 'data', 'cluster-key'))
+  t.match((await save()).stderr, /^It does not contain the cluster key/, 'a timer hears of a missing key')
+})
 
 t.test('the cluster key is replaced', async t => {
   const dir = t.testdir({})

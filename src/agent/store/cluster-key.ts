@@ -4,7 +4,7 @@
  */
 import { createHash, randomBytes } from 'node:crypto'
 import { chmodSync, chownSync, readFileSync, statSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname, resolve } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
 import { lockFile } from './data-dir-lock.ts'
@@ -20,7 +20,8 @@ const prefix = 'isthmus-key-1:'
 const head = `# Opens the secrets in this cluster's store and backups. Keep a copy, and keep it apart from them.\n`
 
 export function keyFileOf(dataDir: string): string {
-  return join(dataDir, 'cluster-key')
+  // Absolute, because commands that run in another directory are told this path.
+  return resolve(dataDir, 'cluster-key')
 }
 
 /**

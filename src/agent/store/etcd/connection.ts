@@ -92,34 +92,31 @@ export class Connection {
 
   /** One call to this address, whichever member is in use. */
   async callAt<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res> {
-    const member = new Member(parseEndpoint(url, this.#options.tls?.() ?? this.#options))
-    try {
-      return await this.#withToken(member, metadata => member.call(method, request, metadata, timeoutMs))
-    } finally {
-      member.close()
-    }
+    return this.#withMemberAt(url, member => this.#withToken(member, metadata => member.call(method, request, metadata, timeoutMs)))
   }
 
   /** The same with a login of its own, for an address that may be of another cluster. */
   async callStranger<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res> {
-    const { username: name, password = '', tls } = this.#options
-    const member = new Member(parseEndpoint(url, tls?.() ?? this.#options))
-    try {
+    const { username: name, password = '' } = this.#options
+    return this.#withMemberAt(url, async member => {
       const metadata = new Metadata()
       const token = name === undefined ? undefined : await this.#logIn(member, name, password)
       if (token !== undefined) metadata.set('token', token)
-      return await member.call(method, request, metadata, timeoutMs)
-    } finally {
-      member.close()
-    }
+      return member.call(method, request, metadata, timeoutMs)
+    })
   }
 
   /** The same without a login; undefined if no user is set. An etcd without users does not answer a call with the token of another cluster. */
   async callAnonymously<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res | undefined> {
     if (this.#options.username === undefined) return undefined
+    return this.#withMemberAt(url, member => member.call(method, request, new Metadata(), timeoutMs))
+  }
+
+  /** On a connection of its own, which ends with `work`. */
+  async #withMemberAt<T>(url: string, work: (member: Member) => Promise<T>): Promise<T> {
     const member = new Member(parseEndpoint(url, this.#options.tls?.() ?? this.#options))
     try {
-      return await member.call(method, request, new Metadata(), timeoutMs)
+      return await work(member)
     } finally {
       member.close()
     }

@@ -65,10 +65,11 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
         (error: MeshError) => (required || error.code === 'unavailable' ? timeUp : false),
       )
       if (await Promise.race([sidecar.canCall.then(() => true), refused, timeUp])) return
+      // Before anything is awaited: it would remove the ports of a plan that came meanwhile.
+      if (this.#hasHook && !required) promisePorts()
       const problem = (await sidecar.status.notReady()).join('; ')
       if (required)
         throw new MeshError('unavailable', `${service} has no mesh after ${waitMs / 1000} s, and ISTHMUS_REQUIRED is set: ${problem}`)
-      if (this.#hasHook) promisePorts()
       if (waitMs > 0)
         this.#logger.warn({ service, problem }, 'the app starts without the mesh; its calls fail until the agent has sent the plan')
     } catch (error) {

@@ -2,9 +2,10 @@
  * The ports of the upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. An app that starts without the
  * mesh passes on the name of a file instead, which is written when the plan has come.
  */
-import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { replaceFile } from '../lib/replace-file.ts'
 import type { Place } from '../mesh/mesh-names.ts'
 import { nameKey } from '../mesh/service-name.ts'
 import { names } from '../mesh/snapshot.ts'
@@ -52,8 +53,7 @@ export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, {
   process.env[variable] = text.length > maxLength ? '[]' : text
   if (promisedFile === undefined || rows.length === 0) return
   try {
-    writeFileSync(`${promisedFile}.new`, JSON.stringify({ rows, place } satisfies Passed))
-    renameSync(`${promisedFile}.new`, promisedFile)
+    replaceFile(promisedFile, JSON.stringify({ rows, place } satisfies Passed), 0o600, { durable: false })
   } catch {
     // The disk is full, or the directory was cleaned away: tried again with the next plan.
   }

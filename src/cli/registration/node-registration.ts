@@ -124,8 +124,8 @@ export class NodeRegistration implements Registration {
   hurry(what: Hurried, until: AbortSignal): void {
     const isOver = () => {
       // With another port than the cached one, the proxy may be ready before it listens at the reserved one.
-      const { port = this.#reserved?.port } = this.#options.former ?? {}
-      if (port === this.#reserved?.port) this.#reserved?.release()
+      const { former } = this.#options
+      if (former === undefined || former.port === this.#reserved?.port) this.#reserved?.release()
       // Until a successor serves, its predecessor reports.
       this.#reports?.start()
     }

@@ -5,6 +5,7 @@
 import type { Command } from 'commander'
 import { readFileSync, statSync } from 'node:fs'
 import { request as httpRequest, type IncomingHttpHeaders, type IncomingMessage, type RequestOptions } from 'node:http'
+import { hostOfUrl } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../lib/client-tls.ts'
 import { connectByName } from '../lib/connect-by-name.ts'
@@ -370,7 +371,7 @@ function targetOf(flags: HttpFlags, context: CliContext): Target {
     shown: `${url.protocol}//${url.hostname}:${port}`,
     authority: tls?.caFile ?? tls?.caPath,
     tls,
-    options: { host: url.hostname.replace(/^\[(.+)\]$/, '$1'), port },
+    options: { host: hostOfUrl(url), port },
   }
 }
 

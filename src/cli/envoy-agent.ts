@@ -2,6 +2,7 @@
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Command } from 'commander'
+import { hostOfUrl } from '../lib/address.ts'
 import { messageOf } from '../lib/errors.ts'
 import { parseHostPort } from './address.ts'
 import type { Child } from './child.ts'
@@ -49,7 +50,7 @@ export function agentPlace(
     const { host, port } = parseHostPort(given.replace(/^https?:\/\//, ''))
     return place(host, port, given.startsWith('https:') || (!given.startsWith('http:') && Boolean(ownCa)))
   }
-  const host = url.startsWith('unix:') ? '127.0.0.1' : new URL(url).hostname.replace(/^\[|\]$/g, '')
+  const host = url.startsWith('unix:') ? '127.0.0.1' : hostOfUrl(url)
   if (self === undefined)
     stderr.write(
       `The token may not ask the agent for its gRPC port, so ${ownCa ? '8503 with' : '8502 without'} TLS is assumed. If that is wrong, give --grpc-addr.\n`,

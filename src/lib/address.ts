@@ -37,3 +37,8 @@ export function isPrivateAddress(host: string): boolean {
 export function isLoopbackHost(host: string): boolean {
   return host === 'localhost' || (isIP(host) !== 0 && loopback.check(host, isIP(host) === 6 ? 'ipv6' : 'ipv4'))
 }
+
+/** The host of a URL as sockets take it: an IPv6 address has no brackets. */
+export function hostOfUrl(url: string | URL): string {
+  return new URL(url).hostname.replace(/^\[|\]$/g, '')
+}

@@ -1,7 +1,7 @@
 /** The block `store`: where a server keeps the data of its cluster. Without it they lie in its data_dir, and the cluster has this one server. */
 import { resolve } from 'node:path'
 import * as z from 'zod'
-import { isLoopbackHost } from '../../lib/address.ts'
+import { hostOfUrl, isLoopbackHost } from '../../lib/address.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { ofServers } from './noted.ts'
 
@@ -56,7 +56,7 @@ export function etcdSettings(
     throw new MeshError('invalid', `store.etcd has a ${there} and no ${missing}; set both, or neither if etcd asks for no certificate`)
   }
   if (password && !username) throw new MeshError('invalid', 'store.etcd has a password and no username; set both')
-  const open = endpoints.find(each => each.startsWith('http:') && !isLoopbackHost(new URL(each).hostname.replace(/^\[|\]$/g, '')))
+  const open = endpoints.find(each => each.startsWith('http:') && !isLoopbackHost(hostOfUrl(each)))
   if (open !== undefined) {
     warnings.push(`store.etcd.endpoints: ${open} has no TLS, so the network can read and change the data of the cluster; use https://`)
   }

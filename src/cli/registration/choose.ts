@@ -1,5 +1,5 @@
 /** Decides where `--service FILE` is registered: with the agent of this host, or on a node of its own at the server that was named. */
-import { isLoopbackHost } from '../../lib/address.ts'
+import { hostOfUrl, isLoopbackHost } from '../../lib/address.ts'
 import { cachedProxies } from '../../proxy/control/cache.ts'
 import type { AgentClient } from '../client.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
@@ -45,7 +45,7 @@ function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): 
 }
 
 export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean {
-  return !address.startsWith('unix://') && !isLoopbackHost(new URL(address).hostname.replace(/^\[|\]$/g, ''))
+  return !address.startsWith('unix://') && !isLoopbackHost(hostOfUrl(address))
 }
 
 /** `inherits`: the process takes over the sockets of the proxy that runs. */

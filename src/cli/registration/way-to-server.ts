@@ -2,6 +2,7 @@
 import { createSocket } from 'node:dgram'
 import { lookup } from 'node:dns/promises'
 import { connect } from 'node:net'
+import { hostOfUrl } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { connectByName } from '../../lib/connect-by-name.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -15,7 +16,7 @@ const connectTimeoutMs = 3000
  */
 export async function addressTowards({ url }: AgentAddress): Promise<string> {
   if (url.startsWith('unix://')) return '127.0.0.1'
-  const host = hostOf(url)
+  const host = hostOfUrl(url)
   const { address, family } = await lookup(host).catch((error: unknown) => {
     throw new MeshError('unavailable', `cannot find the server ${host}: ${messageOf(error)}`, { cause: error })
   })
@@ -43,7 +44,7 @@ export async function addressTowards({ url }: AgentAddress): Promise<string> {
 export async function knock({ url }: AgentAddress): Promise<void> {
   const socket = url.startsWith('unix://')
     ? connect(url.slice('unix://'.length))
-    : connect({ ...connectByName, host: hostOf(url), port: Number(new URL(url).port) || (url.startsWith('https:') ? 443 : 80) })
+    : connect({ ...connectByName, host: hostOfUrl(url), port: Number(new URL(url).port) || (url.startsWith('https:') ? 443 : 80) })
   ownHandle(socket)
   socket.setTimeout(connectTimeoutMs, () => socket.destroy(new Error(`no answer from the server within ${connectTimeoutMs / 1000} s`)))
   try {
@@ -53,8 +54,4 @@ export async function knock({ url }: AgentAddress): Promise<void> {
   } finally {
     socket.destroy()
   }
-}
-
-function hostOf(url: string): string {
-  return new URL(url).hostname.replace(/^\[|\]$/g, '')
 }

@@ -1,4 +1,5 @@
 /** Envoy's filter for JWTs, with the keys of each provider. */
+import { hostOfUrl } from '../../lib/address.ts'
 import type { KeySource } from '../config/key-source.ts'
 import type { JwtProviderResource } from '../snapshot.ts'
 import { appCluster } from './clusters.ts'
@@ -99,7 +100,7 @@ function keysOf(into: Configuration, name: string, provider: JwtProviderResource
 }
 
 function keyServer(name: string, url: URL, { trustedCa, timeoutMs }: Remote, around: Surroundings): Json {
-  const address = url.hostname.replace(/^\[|\]$/g, '')
+  const address = hostOfUrl(url)
   const isSecure = url.protocol === 'https:'
   const cluster = appCluster(name, { address, port: Number(url.port) || (isSecure ? 443 : 80) }, 'http', timeoutMs)
   if (!isSecure) return cluster

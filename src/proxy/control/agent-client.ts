@@ -6,6 +6,7 @@ import { readFileSync } from 'node:fs'
 import { Agent as HttpConnections, request as requestHttp, type ClientRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { Agent as HttpsConnections, request as requestHttps } from 'node:https'
 import type { Duplex } from 'node:stream'
+import { hostOfUrl } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { tlsConnectionOptions } from '../../lib/client-tls.ts'
 import { connectByName } from '../../lib/connect-by-name.ts'
@@ -99,8 +100,8 @@ export class AgentClient {
     }
     if (this.#connect) return requestHttp({ ...options, agent: undefined, createConnection: this.#connect })
     if (url.startsWith('unix://')) return requestHttp({ ...options, socketPath: url.slice('unix://'.length) })
-    const { protocol, hostname, port, host } = new URL(url)
-    Object.assign(options, { host: hostname.replace(/^\[|\]$/g, ''), port })
+    const { protocol, port, host } = new URL(url)
+    Object.assign(options, { host: hostOfUrl(url), port })
     options.headers = { ...(options.headers as Record<string, string>), host }
     return protocol === 'https:' ? this.#secureRequest(options) : requestHttp(options)
   }

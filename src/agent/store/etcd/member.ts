@@ -10,6 +10,7 @@ import {
 } from '@grpc/grpc-js'
 import { isIP } from 'node:net'
 import { checkServerIdentity, type PeerCertificate } from 'node:tls'
+import { hostOfUrl } from '../../../lib/address.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { etcdApi, type Method } from '../../../wire/etcd-api.ts'
 import { Refusal, understood } from './errors.ts'
@@ -41,7 +42,7 @@ export function parseEndpoint(text: string, { ca, cert, key }: TlsMaterial): End
   }
   if (url.protocol !== 'http:' && url.protocol !== 'https:') throw refuse('is neither http:// nor https://')
   // A name of the server is sent only if there is one; Node warns of addresses.
-  const host = url.hostname.replace(/^\[|\]$/g, '')
+  const host = hostOfUrl(url)
   const verify =
     isIP(host) === 0 ? {} : { checkServerIdentity: (_: string, certificate: PeerCertificate) => checkServerIdentity(host, certificate) }
   const pem = (value: string | undefined) => (value === undefined ? null : Buffer.from(value))

@@ -110,6 +110,12 @@ export async function startEtcd({ members: count = 1, tls, flags = {} }: EtcdOpt
   }
 }
 
+/** Waits until one of these members leads. An election takes 1 to 2 s, and as long again after each tie. */
+export function leaderAmong(members: readonly EtcdMember[]): Promise<EtcdMember> {
+  const leads = async ({ health }: EtcdMember) => /^etcd_server_is_leader 1$/m.test(await (await fetch(`${health}/metrics`)).text())
+  return until('etcd has a leader', async () => members[(await Promise.all(members.map(leads))).indexOf(true)])
+}
+
 /** True if the member answers reads, which needs a leader. */
 function isHealthy(address: string): Promise<boolean> {
   return new Promise(resolve => {

@@ -10,7 +10,7 @@ import t from 'tap'
 import { openEtcdStore, type EtcdStoreOptions } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import { messageOf } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
-import { quickElection, skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
+import { leaderAmong, quickElection, skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
 import { freePorts } from '../../../support/free-ports.ts'
 import { Mint } from '../../../support/mint.ts'
 import { eventually } from '../../../support/until.ts'
@@ -205,6 +205,7 @@ void t.test(
     const health = async () => (await store.members!())!.map(({ isHealthy }) => isHealthy)
     t.same(await health(), [true, true, true])
     await etcd.members[2]!.stop()
+    await leaderAmong(etcd.members.slice(0, 2))
     t.equal((await health()).filter(Boolean).length, 2)
     await etcd.members[2]!.start()
     await eventually(async () => !(await health()).includes(false))

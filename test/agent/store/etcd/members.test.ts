@@ -2,22 +2,15 @@
 import t from 'tap'
 import { openEtcdStore } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
-import { skipWithoutEtcd, startEtcd, type EtcdCluster, type EtcdMember } from '../../../support/etcd.ts'
+import { leaderAmong, skipWithoutEtcd, startEtcd, type EtcdMember } from '../../../support/etcd.ts'
 import { ownNow } from '../../../support/own-time.ts'
-import { eventually, until } from '../../../support/until.ts'
+import { eventually } from '../../../support/until.ts'
 
 const logger = silentLogger()
-/** On an idle machine it takes 1 to 2 s, most of it for the election of another leader. */
-const longestGapMs = 3000
-
-async function leaderOf({ members }: EtcdCluster): Promise<EtcdMember> {
-  return until('etcd has a leader', async () => {
-    const isLeader = await Promise.all(
-      members.map(async ({ health }) => /^etcd_server_is_leader 1$/m.test(await (await fetch(`${health}/metrics`)).text())),
-    )
-    return members[isLeader.indexOf(true)]
-  })
-}
+/** Writes go on within this time after etcd has a leader again. On an idle machine it takes less than a second. */
+const lateMs = 2000
+/** No election is shorter, and a server waits as long for an answer. */
+const noticeMs = 1000
 
 void t.test(
   'with a member killed, or standing still, writes go on, none is lost and none is made twice',
@@ -55,32 +48,37 @@ void t.test(
       })
     })
     const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
-    /** The longest time without a write after something happened. */
-    const longestGap = async (happen: () => unknown): Promise<number> => {
+    /** The longest time without a write after the signal, less the time in which etcd had no leader. */
+    const gapAfter = async (signal: NodeJS.Signals, member: EtcdMember): Promise<number> => {
       await pause(300)
       gaps.fill(0)
-      await happen()
+      const began = ownNow()
+      if (signal === 'SIGKILL') await member.stop()
+      else member.child.kill(signal)
+      await pause(noticeMs)
+      await leaderAmong(etcd.members.filter(each => each !== member))
+      const electionMs = ownNow() - began
       // By now, a server that got no answer has noticed it.
-      await pause(1300)
+      await pause(300)
       const resumed = ownNow()
       await eventually(() => lasts.every(last => last > resumed))
-      return Math.max(...gaps)
+      return Math.max(...gaps) - electionMs
     }
 
-    const killed = await leaderOf(etcd)
-    t.ok((await longestGap(() => killed.stop())) < longestGapMs, 'the leader was killed')
+    const killed = await leaderAmong(etcd.members)
+    t.ok((await gapAfter('SIGKILL', killed)) < lateMs, 'the leader was killed')
     const members = (await stores[0]!.members!())!
     t.same(
       new Map(members.map(({ address, isHealthy }) => [address, isHealthy])),
       new Map(etcd.endpoints.map(url => [new URL(url).host, url !== killed.endpoint])),
     )
     await killed.start()
-    const still = await leaderOf(etcd)
-    t.ok((await longestGap(() => still.child.kill('SIGSTOP'))) < longestGapMs, 'the leader stands still')
+    const still = await leaderAmong(etcd.members)
+    t.ok((await gapAfter('SIGSTOP', still)) < lateMs, 'the leader stands still')
     still.child.kill('SIGCONT')
-    const leader = await leaderOf(etcd)
+    const leader = await leaderAmong(etcd.members)
     const follower = etcd.members.find(member => member !== leader)!
-    t.ok((await longestGap(() => follower.child.kill('SIGSTOP'))) < longestGapMs, 'another one stands still')
+    t.ok((await gapAfter('SIGSTOP', follower)) < lateMs, 'another one stands still')
     follower.child.kill('SIGCONT')
 
     over.abort()

@@ -92,13 +92,7 @@ function registerCreate(intention: Command, context: CliContext): void {
     const shown = `${source} => ${destination} (${Action})`
     if (replace) {
       const body = { Action, ...(meta ? { Meta: meta } : {}) }
-      const before = await call.client
-        .json<{ Permissions?: unknown[] | null }>('GET', `${base}/exact`, { query: { source, destination } })
-        .catch(() => undefined)
-      await doing(`replacing intention "${shown}"`, call.client.call('PUT', `${base}/exact`, { query: { source, destination }, body }))
-      const rules = before?.Permissions
-      if (rules?.length)
-        printNotes(call.context, [`${shown} now holds for every request; these permissions are gone: ${JSON.stringify(rules)}`])
+      await doing(`replacing intention "${shown}"`, replaceIntention(call, { source, destination }, body, shown))
       return printCreateNotes(call, names, Action, known)
     }
     const { service, partition } = splitPartition(source)
@@ -120,6 +114,20 @@ function registerCreate(intention: Command, context: CliContext): void {
     .option('--replace', 'replace the intention if there is one')
     .option('--file', 'the arguments are files, each with one intention as JSON; - for standard input')
     .option('--meta <key=value>', 'metadata; repeatable', collectPairs)
+}
+
+/** Names the permissions of the former intention if the new one has none. */
+async function replaceIntention(
+  { client, context }: AgentCall,
+  query: Record<string, string | undefined>,
+  body: Record<string, unknown>,
+  shown: string,
+): Promise<void> {
+  const before = await client.json<{ Permissions?: unknown[] | null }>('GET', `${base}/exact`, { query }).catch(() => undefined)
+  await client.call('PUT', `${base}/exact`, { query, body })
+  const rules = before?.Permissions
+  if (rules?.length && field(body, 'Action'))
+    printNotes(context, [`${shown} now holds for every request; these permissions are gone: ${JSON.stringify(rules)}`])
 }
 
 /** Tells which callers a new intention does not apply to, although that may have been meant. */
@@ -156,9 +164,9 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
     const source = from && from !== to ? `${from}/default/${name}` : name
     const shown = `${source} => ${destination} (${action})`
     const written = flags.replace
-      ? client.call('PUT', `${base}/exact`, { query: { source, destination }, body: each })
+      ? replaceIntention({ ...call, client }, { source, destination }, each, shown)
       : client.call('POST', base, { body: { SourceType: 'consul', ...each } })
-    await doing(`creating intention "${shown}"`, written)
+    await doing<unknown>(`creating intention "${shown}"`, written)
     say(context, `Created: ${shown}`)
     await printCreateNotes({ ...call, client }, namesOf([source!, destination!]), action, known)
   }

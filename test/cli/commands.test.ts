@@ -299,6 +299,11 @@ void t.test('intention: created, checked, matched, listed, shown and deleted', a
   await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-defaults', Name: 'd', Protocol: 'http' }))
   await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-intentions', Name: 'd', Sources }))
   t.match((await run(['intention', 'create', '-replace', 'a', 'd'])).stderr, /^Note: .* these permissions are gone: .*"\/admin"/)
+  await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-intentions', Name: 'd', Sources }))
+  const fromFile = (rest: object) =>
+    run(['intention', 'create', '-replace', '-file', '-'], JSON.stringify({ SourceName: 'a', DestinationName: 'd', ...rest }))
+  t.same(await fromFile({ Permissions: Sources[0]!.Permissions }), ok('Created: a => d (permissions)\n'))
+  t.match((await fromFile({ Action: 'allow' })).stderr, /^Note: .* these permissions are gone: .*"\/admin"/)
 })
 
 void t.test("intention: a peer's caller is sent to config entries, with the entry to write", async t => {

@@ -103,10 +103,11 @@ export class Liveness {
     }
   }
 
-  /** The node is connected to this server, or to another one. */
+  /** The node is connected to this server, or to another one; or it is a server that lives. */
   isConnected(id: string): boolean {
     if (this.#rules.isConnected(id)) return true
     const member = this.#options.members.get(id)
+    if (member?.isServer) return this.#view.living().includes(id)
     return member?.state === 'alive' && this.#view.serverOf(member) === 'other'
   }
 

@@ -12,6 +12,7 @@ import type { Tables } from '../catalog/tables.ts'
 import type { AutopilotSettings } from '../servers/autopilot.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { Store } from '../store/store.ts'
+import { sharedLeaseMs } from '../store/upkeep.ts'
 import { Member, putMember, type MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 
@@ -31,6 +32,15 @@ const beatMs = 1000
 /** A server that was only restarted is back within these beats, and keeps the sessions of programs on its host. Agents of other hosts have as long. */
 const lostAfterBeats = 15
 const leaveTimeoutMs = 5000
+/** The record of a server outlives a crash by its lease. The store ends that a little late, and beats take their time. */
+const unnoticedMs = sharedLeaseMs + 2 * beatMs
+
+/** From when on a server that joins takes the place of this lost one. Those that were started together with it do not. */
+function replacedFrom({ joinedAt, changedAt }: Member): number {
+  const graceMs = lostAfterBeats * beatMs
+  const missedAt = changedAt - graceMs
+  return Math.min(missedAt, Math.max(missedAt - unnoticedMs, joinedAt + graceMs))
+}
 
 export class ServerNodes {
   readonly #options: ServerNodesOptions
@@ -101,9 +111,9 @@ export class ServerNodes {
     const lost = all.filter(({ id, state }) => state === 'failed' && !servers.isAlive(id))
     if (!cleanupDeadServers || lost.length === 0) return
     const stable = all.filter(({ id, joinedAt }) => servers.isAlive(id) && clock.nowMs() - joinedAt >= serverStabilizationTimeMs)
-    for (const { id, name, changedAt } of lost) {
-      // It was marked as lost only after these beats.
-      const successor = stable.find(({ joinedAt }) => joinedAt > changedAt - lostAfterBeats * beatMs)
+    for (const member of lost) {
+      const { id, name } = member
+      const successor = stable.find(({ joinedAt }) => joinedAt > replacedFrom(member))
       if (!successor) continue
       await records.leave(id)
       logger.info({ server: name, successor: successor.name }, 'a lost server was replaced, and left the cluster')

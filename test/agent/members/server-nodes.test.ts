@@ -101,6 +101,32 @@ t.test('a server that starts before the other is marked as lost replaces it, too
   t.strictSame(rosterOf(one), ['three alive true', 'two left true'])
 })
 
+t.test('so does one that starts while the record of a crashed server is still there; one that came a minute earlier does not', async t => {
+  const { cluster, pass } = await tickingCluster(t)
+  const [one, two] = [await cluster.start('one'), await cluster.start('two')]
+  await pass(30_000)
+  const three = await cluster.start('three')
+  await pass(5000)
+  await two.closing.close()
+  await eventually(() => rosterOf(one)[1] === 'two left true')
+  await cluster.start('four')
+  await pass(60_000)
+  await three.closing.close()
+  await pass(60_000)
+  t.strictSame(rosterOf(one), ['four alive true', 'three failed true', 'two left true'])
+})
+
+t.test('a server that has ended can be removed before it is marked as lost', async t => {
+  const cluster = await severalServers()
+  t.teardown(() => cluster.close())
+  const [one, two] = [await cluster.start('one'), await cluster.start('two')]
+  await two.closing.close()
+  await eventually(() => one.parts.servers.list().value.length === 1)
+  t.strictSame(rosterOf(one), ['two alive true'])
+  t.equal(await one.parts.roster.forceLeave('two', true), true)
+  t.strictSame(rosterOf(one), [])
+})
+
 t.test('a lost server that an operator let leave does not come back by itself', async t => {
   const { cluster, pass } = await tickingCluster(t)
   const [one, two, three] = [await cluster.start('one'), await cluster.start('two'), await cluster.start('three')]

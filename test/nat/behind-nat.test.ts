@@ -34,7 +34,7 @@ t.test('west may only dial out, and east has one open port', { skip }, async t =
   })
   t.ok((seen['rate beside a reader that stands still'] as number) >= 0.9)
   for (const what of ['ms after a cut of 70 s', 'ms after a new public address'])
-    t.ok((seen[what] as { reverse: number }).reverse <= 1000, what)
+    t.ok((seen[what] as { reverse: number }).reverse <= 1000, `${what}: ${JSON.stringify(seen[what])}`)
   const replaced = Object.entries(seen).filter(([what]) => what.startsWith('replaced:')) as [string, { sent: number; first: string[] }][]
   t.same(
     replaced.map(([, { sent, first }]) => [sent > 1000, first]),

@@ -123,7 +123,10 @@ export class ConsulDatacenter {
       { Action: 'deny', HTTP: { PathPrefix: '/admin' } },
       { Action: 'allow', HTTP: { Methods: ['GET'] } },
     ]
-    await write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions }] })
+    // A new leader refuses intentions for a moment longer than other entries.
+    await until('Consul takes intentions', () =>
+      write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions }] }),
+    )
     await write({ Kind: 'service-intentions', Name: '*', Sources: [{ Name: '*', Action: 'deny' }] })
     await write({ Kind: 'service-resolver', Name: 'db', ConnectTimeout: '7s' })
     await server.run('consul intention create web db', { CONSUL_HTTP_TOKEN: this.token })

@@ -108,7 +108,8 @@ async function use(agent: AgentUnderTest, size: Size): Promise<Record<string, nu
   const change = (at: number, i: number) =>
     agent.ask('PUT', '/v1/catalog/register', instance(at, size, true, i % 2 === 0 ? 'critical' : 'passing'))
   /** After a change, so that no answer is kept from before. */
-  const readAnew = (path: string) => costOf(12, i => change(size.services * each.instances - 1, i).then(() => agent.ask('GET', path)))
+  const readAnew = (times: number, path: string) =>
+    costOf(times, i => change(size.services * each.instances - 1, i).then(() => agent.ask('GET', path)))
   const pair = (i: number) => `source=${nameOf(i, size)}&destination=${nameOf(i + 1, size)}`
   return {
     // The same services at both sizes: an instance that was read before is not encoded again.
@@ -121,11 +122,12 @@ async function use(agent: AgentUnderTest, size: Size): Promise<Record<string, nu
       agent.ask('PUT', '/v1/config', intentions(5, size, i % 2 === 0 ? 'deny' : 'allow')).then(() => delay(20)),
     ),
     '*a change of health that all peers get': await costOf(20, i => change(0, i).then(() => delay(100))),
-    '*list the services': await readAnew('/v1/catalog/services'),
-    '*list the intentions': await readAnew('/v1/connect/intentions'),
-    '*the problems of `top` and the UI': await readAnew('/v1/isthmus/traffic'),
-    '*metrics for Prometheus': await readAnew('/v1/agent/metrics?format=prometheus'),
-    '*a backup': await readAnew('/v1/snapshot'),
+    // One full collection of the large heap takes 2 s, so the cheap reads are many.
+    '*list the services': await readAnew(300, '/v1/catalog/services'),
+    '*list the intentions': await readAnew(200, '/v1/connect/intentions'),
+    '*the problems of `top` and the UI': await readAnew(300, '/v1/isthmus/traffic'),
+    '*metrics for Prometheus': await readAnew(12, '/v1/agent/metrics?format=prometheus'),
+    '*a backup': await readAnew(12, '/v1/snapshot'),
     '*a second without changes': (await agent.cpuMs(() => delay(idleMs))) / (idleMs / 1000),
   }
 }

@@ -31,7 +31,7 @@ const alone =
   /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns-server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
 /** Left out of a run of all files without --deep, which has to end within the time of CI. */
 const onlyDeep =
-  /dist\/test\/(?:interop\/testssl|e2e\/(?:dev-servers|upheaval|replaced-server)|servers\/peering|ui\/tabs|in-process\/real-apps)\.test/
+  /dist\/test\/(?:bench\/path|interop\/(?:large-peering|testssl|yamux)|e2e\/(?:acl-modes|dev-servers|names-on-hosts|replaced-server|systemd|upheaval)|servers\/peering|ui\/(?:partitions|tabs)|in-process\/real-apps)\.test/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */

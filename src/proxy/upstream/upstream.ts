@@ -287,13 +287,13 @@ export class Upstream {
 
   /** Tries up to `maxAttempts` endpoints. The caller has counted the connection with `beginConnection`. */
   async #dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<Socket>> {
-    const target = this.#target
     const tried = new Set<string>()
     let failure: DialFailure | undefined
     for (let attempt = 0, timeouts = 0; attempt < maxAttempts && timeouts < maxTimeouts; attempt += 1) {
       const endpoint = attempt === 0 && first ? first : this.#pick(tried, hash)
       if (!endpoint) break
       tried.add(addressOf(endpoint))
+      const target = this.#target
       const dialled = await this.#reach(endpoint, target)
       if (!dialled.ok) {
         failure = dialled
@@ -306,6 +306,8 @@ export class Upstream {
         return { ok: true, stream: dialled.stream, endpoint }
       }
       dialled.stream.destroy()
+      // A gateway may lead the next connection to another server.
+      tried.delete(addressOf(endpoint))
     }
     this.limits.circuit.endConnection()
     return { ok: false, failure: failure ? { reset: failure.reset } : this.#noEndpoint }

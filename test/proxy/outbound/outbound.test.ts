@@ -1,6 +1,6 @@
 /** A sidecar as a client: which servers it believes, what it tells them, and what becomes of its streams when leaf or plan change. */
 import { type AddressInfo, type Socket } from 'node:net'
-import { createServer, type TLSSocket } from 'node:tls'
+import { createSecureContext, createServer, type TlsOptions, type TLSSocket } from 'node:tls'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { names } from '../../../src/mesh/snapshot.ts'
@@ -55,7 +55,7 @@ async function start(t: Test, protocol = 'http', logger = silentLogger()) {
   await web.ready()
   const port = () => web.port('api?peer=west')!
   /** Starts a server with this leaf and makes it the upstream's only endpoint. */
-  const serve = async (leaf: Minted, options: { maxVersion?: 'TLSv1.2'; ca?: string } = {}) => {
+  const serve = async (leaf: Minted, options: TlsOptions = {}) => {
     const met: Met[] = []
     const sockets = new Set<Socket>()
     const server = createServer({
@@ -184,6 +184,30 @@ t.test('a session whose server is no longer accepted is closed at once', async t
   agent.tell(proxyId, [['upstream', 'api?peer=west', { ...upstreamOf('api', 'http', apiSni, apiId), spiffeIds: [westGatewayId] }]])
   await until(() => met[0]!.socket.destroyed)
   t.strictSame(brief(await call(port(), '/x')), unreachable)
+})
+
+t.test('an endpoint whose server was withdrawn during the handshake is dialled again', async t => {
+  const { mint, westRoot, agent, proxyId, web, port, serve } = await start(t)
+  const accept = async (spiffeIds: string[]) => {
+    agent.tell(proxyId, [['upstream', 'api?peer=west', { ...upstreamOf('api', 'http', apiSni, apiId), spiffeIds }]])
+    await until(async () => (await call(web.admin!.port, '/plan')).body.includes(dbId) === spiffeIds.includes(dbId))
+  }
+  // As a gateway whose redirect is deleted: the first connection still leads to db.
+  const db = await mint.leaf(westRoot, { san: `URI:${dbId}` })
+  let handshakes = 0
+  const { met } = await serve(await mint.leaf(westRoot, { san: `URI:${apiId}` }), {
+    SNICallback: (_, done) => {
+      if (++handshakes > 1) return done(null)
+      void accept([apiId]).then(() => done(null, createSecureContext({ cert: db.certPem, key: db.keyPem })))
+    },
+  })
+  await accept([apiId, dbId])
+  t.match(await call(port(), '/x'), { status: 200, body: 'ok' })
+  const asked = met.filter(({ said }) => said !== '')
+  t.strictSame(
+    asked.map(({ socket }) => socket.getX509Certificate()!.subjectAltName),
+    [`URI:${apiId}`],
+  )
 })
 
 t.test('an upstream that goes away is named once in the log', async t => {

@@ -1,6 +1,7 @@
 /** A sidecar as a client: which servers it believes, what it tells them, and what becomes of its streams when leaf or plan change. */
 import { type AddressInfo, type Socket } from 'node:net'
 import { createSecureContext, createServer, type TlsOptions, type TLSSocket } from 'node:tls'
+import { callbackify } from 'node:util'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { names } from '../../../src/mesh/snapshot.ts'
@@ -194,12 +195,13 @@ t.test('an endpoint whose server was withdrawn during the handshake is dialled a
   }
   // As a gateway whose redirect is deleted: the first connection still leads to db.
   const db = await mint.leaf(westRoot, { san: `URI:${dbId}` })
-  let handshakes = 0
+  const servernames: string[] = []
   const { met } = await serve(await mint.leaf(westRoot, { san: `URI:${apiId}` }), {
-    SNICallback: (_, done) => {
-      if (++handshakes > 1) return done(null)
-      void accept([apiId]).then(() => done(null, createSecureContext({ cert: db.certPem, key: db.keyPem })))
-    },
+    SNICallback: callbackify(async (servername: string) => {
+      if (servernames.push(servername) > 1) return undefined
+      await accept([apiId])
+      return createSecureContext({ cert: db.certPem, key: db.keyPem })
+    }),
   })
   await accept([apiId, dbId])
   t.match(await call(port(), '/x'), { status: 200, body: 'ok' })

@@ -13,7 +13,13 @@ import { keepAlive } from '../io/keep-alive.ts'
 import { useSharedBuffer, socketOptions } from '../sockets/socket-reads.ts'
 import { dateFault, authenticate, presentedChain, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
 
-export type Dialed<S> = { ok: true; stream: S } | DialFailure
+export type Dialed<S> = DialSuccess<S> | DialFailure
+interface DialSuccess<S> {
+  ok: true
+  stream: S
+  /** Duration of the TCP handshake, without name resolution: an estimate of the round-trip time. */
+  connectMs?: number | undefined
+}
 export interface DialFailure {
   ok: false
   reason: 'refused' | 'timeout' | 'identity'
@@ -118,6 +124,10 @@ function tryOpen<S extends Socket>(open: () => S): S | undefined {
 function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, check: () => Dialed<S>): Promise<Dialed<S>> {
   return new Promise(resolve => {
     let settled = false
+    let startedAt = performance.now()
+    let connectMs: number | undefined
+    socket.on('connectionAttempt', () => (startedAt = performance.now()))
+    socket.once('connect', () => (connectMs = performance.now() - startedAt))
     const finish = (outcome: Dialed<S>) => {
       if (settled) return
       settled = true
@@ -134,7 +144,7 @@ function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, c
       const outcome = check()
       // Without a listener, an error before the caller adds its own would be thrown.
       if (outcome.ok) socket.on('error', () => {})
-      finish(outcome)
+      finish(outcome.ok ? { ...outcome, connectMs } : outcome)
     })
     socket.on('error', onError)
     socket.once('close', onClose)

@@ -122,6 +122,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       onRefused: () => membership.refused(),
       seen: membership,
       isBusy: (): boolean => relay.isBusy,
+      translateWanAddrs: config.translateWanAddrs,
       clock,
       logger,
     }),

@@ -10,7 +10,7 @@ export type Origin =
   | { kind: 'loopback'; address: string }
   | { kind: 'tcp'; address: string }
   /** Relayed by the agent of a node that joined the cluster, from a client on that host. */
-  | { kind: 'node'; address: string; node: string; id: string; partition: string }
+  | { kind: 'node'; address: string; node: string; id: string; partition: string; translateWanAddrs?: boolean }
   /** Passed on by another server of the cluster, which has judged where the request comes from. */
   | { kind: 'server'; address: string }
 

@@ -45,6 +45,8 @@ export const nodeApi = {
 
 /** A header of each request: differs between processes, so that a server notices a copied data_dir. */
 export const agentProcess = 'agent-process'
+/** A header of tunnels, present if the agent has `translate_wan_addrs`: its setting applies to what it relays, not the server's. */
+export const translateWanHeader = 'translate-wan-addrs'
 
 /**
  * Counts the servers of a cluster: one that takes the place of another, from its backup, has a higher number. An agent sends the highest that it has

@@ -14,7 +14,7 @@ import { readWhole } from '../../lib/http2-body.ts'
 import type { Logger } from '../../lib/log.ts'
 import { patience } from '../../lib/patience.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
-import { agentProcess, type Generations, Greeting, nodeApi } from '../../wire/node-link.ts'
+import { agentProcess, type Generations, Greeting, nodeApi, translateWanHeader } from '../../wire/node-link.ts'
 import { dial, firstHeadStartMs, serversOf, type ServerAddress } from './dial.ts'
 import type { ServerLink } from './server-link.ts'
 
@@ -45,6 +45,7 @@ export interface ConnectionOptions {
   seen?: SeenServers
   /** True while requests are under way that would fail if the connection ended. */
   isBusy?: () => boolean
+  translateWanAddrs?: boolean
   clock: Clock
   logger: Logger
   random?: () => number
@@ -169,6 +170,7 @@ export class Connection implements ServerLink {
       this.#session.request({
         [constants.HTTP2_HEADER_METHOD]: 'CONNECT',
         [constants.HTTP2_HEADER_AUTHORITY]: nodeApi.tunnel,
+        ...(this.#options.translateWanAddrs && { [translateWanHeader]: '1' }),
         ...ownProcess,
       }),
     )

@@ -166,7 +166,7 @@ export const FileConfig = z.object({
     .prefault({}),
   /** If above 0, reads of catalog and health report the consistency `stale` by default. */
   discoveryMaxStaleMs: duration('discovery_max_stale').default(0),
-  /** Only adds the header X-Consul-Translate-Addresses: no response contains addresses of other datacenters. */
+  /** DNS and prepared queries return the WAN addresses of a peer's instances. */
   translateWanAddrs: z.boolean().default(false),
   logLevel: z
     .string()

@@ -149,7 +149,12 @@ export class CatalogNames implements Names {
 export function withoutNode({ instance: { node, service }, ...rest }: NamedInstance): NamedInstance {
   const { port, tags } = service
   const address = service.address || node.address
-  return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags } } }
+  const inherited = Object.entries((service.address === '' && node.taggedAddresses) || {})
+  const taggedAddresses = {
+    ...Object.fromEntries(inherited.map(([tag, each]) => [tag, { address: each, port: port ?? 0 }])),
+    ...service.taggedAddresses,
+  }
+  return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags, taggedAddresses } } }
 }
 
 /** Those without a critical check. */

@@ -2,6 +2,7 @@
 import { isIP, isIPv4 } from 'node:net'
 import { rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
 import { addressBytes } from '../../lib/address-bytes.ts'
+import { selectNodeAddress, selectServiceAddress, type AddressChoice } from '../../mesh/tagged-addresses.ts'
 import type { NamedInstance } from '../../wire/dns/remote-names.ts'
 
 /** Addresses that a reply picks from. `all` holds their bytes, `width` each; `instances` has the index of each instance's address in `all`. */
@@ -18,13 +19,14 @@ const maxPooledInstances = 1024
 export function addressPoolOf(
   instances: readonly NamedInstance[],
   { type, name }: { type: number; name: string },
+  choice: AddressChoice,
 ): AddressPool | undefined {
   if ((type !== rrTypes.a && type !== rrTypes.aaaa) || instances.length > maxPooledInstances) return undefined
   const family = type === rrTypes.a ? 4 : 6
   const addresses = new Map<string, number>()
   const owners: number[] = []
   for (const { instance } of instances) {
-    const host = hostOf(instance.service.address, instance.node.address, name)
+    const host = hostOf(instance, name, choice)
     if (host === undefined || isIP(host) !== family) continue
     const known = addresses.get(host) ?? addresses.size
     addresses.set(host, known)
@@ -35,7 +37,9 @@ export function addressPoolOf(
 }
 
 /** The instance's own address, else its node's. The node's also when the service's address is the queried name itself, which would loop. */
-export function hostOf(serviceAddress: string, nodeAddress: string, asked: string): string | undefined {
+export function hostOf({ node, service }: NamedInstance['instance'], asked: string, choice: AddressChoice): string | undefined {
+  const serviceAddress = selectServiceAddress(service, choice)
+  const nodeAddress = selectNodeAddress(node, choice)
   if (serviceAddress === '') return nodeAddress === '' ? undefined : nodeAddress
   if (isIP(nodeAddress) !== 0 && fqdn(serviceAddress).toLowerCase() === asked.toLowerCase()) return nodeAddress
   return serviceAddress

@@ -14,7 +14,7 @@ import { Recursors } from './recursors.ts'
 import type { Responder } from './responder.ts'
 import { createTcpServer } from './tcp.ts'
 
-export type DnsSettings = Pick<AgentConfig, 'domain' | 'altDomain' | 'recursors' | 'dnsConfig'>
+export type DnsSettings = Pick<AgentConfig, 'domain' | 'altDomain' | 'recursors' | 'dnsConfig'> & { translateWanAddrs?: boolean }
 
 export interface DnsListenerOptions {
   address: string

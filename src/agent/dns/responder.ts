@@ -43,10 +43,10 @@ export interface ResponderOptions {
 
 export function createResponder(options: ResponderOptions): Responder {
   const { names, versions, config, datacenter, recursors, logger, clock = systemClock, random = Math.random } = options
-  const { domain, altDomain, dnsConfig } = config
+  const { domain, altDomain, dnsConfig, translateWanAddrs = false } = config
   const nowMs = () => clock.nowMs()
   const lookup = new Lookup({ names, datacenter, partition: options.partition ?? defaultPartition, random })
-  const zone = new Zone({ config: dnsConfig, zones: zonesOf(domain, altDomain), datacenter, lookup, nowMs })
+  const zone = new Zone({ config: dnsConfig, zones: zonesOf(domain, altDomain), datacenter, translateWanAddrs, lookup, nowMs })
   const createCache = () => new AnswerCache({ tables: versions, nowMs, random })
   return new Responder({ zone, config: dnsConfig, recursors, logger, createCache })
 }

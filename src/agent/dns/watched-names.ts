@@ -3,6 +3,7 @@
  * of it; for other agents it is made as they may see it.
  */
 import { hash } from 'node:crypto'
+import { selectedTags } from '../../mesh/tagged-addresses.ts'
 import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'
@@ -133,11 +134,18 @@ export function read(own: Names, { kind, peer, name, partition }: NameSubject): 
 /** Only what DNS answers are made of: a change of anything else is none. */
 function instanceOf({ instance: { node, service }, weight, isPassing }: NamedInstance): NamedInstance {
   const { address, port, tags } = service
-  return { instance: { node: nodeOf(node), service: { address, port, tags } }, weight, isPassing }
+  const taggedAddresses = relevantTags(service.taggedAddresses, each => each.address !== address || each.port !== (port ?? 0))
+  return { instance: { node: nodeOf(node), service: { address, port, tags, taggedAddresses } }, weight, isPassing }
 }
 
-function nodeOf({ node, address, meta }: NamedNode): NamedNode {
-  return { node, address, meta }
+function nodeOf({ node, address, meta, taggedAddresses }: NamedNode): NamedNode {
+  return { node, address, meta, taggedAddresses: relevantTags(taggedAddresses, each => each !== address) }
+}
+
+/** Undefined in the usual case that all tags repeat the address. */
+function relevantTags<T>(all: Record<string, T> | null | undefined, differs: (each: T) => boolean): Record<string, T> | undefined {
+  const entries = selectedTags.flatMap(tag => (all?.[tag] ? [[tag, all[tag]] as const] : []))
+  return entries.some(([, each]) => differs(each)) ? Object.fromEntries(entries) : undefined
 }
 
 /** What an agent lacks that has the version `known`: members of a name in a NamesReply; empty if it lacks nothing. */

@@ -6,6 +6,7 @@ import { isIP } from 'node:net'
 import { parseDuration } from '../../lib/duration.ts'
 import { describeFreshness } from '../../mesh/freshness.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
+import { selectNodeAddress, selectServiceAddress, selectServicePort, type AddressChoice } from '../../mesh/tagged-addresses.ts'
 import type { DnsRecord, Edns, SoaRecord } from '../../wire/dns/records.ts'
 import { rcodes, rrTypes, type Rcode } from '../../wire/dns/records.ts'
 import type { InstanceKind, NamedInstance } from '../../wire/dns/remote-names.ts'
@@ -64,12 +65,15 @@ export const maxChasedRecords = 5
 interface FollowLimits {
   depth: number
   budget: { inner: number }
+  /** Of the client's query; names are followed with type ANY. */
+  family: AddressChoice['family']
 }
 
 export interface ZoneOptions {
   config: DnsConfig
   zones: Zones
   datacenter: string
+  translateWanAddrs: boolean
   lookup: Lookup
   nowMs: () => number
 }
@@ -77,6 +81,7 @@ export interface ZoneOptions {
 export class Zone {
   readonly #config: DnsConfig
   readonly #datacenter: string
+  readonly #translateWanAddrs: boolean
   readonly #lookup: Lookup
   readonly #nowMs: () => number
   readonly #ttls: Map<string, number>
@@ -86,6 +91,7 @@ export class Zone {
   constructor(options: ZoneOptions) {
     this.#config = options.config
     this.#datacenter = options.datacenter
+    this.#translateWanAddrs = options.translateWanAddrs
     this.#lookup = options.lookup
     this.#nowMs = options.nowMs
     this.zones = options.zones
@@ -107,7 +113,8 @@ export class Zone {
       return { ...empty(undefined), answer: ns, additional: glue }
     }
     if (question.type === rrTypes.axfr || question.type === rrTypes.ixfr) return { ...empty([]), rcode: rcodes.notImplemented }
-    const found = this.#answerForm(question, match, { depth: maxDepth, budget: { inner: maxInner } })
+    const family = question.type === rrTypes.a ? 4 : question.type === rrTypes.aaaa ? 6 : undefined
+    const found = this.#answerForm(question, match, { depth: maxDepth, budget: { inner: maxInner }, family })
     // RFC 8020: resolvers take NXDOMAIN to mean that no name below this one exists.
     if (found.rcode === rcodes.nameError && isEmptyNonTerminal(match, this.#datacenter)) found.rcode = rcodes.noError
     return found
@@ -180,7 +187,7 @@ export class Zone {
     } else {
       this.#hostRecords(drawn, context)
       if (question.type === rrTypes.txt && context.peer !== '' && instances.length > 0) this.#addFreshness(form.service, context)
-      context.out.pool = addressPoolOf(instances, question)
+      context.out.pool = addressPoolOf(instances, question, this.#choice(context))
       if (context.out.answer.length > 1 && !context.out.pool) context.out.topics = undefined
     }
     return this.#finish(instances.length > 0, context)
@@ -207,6 +214,10 @@ export class Zone {
     return this.#finish(instances.length > 0, context)
   }
 
+  #choice({ family, peer }: Pick<ServiceContext, 'family' | 'peer'>): AddressChoice {
+    return { family, wan: this.#translateWanAddrs && peer !== '' }
+  }
+
   /** NXDOMAIN without instances. Instances without a record of the queried type give an empty answer with an SOA. */
   #finish(found: boolean, { out, match }: ServiceContext): ZoneAnswer {
     if (!found) return this.nameError(match, out.topics)
@@ -226,9 +237,10 @@ export class Zone {
     const { question, ttl, out } = context
     const limit = Math.min(question.wanted, this.#config.aRecordLimit || Number.POSITIVE_INFINITY)
     const seen = new Set<string>()
+    const choice = this.#choice(context)
     let alias: string | undefined
     for (const { instance } of instances) {
-      const host = hostOf(instance.service.address, instance.node.address, question.name)
+      const host = hostOf(instance, question.name, choice)
       if (host === undefined) continue
       if (isIP(host) === 0) {
         alias ??= host
@@ -249,15 +261,18 @@ export class Zone {
   #srvRecords(instances: Iterable<NamedInstance>, context: ServiceContext): void {
     const { question, ttl, out } = context
     const seen = new Set<string>()
+    const choice = this.#choice(context)
     for (const { instance, weight } of instances) {
       const { node, service } = instance
-      const key = `${node.node} ${service.address} ${service.port ?? 0}`
-      const host = hostOf(service.address, node.address, question.name)
+      const port = selectServicePort(service, choice) ?? 0
+      const serviceAddress = selectServiceAddress(service, choice)
+      const key = `${node.node} ${serviceAddress} ${port}`
+      const host = hostOf(instance, question.name, choice)
       if (seen.has(key) || host === undefined) continue
       seen.add(key)
       const nodeName = this.#nodeName(node.node, context)
-      const target = this.#srvTarget(host, service.address, nodeName, context)
-      out.answer.push({ type: 'SRV', name: question.name, ttl, priority: 1, weight, port: service.port ?? 0, target })
+      const target = this.#srvTarget(host, host !== serviceAddress && host === node.address ? nodeName : undefined, context)
+      out.answer.push({ type: 'SRV', name: question.name, ttl, priority: 1, weight, port, target })
       const address = addressRecord(target, host, ttl)
       if (address) out.additional.push(address)
       else this.#follow(host, 'additional', context)
@@ -266,10 +281,10 @@ export class Zone {
     }
   }
 
-  /** Target of an SRV record: an `addr` name for the service's own address, the node's name for the node's address, or the given name. */
-  #srvTarget(host: string, serviceAddress: string, nodeName: string, { match, peer, datacenter }: ServiceContext): string {
+  /** Target of an SRV record: `nodeName` for the node's untagged address, an `addr` name for any other, or the given name. */
+  #srvTarget(host: string, nodeName: string | undefined, { match, peer, datacenter }: ServiceContext): string {
     if (isIP(host) === 0) return fqdn(host)
-    if (host !== serviceAddress) return nodeName
+    if (nodeName !== undefined) return nodeName
     // Names of a peer's instances have no datacenter label.
     const place = peer === '' ? `${datacenter}.` : ''
     return `${addressBytes(host).toString('hex')}.addr.${place}${match.domain}`
@@ -283,7 +298,7 @@ export class Zone {
   #follow(
     host: string,
     into: Chase['into'],
-    { question, depth, budget, ttl: maxTtl, out }: Omit<ServiceContext, 'match' | 'datacenter' | 'peer' | 'partition'>,
+    { question, depth, budget, family, ttl: maxTtl, out }: Omit<ServiceContext, 'match' | 'datacenter' | 'peer' | 'partition'>,
   ): void {
     // The reply now also depends on topics of that name, which are not tracked.
     out.topics = undefined
@@ -299,7 +314,7 @@ export class Zone {
     const inner = this.#answerForm(
       { labels, name: fqdn(host), type: rrTypes.any, edns: question.edns, wanted: limit, bytes: question.bytes },
       match,
-      { depth: depth - 1, budget },
+      { depth: depth - 1, budget, family },
     )
     const records = inner.answer.filter(record => record.type === 'A' || record.type === 'AAAA' || record.type === 'CNAME')
     out[into].push(...withAliases(records, limit).map(record => withinTtl(record, maxTtl)))
@@ -314,11 +329,12 @@ export class Zone {
     const ttl = this.#nodeTtl
     // Other types get an empty answer without an SOA, as in Consul.
     if (type !== rrTypes.a && type !== rrTypes.aaaa && type !== rrTypes.txt && type !== rrTypes.any) return out
-    const record = addressRecord(name, node.address, ttl)
+    const address = selectNodeAddress(node, this.#choice({ family: following.family, peer: form.peer }))
+    const record = addressRecord(name, address, ttl)
     if (record && wants(type, record.type, [rrTypes.any])) out.answer.push(record)
-    if (!record && type !== rrTypes.txt && node.address !== '') {
-      out.answer.push({ type: 'CNAME', name, ttl, target: fqdn(node.address) })
-      this.#follow(node.address, 'answer', { question, ttl: Number.POSITIVE_INFINITY, out, ...following })
+    if (!record && type !== rrTypes.txt && address !== '') {
+      out.answer.push({ type: 'CNAME', name, ttl, target: fqdn(address) })
+      this.#follow(address, 'answer', { question, ttl: Number.POSITIVE_INFINITY, out, ...following })
     }
     const explicit = type === rrTypes.txt || type === rrTypes.any
     if (explicit || this.#config.enableAdditionalNodeMetaTxt) {
@@ -336,7 +352,7 @@ export class Zone {
       if (!/^[A-Za-z0-9-]{1,63}$/.test(node.node)) continue
       const target = `${node.node}.node.${place}.${domain}`.toLowerCase()
       ns.push({ type: 'NS', name: domain, ttl: this.#nodeTtl, target })
-      const address = addressRecord(target, node.address, this.#nodeTtl)
+      const address = addressRecord(target, selectNodeAddress(node, { wan: false }), this.#nodeTtl)
       if (address) glue.push(address)
       if (ns.length === maxServers) break
     }

@@ -43,6 +43,7 @@ interface Parts {
   query: Query
   params: Readonly<Record<string, string | undefined>>
   origin: Origin
+  translateWanAddrs: boolean
   waits: Call['waits']
   ending: Ending
   token: () => string
@@ -83,6 +84,10 @@ export class RequestCall implements Call {
   }
 
   readonly header = (name: string): string | undefined => headerOf(this.#parts.request, name)
+
+  get translateWanAddrs(): boolean {
+    return this.#parts.translateWanAddrs
+  }
 
   get token(): string {
     return this.#parts.token()

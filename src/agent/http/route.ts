@@ -42,6 +42,8 @@ export interface Call {
   /** Aborted when the client disconnects or the server closes. */
   readonly signal: AbortSignal
   readonly origin: Origin
+  /** The setting of the agent that the client asked. */
+  readonly translateWanAddrs: boolean
 }
 
 export interface Route {

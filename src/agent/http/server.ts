@@ -206,7 +206,6 @@ class ApiServer {
     this.#writers = writersOf(this.#config.allowWriteHttpFrom ?? [])
     this.#common = {
       ...Object.fromEntries(Object.entries(this.#config.responseHeaders ?? {}).map(([name, value]) => [canonicalHeader(name), value])),
-      ...(this.#config.translateWanAddrs ? { 'X-Consul-Translate-Addresses': 'true' } : {}),
       Vary: 'Accept-Encoding',
     }
   }
@@ -337,7 +336,7 @@ class ApiServer {
       if (value.kind === 'stream') this.#pending.remove(response)
       send(response, value, {
         request,
-        common: route?.unregistered ? { Vary: 'Accept-Encoding' } : this.#commonHeaders(),
+        common: route?.unregistered ? { Vary: 'Accept-Encoding' } : this.#commonHeaders(routed.origin),
         pretty: this.#agent.config.dev || (query?.has('pretty') ?? false),
         compress: route?.plain !== true,
         timeoutMs: this.#limits.answerTimeoutMs,
@@ -423,6 +422,7 @@ class ApiServer {
       query,
       params: routed.params,
       origin: routed.origin,
+      translateWanAddrs: this.#translatesWan(routed.origin),
       waits: this.#waits,
       ending,
       token,
@@ -469,8 +469,17 @@ class ApiServer {
   }
 
   /** Computed for each response, because the default policy changes with the ACL mode. */
-  #commonHeaders(): Record<string, string> {
-    return { ...this.#common, 'X-Consul-Default-Acl-Policy': this.#agent.acl.defaultPolicy }
+  /** The setting of the agent that the client asked. */
+  #translatesWan(origin: Origin): boolean {
+    return (origin.kind === 'node' ? origin : this.#config).translateWanAddrs === true
+  }
+
+  #commonHeaders(origin: Origin): Record<string, string> {
+    return {
+      ...this.#common,
+      ...(this.#translatesWan(origin) && { 'X-Consul-Translate-Addresses': 'true' }),
+      'X-Consul-Default-Acl-Policy': this.#agent.acl.defaultPolicy,
+    }
   }
 
   #mayWrite(origin: Origin): boolean {

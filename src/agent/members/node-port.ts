@@ -30,6 +30,7 @@ import {
   nodeApi,
   nodeProtocol,
   RenewRequest,
+  translateWanHeader,
   type JoinReply,
   type JoinRequest,
   type ServerProof,
@@ -299,7 +300,14 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   function serve(stream: ServerHttp2Stream, headers: IncomingHttpHeaders, node: ConnectedNode): void {
     if (headers[method] === 'CONNECT') {
       const { id, name, address, partition } = node
-      return openTunnel(stream, headers, { kind: 'node', id, node: name, address, partition })
+      return openTunnel(stream, headers, {
+        kind: 'node',
+        id,
+        node: name,
+        address,
+        partition,
+        ...(translateWanHeader in headers && { translateWanAddrs: true }),
+      })
     }
     void answer(stream, async () => {
       const name = String(headers[path])

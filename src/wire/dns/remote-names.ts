@@ -5,6 +5,7 @@
  */
 import * as z from 'zod'
 import { Freshness } from '../../mesh/freshness.ts'
+import { ServiceAddress } from '../../mesh/service.ts'
 
 /**
  * What can be asked for. `service`, `connect` and `ingress`: instances; `virtual`: the virtual address of a service; `node`: its address and metadata.
@@ -44,6 +45,7 @@ export function parseNameKey(key: string): NameSubject | undefined {
 export const NamedNode = z.object({
   node: z.string(),
   address: z.string().default(''),
+  taggedAddresses: z.record(z.string(), z.string()).nullish(),
   meta: z.record(z.string(), z.string()).nullable().default(null),
 })
 export type NamedNode = z.infer<typeof NamedNode>
@@ -52,7 +54,12 @@ export type NamedNode = z.infer<typeof NamedNode>
 export const NamedInstance = z.object({
   instance: z.object({
     node: NamedNode,
-    service: z.object({ address: z.string().default(''), port: z.number().int().optional(), tags: z.array(z.string()).default([]) }),
+    service: z.object({
+      address: z.string().default(''),
+      port: z.number().int().optional(),
+      tags: z.array(z.string()).default([]),
+      taggedAddresses: z.record(z.string(), ServiceAddress).optional(),
+    }),
   }),
   /** SRV weight, by the state of the node's and the service's checks. */
   weight: z.number().default(1),

@@ -7,6 +7,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import { PreparedQuery } from '../../../mesh/prepared-query.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
+import { selectNodeAddress, selectServiceAddress, selectServicePort } from '../../../mesh/tagged-addresses.ts'
 import { badId } from '../../catalog/queries.ts'
 import { readHeaders } from '../catalog-reads.ts'
 import { nearNode } from '../asked-agent.ts'
@@ -133,10 +134,11 @@ function execute(call: Call): Reply {
   const visible = (nodes: CheckServiceNode[]) => caller.only(nodes, each => mayReadInstance(authorizer, each))
   const near = nearNode(call, call.query.get('near') || query.service.near)
   const found = queries.execute(query, { limit, connect, visible, near })
+  const nodes = call.translateWanAddrs && found.peerName !== '' ? found.nodes.map(withWanAddresses) : found.nodes
   return json(
     {
       Service: query.service.service,
-      Nodes: found.nodes.map(each => encodeNode(each, found.partition)),
+      Nodes: nodes.map(each => encodeNode(each, found.partition)),
       DNS: { TTL: query.dns.ttl },
       Datacenter: found.datacenter,
       PeerName: found.peerName,
@@ -146,6 +148,15 @@ function execute(call: Call): Reply {
     },
     readHeaders(call, { index: 1 }, { cacheable: true }),
   )
+}
+
+function withWanAddresses({ node, service, ...rest }: CheckServiceNode): CheckServiceNode {
+  const choice = { wan: true }
+  return {
+    ...rest,
+    node: { ...node, address: selectNodeAddress(node, choice) },
+    service: { ...service, address: selectServiceAddress(service, choice), port: selectServicePort(service, choice) },
+  }
 }
 
 /** A query with a stored token returns what that token may read, not what the caller may. */

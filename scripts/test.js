@@ -35,7 +35,7 @@ const onlyDeep =
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
-const long = /dist\/test\/(?:e2e|ui|docs-blocks|agent\/peering\/simulation)/
+const long = /dist\/test\/(?:e2e|egress|ui|docs-blocks|agent\/peering\/simulation)/
 
 /** Prints details of failed assertions and reasons of skipped ones. */
 function tellWhy(lines) {
@@ -58,6 +58,8 @@ async function run(file) {
   // tap would remove a `testdir` before the teardowns have stopped what writes to it, and skips them if that fails.
   const env = { ...process.env, TAP_TIMEOUT: String(timeoutS), TAP_SAVE_FIXTURE: '1', ...(deep ? { ISTHMUS_DEEP: '1' } : {}) }
   if (file.endsWith(inProcess)) env.ISTHMUS_TEST_PLANE = 'in-process'
+  // Tests dial made-up peers, which must not reach this machine's proxy.
+  if (!usesRegistry.test(file)) for (const name of ['ISTHMUS_HTTPS_PROXY', 'HTTPS_PROXY', 'https_proxy']) delete env[name]
   // With this variable, each Node process parses all root certificates before it starts.
   if (!usesRegistry.test(file)) delete env.NODE_EXTRA_CA_CERTS
   const child = spawn(process.execPath, [...nodeFlags, file.replace(inProcess, '')], {

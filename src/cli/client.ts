@@ -8,7 +8,7 @@ import { request as httpRequest, type IncomingHttpHeaders, type IncomingMessage,
 import { hostOfUrl } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../lib/client-tls.ts'
-import { connectByName } from '../lib/connect-by-name.ts'
+import { httpAgent } from '../lib/dial/http-agent.ts'
 import { messageOf } from '../lib/errors.ts'
 import { nodeHttps } from '../lib/node-on-demand.ts'
 import { findOwnAgent, withCaOfUser } from '../lib/own-agents.ts'
@@ -294,8 +294,7 @@ export class AgentClient {
         {
           ...options,
           ...(tls && tlsConnectionOptions(tls)),
-          agent: false,
-          ...connectByName,
+          agent: httpAgent(Boolean(tls)),
           method,
           path: target,
           headers,

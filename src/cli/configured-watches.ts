@@ -7,7 +7,7 @@ import { request as httpsRequest } from 'node:https'
 import * as z from 'zod'
 import { abortAfter } from '../lib/abort.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
-import { connectByName } from '../lib/connect-by-name.ts'
+import { httpAgent } from '../lib/dial/http-agent.ts'
 import { messageOf, MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { decode, duration } from '../lib/shape.ts'
@@ -150,7 +150,7 @@ function send(config: z.infer<typeof HttpHandler>, text: string, index: string, 
     const ends = abortAfter(signal, timeoutMs)
     const sent = request(
       path,
-      { method, headers, signal: ends, agent: false, ...connectByName, rejectUnauthorized: !tlsSkipVerify },
+      { method, headers, signal: ends, agent: httpAgent(path.startsWith('https:')), rejectUnauthorized: !tlsSkipVerify },
       answer => {
         answer.resume()
         const { statusCode = 0 } = answer

@@ -6,10 +6,10 @@ import { request as requestHttp, type ClientRequest } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
 import { connect as connectTcp } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { connectByName } from '../lib/connect-by-name.ts'
 import { isHttp2, isHttpLike } from '../mesh/protocol.ts'
 import type { Verdict, WhyCode, WhyProbe, WhyReport } from '../mesh/explain/why-report.ts'
 import { dateFault, authenticate, presentedChain, readBundle, spiffeUriOf } from '../proxy/identity/peer-identity.ts'
+import { dialTcp } from '../proxy/upstream/dial.ts'
 
 /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
 /** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. */
@@ -224,7 +224,7 @@ function sendBytes(facts: WhyProbe): Promise<Outcome> {
 
 type ProbeTarget = WhyProbe['targets'][number]
 
-function checkEndpoint(
+async function checkEndpoint(
   target: ProbeTarget,
   { address, port }: { address: string; port: number },
   protocol: string,
@@ -236,8 +236,10 @@ function checkEndpoint(
     text,
     ...(code === undefined ? {} : { code }),
   })
+  const silence = `nothing within ${limits.handshakeMs / 1000} s`
+  const dialed = await dialTcp({ address, port, leavesCluster: target.leavesCluster }, limits.handshakeMs)
+  if (!dialed.ok) return outcomeOf(`cannot be reached: ${dialed.cause ?? silence}`, unreachableCode(target))
   return new Promise(resolve => {
-    let connected = false
     const done = (outcome: EndpointProbe) => {
       clearTimeout(timer)
       resolve(outcome)
@@ -245,11 +247,9 @@ function checkEndpoint(
     }
     const ALPNProtocols = isHttp2(protocol) ? ['h2'] : ['http/1.1']
     // Accepts any certificate here; it is checked below in the same way as in the sidecar.
-    const socket = connectTls({ host: address, port, ...connectByName, servername: target.sni, ALPNProtocols, rejectUnauthorized: false })
-    const failed = (what: string) =>
-      done(connected ? outcomeOf(...refusedAs(target, what)) : outcomeOf(`cannot be reached: ${what}`, unreachableCode(target)))
-    const timer = setTimeout(() => failed(`nothing within ${limits.handshakeMs / 1000} s`), limits.handshakeMs)
-    socket.once('connect', () => (connected = true))
+    const socket = connectTls({ socket: dialed.stream, servername: target.sni, ALPNProtocols, rejectUnauthorized: false })
+    const failed = (what: string) => done(outcomeOf(...refusedAs(target, what)))
+    const timer = setTimeout(() => failed(silence), limits.handshakeMs)
     socket.once('secureConnect', () => {
       const [text, code] = checkCertificate(target, presentedChain(socket))
       done(outcomeOf(text, code))

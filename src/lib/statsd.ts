@@ -3,8 +3,9 @@
  * that is missing or has no address yet never stops the process: its name is looked up at each flush.
  */
 import { createSocket } from 'node:dgram'
-import { lookup } from 'node:dns/promises'
+import { isIP } from 'node:net'
 import { hostPort } from './address.ts'
+import { systemResolver } from './dial/resolver.ts'
 import { messageOf } from './errors.ts'
 import type { Logger } from './log.ts'
 import type { MetricsJson } from './metrics.ts'
@@ -65,11 +66,11 @@ export class StatsdSink {
 
   async #flush(): Promise<void> {
     const { host, port, read } = this.#options
-    const found = await lookup(host || '127.0.0.1', { all: true })
+    const found = await systemResolver.resolve(host || '127.0.0.1')
     // UDP cannot tell which address of `localhost` is served. Most sinks listen on IPv4.
-    const { address, family } = found.find(each => each.family === 4) ?? found[0]!
+    const address = found.find(each => isIP(each) === 4) ?? found[0]!
     const lines = this.#lines(await read())
-    const socket = createSocket(family === 6 ? 'udp6' : 'udp4')
+    const socket = createSocket(isIP(address) === 6 ? 'udp6' : 'udp4')
     try {
       for (const datagram of packed(lines)) {
         await new Promise<void>((resolve, reject) => {

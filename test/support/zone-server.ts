@@ -7,13 +7,15 @@ export interface ZoneServer {
   records: StringAnswer[]
   /** Every query gets SERVFAIL. */
   isFailing: boolean
+  /** No query is answered. */
+  isSilent?: boolean
   queries: number
   close(): void
 }
 
-export async function startZoneServer(): Promise<ZoneServer> {
+export async function startZoneServer(port = 0): Promise<ZoneServer> {
   const socket = createSocket('udp4')
-  await new Promise<void>(resolve => socket.bind(0, '127.0.0.1', resolve))
+  await new Promise<void>(resolve => socket.bind(port, '127.0.0.1', resolve))
   const zone: ZoneServer = {
     address: `127.0.0.1:${socket.address().port}`,
     records: [],
@@ -31,6 +33,7 @@ export async function startZoneServer(): Promise<ZoneServer> {
     const code = zone.isFailing ? 2 : zone.records.some(each => each.name === name) ? 0 : 3
     const answers = code === 0 ? answersOf(name, questions[0]!.type) : []
     zone.queries += 1
+    if (zone.isSilent) return
     const flags = dnsPacket.RECURSION_DESIRED | dnsPacket.RECURSION_AVAILABLE | code
     socket.send(dnsPacket.encode({ type: 'response', id, flags, questions, answers }), from.port, from.address)
   })

@@ -1,6 +1,7 @@
 /** Requests that verify a login: for the keys of an identity provider, or a token review by Kubernetes. No redirects; time and size are limited. */
 import { request as httpRequest } from 'node:http'
 import { request as httpsRequest } from 'node:https'
+import { httpAgent } from '../../lib/dial/http-agent.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 
 const timeoutMs = 10_000
@@ -22,7 +23,7 @@ export async function askIdentity(url: string, { ca, bearer, body }: IdentityReq
   const payload = body === undefined ? undefined : JSON.stringify(body)
   const options = {
     method: payload === undefined ? 'GET' : 'POST',
-    agent: false,
+    agent: httpAgent(url.startsWith('https:')),
     signal: AbortSignal.timeout(timeoutMs),
     headers: {
       Accept: 'application/json',

@@ -2,9 +2,11 @@
  * Opens TLS connections to the node ports of servers. An agent that has joined accepts only a server of its cluster, at whatever address: any
  * service of the mesh has a certificate of the same roots, so the name in it counts.
  */
+import { once } from 'node:events'
+import type { Socket } from 'node:net'
 import { connect, type PeerCertificate, type TLSSocket } from 'node:tls'
 import { systemClock } from '../../lib/clock.ts'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { dialer } from '../../lib/dial/dialer.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { patience } from '../../lib/patience.ts'
 import { serverId } from '../../mesh/spiffe.ts'
@@ -51,17 +53,25 @@ export function serversOf(cluster: { roots: readonly string[]; trustDomain: stri
   }
 }
 
-export function dial(
+export async function dial(
   { host, port, isOneOfMany }: ServerAddress,
   trust: ServerTrust,
   pair?: { cert: string; key: string },
   over?: AbortSignal,
 ): Promise<TLSSocket> {
-  return new Promise((resolve, reject) => {
-    const socket = connect({
-      host,
-      port,
-      ...connectByName,
+  const attempt = new AbortController()
+  const late = (ms: number) => patience(systemClock, ms, () => attempt.abort(new Error(`no answer within ${ms / 1000} s`)))
+  const stop = () => attempt.abort(new Error('another server has answered'))
+  over?.addEventListener('abort', stop, { once: true })
+  let timer = late(isOneOfMany ? oneOfManyTimeoutMs : connectTimeoutMs)
+  let socket: Socket | undefined
+  try {
+    socket = (await dialer.connect({ host, port }, attempt.signal)).socket
+    timer.cancel()
+    // Longer: after its restart a server has many of them to make, and those that give up would have to begin anew.
+    timer = late(handshakeTimeoutMs)
+    const secure = connect({
+      socket,
       ...pair,
       ...(trust.ca && { ca: [...trust.ca], allowPartialTrustChain: true }),
       rejectUnauthorized: trust.ca !== undefined,
@@ -73,28 +83,17 @@ export function dial(
         return problem === undefined ? undefined : new Error(problem)
       },
     })
-    const late = (ms: number) => patience(systemClock, ms, () => socket.destroy(new Error(`no answer within ${ms / 1000} s`)))
-    let timer = late(isOneOfMany ? oneOfManyTimeoutMs : connectTimeoutMs)
-    socket.once('connect', () => {
-      timer.cancel()
-      // Longer: after its restart a server has many of them to make, and those that give up would have to begin anew.
-      timer = late(handshakeTimeoutMs)
-    })
-    const stop = () => socket.destroy(new Error('another server has answered'))
-    over?.addEventListener('abort', stop, { once: true })
-    socket.once('secureConnect', () => {
-      timer.cancel()
-      over?.removeEventListener('abort', stop)
-      socket.setNoDelay(true)
-      if (socket.alpnProtocol === nodeProtocol) return resolve(socket)
-      socket.destroy()
-      reject(new Error('another program answers there; set the port of the server (ports.server there)'))
-    })
-    socket.on('error', error => {
-      timer.cancel()
-      reject(explained(error, trust.otherCa))
-    })
-  })
+    socket = secure.on('error', () => {})
+    await once(secure, 'secureConnect', { signal: attempt.signal })
+    if (secure.alpnProtocol === nodeProtocol) return secure
+    throw new Error('another program answers there; set the port of the server (ports.server there)')
+  } catch (error) {
+    socket?.destroy()
+    throw explained((attempt.signal.reason ?? error) as Error, trust.otherCa)
+  } finally {
+    timer.cancel()
+    over?.removeEventListener('abort', stop)
+  }
 }
 
 const wrongCa = 'its certificate is signed by another CA than that of the cluster to join'

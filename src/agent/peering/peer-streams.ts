@@ -153,7 +153,8 @@ export class PeerStreams {
     const caPems = [...new Set([...secrets.tokenCa, ...bundle])]
     const { manualServerAddresses: manual = [], formerServerAddresses: former = [] } = current as StoredPeering
     return [
-      ...[...localGatewayAddresses(tables), ...addresses].map(address => ({ address, serverName, caPems })),
+      ...localGatewayAddresses(tables).map(address => ({ address, serverName, caPems, isLocal: true })),
+      ...addresses.map(address => ({ address, serverName, caPems })),
       ...(manual.length > 0 ? [] : former).map(address => ({ address, serverName, caPems, former: true })),
     ]
   }

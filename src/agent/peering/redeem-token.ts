@@ -50,7 +50,8 @@ export function dialledAddresses({ manualServerAddresses: manual, serverAddresse
  */
 export async function redeemToken(token: PeeringToken, gateways: readonly string[], options: RedeemOptions): Promise<string> {
   const addresses = dialledAddresses(token)
-  const targets = (list: readonly string[]): Target[] => list.map(address => ({ address, serverName: token.serverName, caPems: token.ca }))
+  const targets = (list: readonly string[]): Target[] =>
+    list.map(address => ({ address, serverName: token.serverName, caPems: token.ca, isLocal: gateways.includes(address) }))
   let result: Exchange | undefined
   if (gateways.length > 0) result = await exchangeWithRetries(targets(gateways), token, options)
   if (!result || (!result.ok && result.code !== grpcCodes.permissionDenied)) {
@@ -111,6 +112,7 @@ function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>): Me
 function nextStep({ code, message }: Status, address: string): string {
   if (code === grpcCodes.failedPrecondition) return 'the peer may be electing a leader: try again'
   if (code !== grpcCodes.unavailable && code !== grpcCodes.deadlineExceeded) return "look at the log of the peer's server"
+  if (message.includes('egress proxy ')) return 'if the peer needs no proxy, check that it runs and add its address to NO_PROXY'
   if (/certificate|altname|self.signed|SSL|TLS/i.test(message)) {
     return 'a server other than that of the token answers there: generate a new token at the peer, with -server-external-addresses if it has another address'
   }

@@ -2,11 +2,11 @@
  * Dials other clusters: the two gRPC calls of the peer stream service, each on a new connection, without a client certificate. The server
  * is verified by the name in the token, whatever its address. Dialers use the interface only, so tests can replace network and time.
  */
-import { connect as connectTcp } from 'node:net'
-import { Client, credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
+import { credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
 import type { Clock } from '../../lib/clock.ts'
 import { grpcReason } from '../../lib/grpc-reason.ts'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { dialer } from '../../lib/dial/dialer.ts'
+import { GrpcClient } from '../../wire/grpc-client.ts'
 import type { ExchangeSecretRequest, ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { grpcCodes, messageLimits, peerStreamService } from '../../wire/peer-stream.ts'
 import type { Link, StreamHandler } from './driver.ts'
@@ -18,6 +18,8 @@ export interface Target {
   serverName: string
   /** Empty: plaintext. */
   caPems: readonly string[]
+  /** A mesh gateway of this cluster, which is never dialled through the egress proxy. */
+  isLocal?: boolean
   /** The peer no longer lists this address; it is dialled only while no other answers. */
   former?: boolean
   /** The attempt fails if there is no connection by then, because there are other addresses to try. */
@@ -62,7 +64,7 @@ export const grpcTransport: PeerTransport = {
           client.close()
           resolve(
             error
-              ? { ok: false, status: { code: error.code, message: grpcReason(error.details) } }
+              ? { ok: false, status: { code: error.code, message: client.explain(grpcReason(error.details)) } }
               : { ok: true, streamSecret: response!.StreamSecret },
           )
         },
@@ -113,8 +115,8 @@ export const grpcTransport: PeerTransport = {
         client.close()
         const status: Status =
           silentMs === undefined
-            ? { code, message: grpcReason(details) }
-            : { code: grpcCodes.unavailable, message: `no answer within ${silentMs / 1000} s` }
+            ? { code, message: client.explain(grpcReason(details)) }
+            : { code: grpcCodes.unavailable, message: client.explain(`no answer within ${silentMs / 1000} s`) }
         handler.ended(status.code === grpcCodes.ok ? undefined : status)
         resolve()
         over(status)
@@ -124,23 +126,17 @@ export const grpcTransport: PeerTransport = {
     return { link, ended }
   },
 
-  reaches(host, port, timeoutMs) {
-    return new Promise(resolve => {
-      const socket = connectTcp({ host, port, timeout: timeoutMs, ...connectByName })
-      const done = (isThere: boolean) => {
-        socket.destroy()
-        resolve(isThere)
-      }
-      socket.once('connect', () => done(true))
-      socket.once('timeout', () => done(false))
-      socket.once('error', () => done(false))
-    })
+  async reaches(host, port, timeoutMs) {
+    const connected = await dialer.connect({ host, port }, AbortSignal.timeout(timeoutMs)).catch(() => undefined)
+    connected?.socket.destroy()
+    return connected !== undefined
   },
 }
 
-function connect({ address, serverName, caPems }: Target): Client {
+function connect({ address, serverName, caPems, isLocal }: Target): GrpcClient {
   const secure = caPems.length > 0
-  return new Client(address, secure ? credentials.createSsl(Buffer.from(caPems.join('\n'))) : credentials.createInsecure(), {
+  const target = { address, leavesCluster: !isLocal }
+  return new GrpcClient(target, secure ? credentials.createSsl(Buffer.from(caPems.join('\n'))) : credentials.createInsecure(), {
     ...(secure && { 'grpc.ssl_target_name_override': serverName }),
     ...(serverName !== '' && { 'grpc.default_authority': serverName }),
     'grpc.max_receive_message_length': messageLimits.received,
@@ -151,10 +147,7 @@ function connect({ address, serverName, caPems }: Target): Client {
     'grpc.keepalive_time_ms': 20_000,
     'grpc.keepalive_timeout_ms': 10_000,
     'grpc.keepalive_permit_without_calls': 1,
-    'grpc.use_local_subchannel_pool': 1,
     'grpc.enable_retries': 0,
     'grpc.enable_channelz': 0,
-    'grpc.enable_http_proxy': 0,
-    'grpc.service_config_disable_resolution': 1,
   })
 }

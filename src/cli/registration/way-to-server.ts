@@ -1,10 +1,11 @@
 /** What a proxy without an agent has to know of the way to its server before it can register. */
 import { createSocket } from 'node:dgram'
 import { lookup } from 'node:dns/promises'
+import { once } from 'node:events'
 import { connect } from 'node:net'
 import { hostOfUrl } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { dialer } from '../../lib/dial/dialer.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { ownHandle } from '../../lib/own-handles.ts'
 
@@ -42,16 +43,18 @@ export async function addressTowards({ url }: AgentAddress): Promise<string> {
 
 /** Throws `unavailable` unless the server accepts a connection. */
 export async function knock({ url }: AgentAddress): Promise<void> {
-  const socket = url.startsWith('unix://')
-    ? connect(url.slice('unix://'.length))
-    : connect({ ...connectByName, host: hostOfUrl(url), port: Number(new URL(url).port) || (url.startsWith('https:') ? 443 : 80) })
-  ownHandle(socket)
-  socket.setTimeout(connectTimeoutMs, () => socket.destroy(new Error(`no answer from the server within ${connectTimeoutMs / 1000} s`)))
+  const signal = AbortSignal.timeout(connectTimeoutMs)
+  let socket = url.startsWith('unix://') ? ownHandle(connect(url.slice('unix://'.length))) : undefined
   try {
-    await new Promise((resolve, reject) => socket.once('connect', resolve).on('error', reject))
+    if (socket) await once(socket, 'connect', { signal })
+    else {
+      const port = Number(new URL(url).port) || (url.startsWith('https:') ? 443 : 80)
+      socket = (await dialer.connect({ host: hostOfUrl(url), port }, signal)).socket
+    }
   } catch (error) {
-    throw new MeshError('unavailable', messageOf(error), { cause: error })
+    const reason = signal.aborted ? `no answer from the server within ${connectTimeoutMs / 1000} s` : messageOf(error)
+    throw new MeshError('unavailable', reason, { cause: error })
   } finally {
-    socket.destroy()
+    socket?.destroy()
   }
 }

@@ -150,6 +150,8 @@ export const WhyProbe = z.object({
         trustDomain: z.string().default(''),
         rootPems: z.array(z.string()).default([]),
         endpoints: z.array(WhyEndpoint).default([]),
+        /** The endpoints are gateways of a peer, so the egress proxy applies. */
+        leavesCluster: z.boolean().optional(),
         /** Where its sidecar dials the app, if there is a single one. */
         app: z.string().optional(),
       }),

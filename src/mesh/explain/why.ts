@@ -441,10 +441,11 @@ class Explanation {
     }
   }
 
-  #probed(target: string, { resource, trustDomain, rootPems, spiffeIds, endpoints }: UpstreamPlan): WhyProbe['targets'][number] {
+  #probed(target: string, { resource, trustDomain, rootPems, spiffeIds, endpoints, behind }: UpstreamPlan): WhyProbe['targets'][number] {
     const { sni, service, peer, partition } = resource
     const views = endpointViews(endpoints, each => (partition ? '' : this.#scene.health(service, peer, each)))
     const at = { target, peer, sni, spiffeIds: [...spiffeIds], trustDomain, rootPems: [...rootPems], endpoints: views }
+    if (peer !== '' && behind === undefined) return { ...at, leavesCluster: true }
     const app = peer === '' && !partition && endpoints.length === 1 ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
     return app === undefined ? at : { ...at, app: app.socketPath ?? `${app.address}:${app.port}` }
   }

@@ -3,13 +3,19 @@
  * time.
  */
 import { readFileSync } from 'node:fs'
-import { Agent as HttpConnections, request as requestHttp, type ClientRequest, type IncomingMessage, type RequestOptions } from 'node:http'
-import { Agent as HttpsConnections, request as requestHttps } from 'node:https'
+import {
+  request as requestHttp,
+  type Agent as HttpConnections,
+  type ClientRequest,
+  type IncomingMessage,
+  type RequestOptions,
+} from 'node:http'
+import { request as requestHttps } from 'node:https'
 import type { Duplex } from 'node:stream'
 import { hostOfUrl } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { tlsConnectionOptions } from '../../lib/client-tls.ts'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { httpAgent } from '../../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { ownHandle } from '../../lib/own-handles.ts'
 import { proxyNode } from '../../wire/internal-api.ts'
@@ -22,7 +28,7 @@ const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'pe
 export class AgentClient {
   readonly #address: AgentAddress
   /** One of each kind, because the address may become one with TLS (cli/client.ts). */
-  readonly #connections: { http: HttpConnections; https: HttpsConnections } | undefined
+  readonly #connections: { http: HttpConnections; https: HttpConnections } | undefined
   readonly #connect: (() => Duplex) | undefined
 
   /** `keepAlive`: for a client that calls again and again. `connect`: for one inside the agent. */
@@ -33,7 +39,7 @@ export class AgentClient {
       throw new MeshError('bad-request', `the agent address "${address.url}" has no http://, https:// or unix:// in front: add it`)
     }
     const options = { keepAlive, maxSockets: 1 }
-    if (keepAlive) this.#connections = { http: new HttpConnections(options), https: new HttpsConnections(options) }
+    if (keepAlive) this.#connections = { http: httpAgent(false, options), https: httpAgent(true, options) }
   }
 
   /** Closes connections that were kept. */
@@ -88,8 +94,7 @@ export class AgentClient {
     const options: RequestOptions = {
       method,
       path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
-      agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'] ?? false,
-      ...connectByName,
+      agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'] ?? httpAgent(url.startsWith('https:')),
       headers: {
         host: 'localhost',
         ...headers,

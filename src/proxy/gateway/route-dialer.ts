@@ -43,6 +43,7 @@ export class RouteDialer {
 
   /** Undefined if no endpoint is reached. */
   async dial(route: GatewayRoute, client: Client): Promise<{ stream: Socket; endpoint: Endpoint } | undefined> {
+    const leavesCluster = route.scope === 'peer-server' || (route.scope === 'imported' && route.peer !== '')
     const tried = new Set<string>()
     const dials = this.#dialsOf(route)
     const picker = leastConnections(route, address => this.#loads.get(address) ?? 0)
@@ -52,7 +53,7 @@ export class RouteDialer {
       const address = addressOf(endpoint)
       tried.add(address)
       this.#addLoad(address, 1)
-      const dialed = await dialPlain(endpoint, this.#limits.connectMs)
+      const dialed = await dialPlain(leavesCluster ? { ...endpoint, leavesCluster } : endpoint, this.#limits.connectMs)
       dials[dialed.ok ? 'ok' : 'failed'].count += 1
       if (dialed.ok) {
         this.#outlier.reached(address)

@@ -2,7 +2,7 @@
 import { constants } from 'node:fs'
 import { open } from 'node:fs/promises'
 import * as http from 'node:http'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { httpAgent } from '../../lib/dial/http-agent.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { nodeHttps } from '../../lib/node-on-demand.ts'
 import type { KeySource, RemoteKeys, TrustedCa } from '../../mesh/config/key-source.ts'
@@ -34,7 +34,7 @@ async function fetchKeySet({ uri, timeoutMs, trustedCa }: RemoteKeys, signal: Ab
   // An agent of its own, and explicit verification: an app in this process may have changed the defaults of Node.
   const client = url.protocol === 'https:' ? nodeHttps() : http
   const ca = client !== http && trustedCa ? { ca: await readCa(trustedCa) } : {}
-  const agent = new client.Agent({ ...connectByName, ...ca, rejectUnauthorized: true })
+  const agent = httpAgent(client !== http, { ...ca, rejectUnauthorized: true })
   const headers = { accept: 'application/jwk-set+json, application/json, */*', 'accept-encoding': 'identity', 'user-agent': 'isthmus' }
   let timer: NodeJS.Timeout | undefined
   try {

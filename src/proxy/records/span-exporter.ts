@@ -2,12 +2,13 @@
  * Sends spans to a collector in batches, one at a time. A batch is tried three times if the collector is away or busy; then, and when the queue
  * is full, spans are dropped and counted. Redirects are not followed, and no text of an answer is used: the address may be any server's.
  */
-import { Agent as HttpConnections, request as requestHttp, type IncomingHttpHeaders, type IncomingMessage } from 'node:http'
-import type { ClientSessionOptions } from 'node:http2'
-import { Agent as HttpsConnections, request as requestHttps } from 'node:https'
+import { request as requestHttp, type Agent as HttpConnections, type IncomingHttpHeaders, type IncomingMessage } from 'node:http'
+import { request as requestHttps } from 'node:https'
 import type { Readable } from 'node:stream'
 import { setTimeout as delay } from 'node:timers/promises'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { hostOfUrl } from '../../lib/address.ts'
+import { dialer } from '../../lib/dial/dialer.ts'
+import { httpAgent } from '../../lib/dial/http-agent.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Tracing } from '../../mesh/records/tracing-settings.ts'
 import { otlpRejected, otlpRequest, zipkinRequest, type Attributes, type Span } from '../../wire/spans.ts'
@@ -58,7 +59,7 @@ export class SpanExporter {
     this.#url = new URL(url)
     this.#resource = resource
     this.#losses = losses
-    this.#connections = new (this.#url.protocol === 'https:' ? HttpsConnections : HttpConnections)({ keepAlive: true })
+    this.#connections = httpAgent(this.#url.protocol === 'https:', { keepAlive: true })
   }
 
   add(span: Span): void {
@@ -138,7 +139,7 @@ export class SpanExporter {
 
   #post(body: Buffer, signal: AbortSignal): Promise<Refusal | undefined> {
     const type = this.#protocol === 'zipkin' ? 'application/json' : 'application/x-protobuf'
-    const options = { method: 'POST', headers: { 'content-type': type, ...notSampled }, agent: this.#connections, signal, ...connectByName }
+    const options = { method: 'POST', headers: { 'content-type': type, ...notSampled }, agent: this.#connections, signal }
     return new Promise((resolve, reject) => {
       const request = (this.#url.protocol === 'https:' ? requestHttps : requestHttp)(this.#url, options)
       let refusal = (): Refusal | undefined => ({ text: 'it does not answer', mayRetry: false })
@@ -153,7 +154,9 @@ export class SpanExporter {
 
   async #call(body: Buffer, signal: AbortSignal): Promise<Refusal | undefined> {
     const { connect } = await import('node:http2')
-    const session = connect(this.#url.origin, connectByName as ClientSessionOptions)
+    const isTls = this.#url.protocol === 'https:'
+    const { socket } = await dialer.connect({ host: hostOfUrl(this.#url), port: Number(this.#url.port || (isTls ? 443 : 80)) }, signal)
+    const session = connect(this.#url.origin, isTls ? { socket } : { createConnection: () => socket })
     const prefix = Buffer.alloc(grpcPrefixBytes)
     prefix.writeUInt32BE(body.length, 1)
     return new Promise<Refusal | undefined>((resolve, reject) => {

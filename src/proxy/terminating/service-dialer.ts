@@ -7,6 +7,7 @@ import { readFileSync } from 'node:fs'
 import { isIP, type Socket } from 'node:net'
 import { checkServerIdentity, createSecureContext, type SecureContext } from 'node:tls'
 import { hostPort } from '../../lib/address.ts'
+import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import type { Endpoint, LinkedService } from '../../mesh/snapshot.ts'
@@ -45,8 +46,8 @@ export class ServiceDialer implements OutsideDialer {
 
   async dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>> {
     const dialed = await (this.#tls ? this.#dialTls(endpoint, this.#tls, timeoutMs) : dialPlain(endpoint, timeoutMs))
-    if (dialed.ok) return dialed
-    this.#onFailure(`cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.cause ?? dialed.reset}`)
+    if (dialed.ok) keepAlive(dialed.stream, true)
+    else this.#onFailure(`cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.cause ?? dialed.reset}`)
     return dialed
   }
 

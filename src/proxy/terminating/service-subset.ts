@@ -3,6 +3,7 @@
  * Requests to a host name get it as their Host, so of several names a service with requests uses only the first healthy one, as in Consul.
  */
 import { isIP, type Socket } from 'node:net'
+import { HostAddresses } from '../../lib/dial/host-addresses.ts'
 import { defaultBalance } from '../../mesh/balance/config.ts'
 import { pickable } from '../../mesh/balance/picker.ts'
 import { pickerOf } from '../../mesh/balance/policy.ts'
@@ -20,7 +21,6 @@ import { isUnreached } from '../records/call-facts.ts'
 import type { Cause, RequestRecord } from '../records/request-record.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import { Upstream, type UpstreamParts } from '../upstream/upstream.ts'
-import { HostAddresses } from './host-addresses.ts'
 
 export interface SubsetOptions extends UpstreamParts {
   dnsServers: readonly string[]

@@ -6,10 +6,10 @@
 import type { X509Certificate } from 'node:crypto'
 import { connect as connectTcp, type Socket } from 'node:net'
 import { connect as connectTls, type ConnectionOptions, type SecureContext, type TLSSocket } from 'node:tls'
-import { connectByName } from '../../lib/connect-by-name.ts'
+import { dialer } from '../../lib/dial/dialer.ts'
+import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { timerDelay } from '../../lib/duration.ts'
 import { ownHandle } from '../../lib/own-handles.ts'
-import { keepAlive } from '../io/keep-alive.ts'
 import { useSharedBuffer, socketOptions } from '../sockets/socket-reads.ts'
 import { dateFault, authenticate, presentedChain, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
 
@@ -17,7 +17,7 @@ export type Dialed<S> = DialSuccess<S> | DialFailure
 interface DialSuccess<S> {
   ok: true
   stream: S
-  /** Duration of the TCP handshake, without name resolution: an estimate of the round-trip time. */
+  /** Duration of the TCP handshake, or of the CONNECT exchange with the egress proxy: an estimate of the round-trip time. */
   connectMs?: number | undefined
 }
 export interface DialFailure {
@@ -25,7 +25,7 @@ export interface DialFailure {
   reason: 'refused' | 'timeout' | 'identity'
   /** Envoy's text for the response to the app. */
   reset: 'remote connection failure' | 'connection timeout'
-  /** The error code of the system, such as `ECONNREFUSED`. */
+  /** The error code of the system, such as `ECONNREFUSED`, followed by the problem of the egress proxy if that was tried. */
   cause?: string | undefined
   /** The other end accepted the connection, and then did not finish the handshake in time. */
   wasAccepted?: boolean
@@ -41,17 +41,46 @@ export interface PlainTarget {
   address: string
   port: number
   socketPath?: string | undefined
+  /** The address is a peer's, so the egress proxy applies. */
+  leavesCluster?: boolean | undefined
 }
 
 /** `onSocket` gets the socket before it is connected. */
 export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (socket: Socket) => void): Promise<Dialed<Socket>> {
+  if (!target.socketPath && !dialer.isSingleAttempt(target.address, target.port, target.leavesCluster)) {
+    return dialTcp(target, timeoutMs, onSocket).then(tcp => (tcp.ok ? { ...tcp, stream: useSharedBuffer(tcp.stream) } : tcp))
+  }
   const options = target.socketPath ? { path: target.socketPath } : { host: target.address, port: target.port }
-  const socket = tryOpen(() => useSharedBuffer(connectTcp({ ...options, ...socketOptions, ...connectByName })))
+  const socket = tryOpen(() => useSharedBuffer(connectTcp({ ...options, ...socketOptions })))
   if (socket) onSocket?.(socket)
   return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
 }
 
-/** TLS to a server outside the mesh, whose certificate Node verifies by these options. */
+/** Connects to a host name, or where the egress proxy applies. */
+export async function dialTcp(
+  { address: host, port, leavesCluster }: PlainTarget,
+  timeoutMs: number,
+  onSocket?: (socket: Socket) => void,
+): Promise<Dialed<Socket>> {
+  const deadline = new AbortController()
+  const timer = setTimeout(() => deadline.abort(), timerDelay(timeoutMs))
+  let proxyProblem: string | undefined
+  const onProxyProblem = (text: string) => (proxyProblem = text)
+  try {
+    const { socket, connectMs } = await dialer.connect(
+      { host, port, leavesCluster, socketOptions, onSocket, onProxyProblem },
+      deadline.signal,
+    )
+    return { ok: true, stream: socket, connectMs }
+  } catch (error) {
+    const failure = deadline.signal.aborted ? timedOut : { ...refused, cause: (error as NodeJS.ErrnoException).code }
+    return proxyProblem === undefined ? failure : { ...failure, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
+  } finally {
+    clearTimeout(timer)
+  }
+}
+
+/** TLS to the IP address of a server outside the mesh, whose certificate Node verifies by these options. */
 export function dialPublicTls({ address, port }: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
   const socket = tryOpen(() => connectTls({ host: address, port, ...socketOptions, ...tls, rejectUnauthorized: true }))
   if (!socket) return Promise.resolve(refused)
@@ -67,6 +96,8 @@ export interface TlsTarget {
   roots: readonly X509Certificate[]
   context: SecureContext
   isOfPeer?: boolean
+  /** The endpoints are a peer's gateways, not local ones, so the egress proxy applies. */
+  leavesCluster?: boolean
 }
 
 export async function dialTls(
@@ -75,27 +106,36 @@ export async function dialTls(
   alpn: readonly string[],
   timeoutMs: number,
 ): Promise<Dialed<TLSSocket>> {
+  const { address, port } = endpoint
+  const { leavesCluster } = target
+  const startedAt = performance.now()
+  const tcp = dialer.isSingleAttempt(address, port, leavesCluster) ? undefined : await dialTcp({ address, port, leavesCluster }, timeoutMs)
+  if (tcp?.ok === false) return tcp
   const options: ConnectionOptions & { allowHalfOpen: boolean } = {
-    host: endpoint.address,
-    port: endpoint.port,
+    host: address,
+    port,
+    socket: tcp?.stream,
     servername: target.sni,
     secureContext: target.context,
     ALPNProtocols: [...alpn],
     ...socketOptions,
-    ...connectByName,
     rejectUnauthorized: true,
     // Leaves carry no host name; `serverIdentity` checks the URI.
     checkServerIdentity: () => undefined,
   }
   const socket = tryOpen(() => connectTls(options))
-  if (!socket) return refused
+  if (!socket) {
+    tcp?.stream.destroy()
+    return refused
+  }
   socket.setNoDelay(true)
-  keepAlive(socket, target.isOfPeer)
+  if (!tcp) keepAlive(socket, target.isOfPeer || leavesCluster)
   // Node destroys a socket whose certificate it rejects, and the certificate with it. Read it first, for the log.
   socket.prependOnceListener('secure', () => presentedChain(socket))
-  const dialled = await settle(socket, 'secureConnect', timeoutMs, () => {
+  const leftMs = tcp ? Math.max(1, Math.round(startedAt + timeoutMs - performance.now())) : timeoutMs
+  const dialled = await settle(socket, 'secureConnect', leftMs, () => {
     if (serverIdentity(socket, target) === undefined) return wrongIdentity
-    return { ok: true, stream: useSharedBuffer(socket) }
+    return { ok: true, stream: useSharedBuffer(socket), connectMs: tcp?.connectMs }
   })
   if (dialled.ok || dialled.reason === 'timeout') return dialled
   return { ...dialled, dateFault: dateFault(presentedChain(socket), target.roots, Date.now()) }
@@ -124,10 +164,9 @@ function tryOpen<S extends Socket>(open: () => S): S | undefined {
 function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, check: () => Dialed<S>): Promise<Dialed<S>> {
   return new Promise(resolve => {
     let settled = false
-    let startedAt = performance.now()
+    const startedAt = performance.now()
     let connectMs: number | undefined
-    socket.on('connectionAttempt', () => (startedAt = performance.now()))
-    socket.once('connect', () => (connectMs = performance.now() - startedAt))
+    if (event !== 'connect') socket.once('connect', () => (connectMs = performance.now() - startedAt))
     const finish = (outcome: Dialed<S>) => {
       if (settled) return
       settled = true
@@ -144,7 +183,8 @@ function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, c
       const outcome = check()
       // Without a listener, an error before the caller adds its own would be thrown.
       if (outcome.ok) socket.on('error', () => {})
-      finish(outcome.ok ? { ...outcome, connectMs } : outcome)
+      if (outcome.ok) outcome.connectMs ??= connectMs ?? performance.now() - startedAt
+      finish(outcome)
     })
     socket.on('error', onError)
     socket.once('close', onClose)

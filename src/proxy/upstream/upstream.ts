@@ -374,6 +374,7 @@ export class Upstream {
       roots: readBundle(plan.rootPems),
       context,
       isOfPeer: isBehindGateways(plan.resource),
+      leavesCluster: plan.resource.peer !== '' && plan.behind === undefined,
     }
     return { key: this.#outside?.key ?? `${key}/${sni}`, target }
   }

@@ -1,7 +1,8 @@
 /** Connects probes to their target: `host:port`, TLS as the check defines it, and one deadline for everything. */
-import net from 'node:net'
+import { once } from 'node:events'
+import type net from 'node:net'
 import tls from 'node:tls'
-import { connectByName } from '../../../lib/connect-by-name.ts'
+import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { CheckDefinition } from '../../../mesh/check.ts'
 import { timeoutOf } from './poll.ts'
@@ -40,27 +41,20 @@ export function tlsOptions({ tlsSkipVerify, tlsServerName }: CheckDefinition): t
 }
 
 /** Connects, including the TLS handshake if `secure` is given. Rejects with the reason as text. */
-export function dial(address: string, secure: tls.ConnectionOptions | undefined, over: AbortSignal): Promise<net.Socket> {
-  const parsed = parseAddress(address)
-  if (!parsed) return Promise.reject(new Error(`dial tcp: address ${address}: missing port in address`))
-  const target = { ...parsed, ...connectByName }
-  return new Promise((resolve, reject) => {
-    const socket = secure ? tls.connect({ ...secure, ...target }) : net.connect(target)
-    const fail = (cause: string) => {
-      over.removeEventListener('abort', onOver)
-      socket.destroy()
-      reject(new Error(`dial tcp ${address}: ${cause}`))
-    }
-    const onOver = () => fail('i/o timeout')
-    over.addEventListener('abort', onOver, { once: true })
-    // Keep this listener: an error on the open connection must not be thrown.
-    socket.on('error', (error: NodeJS.ErrnoException) =>
-      fail(error.code === 'ECONNREFUSED' ? 'connect: connection refused' : messageOf(error)),
-    )
-    socket.once(secure ? 'secureConnect' : 'connect', () => {
-      over.removeEventListener('abort', onOver)
-      resolve(socket)
-    })
-    if (over.aborted) onOver()
-  })
+export async function dial(address: string, secure: tls.ConnectionOptions | undefined, over: AbortSignal): Promise<net.Socket> {
+  const target = parseAddress(address)
+  if (!target) throw new Error(`dial tcp: address ${address}: missing port in address`)
+  let socket: net.Socket | undefined
+  try {
+    socket = (await dialer.connect(target, over)).socket
+    if (!secure) return socket
+    // An error on the open connection must not be thrown.
+    socket = tls.connect({ ...secure, ...target, socket }).on('error', () => {})
+    await once(socket, 'secureConnect', { signal: over })
+    return socket
+  } catch (error) {
+    socket?.destroy()
+    const reason = (error as NodeJS.ErrnoException).code === 'ECONNREFUSED' ? 'connect: connection refused' : messageOf(error)
+    throw new Error(`dial tcp ${address}: ${over.aborted ? 'i/o timeout' : reason}`, { cause: error })
+  }
 }

@@ -1,7 +1,7 @@
 /** An HTTP check: 2xx passes, 429 warns, everything else is critical. The timeout covers the whole exchange. */
 import http from 'node:http'
 import https from 'node:https'
-import { connectByName } from '../../../lib/connect-by-name.ts'
+import { httpAgent } from '../../../lib/dial/http-agent.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { CheckDefinition } from '../../../mesh/check.ts'
 import { tlsOptions, withDeadline } from './connect.ts'
@@ -78,11 +78,10 @@ function request({ url, method, headers, body }: Exchange, definition: CheckDefi
     const options: https.RequestOptions = {
       method,
       headers: { 'User-Agent': 'Consul Health Check', Accept: 'text/plain, text/*, */*', ...singly(headers) },
-      agent: false,
+      agent: httpAgent(url.protocol === 'https:'),
       // Health endpoints may be shell scripts. Lenient parsing is safe here: the connection has one response, which is not forwarded.
       insecureHTTPParser: true,
       maxHeaderSize,
-      ...connectByName,
       signal,
       ...(url.protocol === 'https:' ? tlsOptions(definition) : {}),
     }

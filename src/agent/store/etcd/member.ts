@@ -1,6 +1,5 @@
 /** One member of etcd, over one HTTP/2 connection. */
 import {
-  Client,
   credentials,
   Metadata,
   type ChannelCredentials,
@@ -11,6 +10,7 @@ import {
 import { isIP } from 'node:net'
 import { checkServerIdentity, type PeerCertificate } from 'node:tls'
 import { hostOfUrl } from '../../../lib/address.ts'
+import { GrpcClient } from '../../../wire/grpc-client.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { etcdApi, type Method } from '../../../wire/etcd-api.ts'
 import { Refusal, understood } from './errors.ts'
@@ -58,12 +58,12 @@ export function parseEndpoint(text: string, { ca, cert, key }: TlsMaterial): End
 
 export class Member {
   readonly endpoint: Endpoint
-  readonly #client: Client
+  readonly #client: GrpcClient
   readonly #calls = new Set<{ cancel(): void }>()
 
   constructor(endpoint: Endpoint) {
     this.endpoint = endpoint
-    this.#client = new Client(endpoint.address, endpoint.credentials, {
+    this.#client = new GrpcClient(endpoint, endpoint.credentials, {
       ...(!endpoint.isNamed && { 'grpc.ssl_target_name_override': 'etcd', 'grpc.default_authority': endpoint.address }),
       // etcd limits what it receives, not what it sends: a page of a list may be large.
       'grpc.max_receive_message_length': -1,
@@ -72,11 +72,8 @@ export class Member {
       'grpc.initial_reconnect_backoff_ms': 100,
       'grpc.min_reconnect_backoff_ms': 100,
       'grpc.max_reconnect_backoff_ms': 1000,
-      'grpc.use_local_subchannel_pool': 1,
       'grpc.enable_retries': 0,
       'grpc.enable_channelz': 0,
-      'grpc.enable_http_proxy': 0,
-      'grpc.service_config_disable_resolution': 1,
     })
   }
 

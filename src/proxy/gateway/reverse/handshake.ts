@@ -51,6 +51,6 @@ export function dialGateway(
   const { trustDomain, realm, pems } = roots
   // Its datacenter, which is part of the id, is not known here.
   const spiffeIds = { has: (uri: string) => uri.startsWith(`spiffe://${realm}/gateway/mesh/`) }
-  const target = { sni: reverseServerName(call.name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems) }
+  const target = { sni: reverseServerName(call.name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems), leavesCluster: true }
   return dialTls(at, { ...target, context: contexts.get(identity, pems).context }, [call.protocol], call.timeoutMs)
 }

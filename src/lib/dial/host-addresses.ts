@@ -1,22 +1,22 @@
 /**
  * Follows the addresses of one host name, of both IP families. It is looked up again when the shortest TTL of its records, CNAMEs included, has
- * passed. While no DNS server answers, the last addresses stay.
+ * passed. While no DNS server answers, the last addresses stay. For load balancing over all addresses; a single connection uses dialer.ts.
  */
-import { lookup, Resolver } from 'node:dns/promises'
+import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { isIP } from 'node:net'
 import { networkInterfaces } from 'node:os'
-import { isLoopbackHost } from '../../lib/address.ts'
+import { isLoopbackHost } from '../address.ts'
+import { interleaveFamilies, isNegativeAnswer, resolverLimits, systemResolver } from './resolver.ts'
 
 const lookupLimits = {
   /** Bounds of the time between two lookups. */
-  leastMs: 1000,
+  leastMs: resolverLimits.retryMs,
   mostMs: 300_000,
   /** The time for answers without a TTL, and after a failure. */
-  defaultMs: 5000,
+  defaultMs: resolverLimits.ttlMs,
   queryMs: 1000,
   tries: 2,
-  addresses: 64,
 } as const
 
 export interface HostOptions {
@@ -66,7 +66,7 @@ export class HostAddresses {
     const [v4, v6] = answers.map(
       ({ addresses }, i) => addresses?.toSorted() ?? before?.filter(each => isIP(each) === (i === 0 ? 4 : 6)) ?? [],
     )
-    const found = reachable(alternating(v4!, v6!)).slice(0, lookupLimits.addresses)
+    const found = reachable(interleaveFamilies([...v4!, ...v6!])).slice(0, resolverLimits.addresses)
     const isFound = answers.some(({ addresses }) => addresses !== undefined && addresses.length > 0)
     if (!isFound) {
       const result = found.length > 0 ? 'keeping its last addresses' : 'correct the address of the service, or its record in DNS'
@@ -96,10 +96,11 @@ export class HostAddresses {
     ])
     if (servers.length > 0 || answers.some(({ addresses }) => addresses?.length !== 0)) return answers
     // Only the resolver of the system knows search domains.
-    return lookup(this.#name, { all: true }).then(
-      all => withoutTtl(all.map(({ address }) => address)),
-      (error: NodeJS.ErrnoException) => (error.code === 'EAI_AGAIN' ? [unanswered(error.code), unanswered(error.code)] : answers),
-    )
+    return systemResolver
+      .recheck(this.#name)
+      .then(withoutTtl, (error: NodeJS.ErrnoException) =>
+        error.code === 'EAI_AGAIN' ? [unanswered(error.code), unanswered(error.code)] : answers,
+      )
   }
 }
 
@@ -109,7 +110,7 @@ async function answerOf(query: () => Promise<{ address: string; ttl: number }[]>
     return { addresses: [...new Set(records.map(each => each.address))], ttlMs: Math.min(...records.map(each => each.ttl * 1000)) }
   } catch (error) {
     const { code = 'EFORMERR' } = error as NodeJS.ErrnoException
-    return code === 'ENOTFOUND' || code === 'ENODATA' ? { addresses: [], ttlMs: Infinity, code } : unanswered(code)
+    return isNegativeAnswer({ code }) ? { addresses: [], ttlMs: Infinity, code } : unanswered(code)
   }
 }
 
@@ -117,7 +118,7 @@ function unanswered(code: string): Answer {
   return { addresses: undefined, ttlMs: lookupLimits.defaultMs, code }
 }
 
-function withoutTtl(addresses: string[]): [Answer, Answer] {
+function withoutTtl(addresses: readonly string[]): [Answer, Answer] {
   const of = (family: number) => ({
     addresses: [...new Set(addresses.filter(each => isIP(each) === family))],
     ttlMs: lookupLimits.defaultMs,
@@ -131,11 +132,6 @@ async function inHostsFile(name: string): Promise<string[]> {
     const [address = '', ...names] = line.replace(/#.*/, '').trim().split(/\s+/)
     return names.includes(name) && isIP(address) !== 0 ? [address] : []
   })
-}
-
-/** The attempt after a failed one then goes to the other family. */
-function alternating(v4: string[], v6: string[]): string[] {
-  return Array.from({ length: Math.max(v4.length, v6.length) }, (_, i) => [v4[i], v6[i]].filter(each => each !== undefined)).flat()
 }
 
 /** Leaves out addresses of a family in which this host has no address of its own, unless none would be left. */

@@ -1,0 +1,48 @@
+/** Agents for `node:http` and `node:https` that reach host names through the dialer. */
+import { Agent, type ClientRequest, type ClientRequestArgs } from 'node:http'
+import type { AgentOptions } from 'node:https'
+import type { Socket } from 'node:net'
+import { nodeHttps } from '../node-on-demand.ts'
+import { dialer } from './dialer.ts'
+
+type SocketOptions = ClientRequestArgs & { socket?: Socket }
+
+/** Unlike `createConnection`, this method of Node's agents gets the request, whose abort and timeout must cancel the dial. */
+interface CreatesSockets {
+  createSocket(request: ClientRequest, options: SocketOptions, done: (error: unknown) => void): void
+}
+
+export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agent {
+  const agent = new (isTls ? nodeHttps().Agent : Agent)(agentOptions) as Agent & CreatesSockets
+  const createSocket = agent.createSocket.bind(agent)
+  const createConnection = agent.createConnection.bind(agent)
+  // `tls.connect` has the option `socket` already.
+  if (!isTls) agent.createConnection = (options: SocketOptions, done) => options.socket ?? createConnection(options, done)
+  agent.createSocket = (request, options, onCreated) => {
+    const [host, port] = [options.host ?? '', Number(options.port)]
+    if (options.socketPath || dialer.isSingleAttempt(host, port)) return createSocket(request, options, onCreated)
+    const timer = options.timeout ? setTimeout(() => request.emit('timeout'), options.timeout).unref() : undefined
+    let socket: Socket | undefined
+    dialer
+      .connect({ host, port }, destroySignal(request))
+      .finally(() => clearTimeout(timer))
+      .then(connected => createSocket(request, { ...options, socket: (socket = connected.socket) }, onCreated))
+      .catch((error: unknown) => {
+        socket?.destroy()
+        onCreated(error)
+      })
+  }
+  return agent
+}
+
+/** A request that has no socket yet emits no event when it is destroyed. */
+function destroySignal(request: ClientRequest): AbortSignal {
+  const controller = new AbortController()
+  const destroy = request.destroy.bind(request)
+  request.destroy = error => {
+    controller.abort(error)
+    return destroy(error)
+  }
+  if (request.destroyed) controller.abort()
+  return controller.signal
+}

@@ -1,0 +1,104 @@
+/**
+ * A cache in front of the system resolver (getaddrinfo), so the hosts file, search domains and split DNS apply. While the resolver is silent or
+ * failing, the last addresses are served (RFC 8767). Only NXDOMAIN and NODATA remove them.
+ */
+import dns from 'node:dns'
+import { isIP } from 'node:net'
+import { systemClock, type Clock } from '../clock.ts'
+import { RecentMap } from './recent-map.ts'
+
+export const resolverLimits = {
+  /** getaddrinfo reports no TTL. This is Envoy's default refresh rate. */
+  ttlMs: 5000,
+  /** Minimum time between two lookups of a name, and so the TTL of a failure. */
+  retryMs: 1000,
+  /** Stale addresses are served once a lookup has taken this long. */
+  staleAfterMs: 250,
+  /** The same when the cached addresses do not accept connections. */
+  recheckMs: 1000,
+  addresses: 64,
+} as const
+
+interface Entry {
+  addresses: readonly string[]
+  /** Of the last lookup. */
+  error?: NodeJS.ErrnoException | undefined
+  updatedMs: number
+  pending?: { startedMs: number; done: Promise<void> } | undefined
+}
+
+async function systemLookup(name: string): Promise<string[]> {
+  // The hints of `net.connect`.
+  const found = await dns.promises.lookup(name, { all: true, hints: process.platform === 'win32' ? 0 : dns.ADDRCONFIG })
+  return found.map(each => each.address)
+}
+
+export class CachingResolver {
+  readonly #clock: Clock
+  readonly #lookup: typeof systemLookup
+  readonly #entries = new RecentMap<Entry>()
+  /** libuv runs two lookups at a time, and cannot cancel one. Names that got no answer queue here, which leaves a thread for the others. */
+  #retries = Promise.resolve()
+
+  constructor(clock = systemClock, lookup = systemLookup) {
+    this.#clock = clock
+    this.#lookup = lookup
+  }
+
+  /** At least one address, with alternating families. Rejects with the error of the lookup. */
+  resolve(host: string): Promise<readonly string[]> {
+    return this.#resolve(host, resolverLimits.ttlMs, resolverLimits.staleAfterMs)
+  }
+
+  /** Like `resolve`, when the name may have moved within its TTL. */
+  recheck(host: string): Promise<readonly string[]> {
+    return this.#resolve(host, resolverLimits.retryMs, resolverLimits.recheckMs)
+  }
+
+  async #resolve(host: string, maxAgeMs: number, staleAfterMs: number): Promise<readonly string[]> {
+    if (isIP(host) !== 0) return [host]
+    const entry = this.#entries.get(host) ?? { addresses: [], updatedMs: -Infinity }
+    this.#entries.set(host, entry)
+    const nowMs = this.#clock.monotonicMs()
+    if (nowMs - entry.updatedMs >= (entry.error ? resolverLimits.retryMs : maxAgeMs)) {
+      const { startedMs, done } = (entry.pending ??= { startedMs: nowMs, done: this.#schedule(host, entry) })
+      const waitMs = startedMs + staleAfterMs - nowMs
+      if (entry.addresses.length === 0) await done
+      else if (!entry.error && waitMs > 0) await Promise.race([done, new Promise<void>(resolve => this.#clock.after(waitMs, resolve))])
+    }
+    if (entry.addresses.length === 0) throw entry.error!
+    return entry.addresses
+  }
+
+  #schedule(host: string, entry: Entry): Promise<void> {
+    const update = () => this.#update(host, entry)
+    return entry.error && !isNegativeAnswer(entry.error) ? (this.#retries = this.#retries.then(update)) : update()
+  }
+
+  async #update(host: string, entry: Entry): Promise<void> {
+    try {
+      entry.addresses = interleaveFamilies([...new Set(await this.#lookup(host))]).slice(0, resolverLimits.addresses)
+      entry.error = undefined
+    } catch (error) {
+      entry.error = error as NodeJS.ErrnoException
+      if (isNegativeAnswer(entry.error)) entry.addresses = []
+    }
+    entry.updatedMs = this.#clock.monotonicMs()
+    entry.pending = undefined
+  }
+}
+
+export const systemResolver = new CachingResolver()
+
+/** True if the name has no address, as opposed to a failure of the resolver. */
+export function isNegativeAnswer({ code }: { code?: string | undefined }): boolean {
+  return code === 'ENOTFOUND' || code === 'ENODATA'
+}
+
+/** The attempt after a failed one then goes to the other family (RFC 8305 4). */
+export function interleaveFamilies(addresses: readonly string[]): string[] {
+  const family = isIP(addresses[0] ?? '')
+  const first = addresses.filter(each => isIP(each) === family)
+  const second = addresses.filter(each => isIP(each) !== family)
+  return addresses.flatMap((_, i) => [first[i], second[i]].filter(each => each !== undefined))
+}

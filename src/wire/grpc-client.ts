@@ -1,0 +1,94 @@
+/**
+ * A gRPC client that connects through the dialer. grpc-js has no option for that, so the TCP step of this channel's subchannels is replaced, through
+ * internal fields. Where they do not exist, grpc-js connects directly.
+ */
+import { setMaxListeners } from 'node:events'
+import type { Socket } from 'node:net'
+import { Client, experimental, type ChannelCredentials, type ClientOptions } from '@grpc/grpc-js'
+import { abortAfter } from '../lib/abort.ts'
+import { dialer } from '../lib/dial/dialer.ts'
+
+const scheme = 'isthmus-dialer'
+/** gRPC's minimum connect timeout. */
+const connectTimeoutMs = 20_000
+
+interface Address {
+  host: string
+  port: number
+}
+
+interface ChannelInternals {
+  internalChannel?: {
+    subchannelPool?: { getOrCreateSubchannel?: (...args: unknown[]) => { connector?: { tcpConnect(address: Address): Promise<Socket> } } }
+  }
+}
+
+/** Leaves the name unresolved: it may be known only to the egress proxy. */
+class PassthroughResolver implements experimental.Resolver {
+  readonly #report: () => void
+  #pending: NodeJS.Immediate | undefined
+
+  constructor({ path }: experimental.GrpcUri, listener: experimental.ResolverListener) {
+    const { host = path, port = 443 } = experimental.splitHostPort(path) ?? {}
+    this.#report = () => listener(experimental.statusOrFromValue([{ addresses: [{ host, port }] }]), {}, null, '')
+  }
+
+  static getDefaultAuthority({ path }: experimental.GrpcUri): string {
+    return path
+  }
+
+  updateResolution(): void {
+    this.#pending ??= setImmediate(this.#report)
+  }
+
+  /** Also called when the channel goes idle, after which it resolves again. */
+  destroy(): void {
+    clearImmediate(this.#pending)
+    this.#pending = undefined
+  }
+}
+
+experimental.registerResolver(scheme, PassthroughResolver)
+
+export class GrpcClient extends Client {
+  readonly #closed = new AbortController()
+  #proxyProblem: string | undefined
+
+  constructor(
+    { address, leavesCluster = false }: { address: string; leavesCluster?: boolean },
+    credentials: ChannelCredentials,
+    options: ClientOptions,
+  ) {
+    super(`${scheme}:///${address}`, credentials, { ...options, 'grpc.use_local_subchannel_pool': 1, 'grpc.enable_http_proxy': 0 })
+    // Each dial listens until its timeout, and redials may be frequent.
+    setMaxListeners(0, this.#closed.signal)
+    const pool = (this.getChannel() as ChannelInternals).internalChannel?.subchannelPool
+    if (!pool?.getOrCreateSubchannel) return
+    const getOrCreate = pool.getOrCreateSubchannel.bind(pool)
+    pool.getOrCreateSubchannel = (...args) => {
+      const subchannel = getOrCreate(...args)
+      if (subchannel.connector) subchannel.connector.tcpConnect = at => this.#connect(at, leavesCluster)
+      return subchannel
+    }
+  }
+
+  /** Adds the problem of the egress proxy, if any, to the reason of a failed call. */
+  explain(reason: string): string {
+    return this.#proxyProblem === undefined || reason.includes(this.#proxyProblem) ? reason : `${reason}; ${this.#proxyProblem}`
+  }
+
+  override close(): void {
+    super.close()
+    this.#closed.abort()
+  }
+
+  async #connect({ host, port }: Address, leavesCluster: boolean): Promise<Socket> {
+    const onProxyProblem = (text: string) => (this.#proxyProblem = text)
+    const { socket } = await dialer.connect(
+      { host, port, leavesCluster, onProxyProblem },
+      abortAfter(this.#closed.signal, connectTimeoutMs),
+    )
+    this.#proxyProblem = undefined
+    return socket
+  }
+}

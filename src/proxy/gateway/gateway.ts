@@ -134,7 +134,7 @@ export class Gateway {
   }
 
   get listening(): boolean {
-    return [...this.#listeners.values()].every(({ listener }) => listener.listening)
+    return [...this.#listeners.values()].every(({ listener }) => listener.isReady)
   }
 
   /** False while the gateway needs a certificate to terminate TLS and has none. */
@@ -188,12 +188,13 @@ export class Gateway {
     if (this.#listeners.get(table)?.address === address || (table === 'wan' && this.#remoteWanAddress === address)) return
     this.#stop(table)
     const { logger, sockets } = this.#options
-    const onFailure = (code: string) => {
-      if (table === 'lan' || code !== 'EADDRNOTAVAIL') return true
+    const onFailure = (code: string, ip: string | undefined) => {
+      const why = table === 'wan' && this.#whyOnlyAdvertised(code, ip)
+      if (!why) return true
       this.#remoteWanAddress = address
       logger.warn(
         { address: at.address, port: at.port },
-        'the WAN address does not belong to this machine: the LAN address serves peers, too, and no internal names',
+        `the WAN address ${why}: the LAN address serves peers, too, and no internal names`,
       )
       this.#stop('wan')
       return false
@@ -205,6 +206,7 @@ export class Gateway {
       logger,
       ...(sockets ? { sockets } : {}),
       plain: true,
+      mayNotResolve: table === 'wan',
       onConnection,
       onFailure,
     })
@@ -212,6 +214,14 @@ export class Gateway {
     listener.whenListening(onListening)
     await listener.firstAttempt()
     onListening()
+  }
+
+  /** Why the gateway does without a WAN address that it cannot bind; undefined if it needs it. */
+  #whyOnlyAdvertised(code: string, ip: string | undefined): string | undefined {
+    const { listen, wan } = this.#plan!.self
+    if (code === 'EADDRNOTAVAIL' || code === 'EAFNOSUPPORT') return 'does not belong to this machine'
+    if (ip === listen.address && wan?.port === listen.port) return 'is a name of the LAN address'
+    return undefined
   }
 
   #stop(table: Table): void {

@@ -28,9 +28,14 @@ export interface ListenerOptions {
   onConnection: (socket: Socket) => void
   /** The proxy can do without the port, so only the first failure is logged, as a warning. */
   logsOnce?: boolean
-  /** Called for each failed attempt. Returning false stops the retries. */
-  onFailure?: (code: string) => boolean
+  /** The address may be a name that only others can resolve. The proxy is ready without the port, which is bound if the name resolves later. */
+  mayNotResolve?: boolean
+  /** Called for each failed attempt, with the IP address if there was one. Returning false stops the retries. */
+  onFailure?: (code: string, ip: string | undefined) => boolean
 }
+
+/** How long the first attempt waits for a name that may not resolve. */
+const lookupWaitMs = 1000
 
 export class Listener {
   readonly #options: ListenerOptions
@@ -42,6 +47,7 @@ export class Listener {
   #server: Server | undefined
   #retry: NodeJS.Timeout | undefined
   #hasFailed = false
+  #isUnresolved = false
   #closed = false
 
   constructor(options: ListenerOptions) {
@@ -50,7 +56,12 @@ export class Listener {
     this.#firstAttempt = new Promise(resolve => {
       this.#attempted = resolve
     })
-    void this.#listen()
+    const proceed = () => {
+      this.#isUnresolved = true
+      this.#attempted()
+    }
+    const timer = options.mayNotResolve && isIP(options.at.address) === 0 ? setTimeout(proceed, lookupWaitMs).unref() : undefined
+    void this.#listen().finally(() => clearTimeout(timer))
   }
 
   /** Resolves when the first attempt has succeeded or failed. */
@@ -66,6 +77,11 @@ export class Listener {
 
   get listening(): boolean {
     return this.#server?.listening === true
+  }
+
+  /** Bound, or only waiting for a name that may not resolve. */
+  get isReady(): boolean {
+    return this.listening || this.#isUnresolved
   }
 
   /** The bound port, or undefined. */
@@ -85,7 +101,7 @@ export class Listener {
   }
 
   async #listen(): Promise<void> {
-    const { at, purpose, logger, plain = false, onConnection, onFailure, logsOnce } = this.#options
+    const { at, purpose, logger, plain = false, onConnection, onFailure, logsOnce, mayNotResolve = false } = this.#options
     this.#retry = undefined
     if (this.#sockets.stopped) return this.#attempted()
     const { address, port, socketPath: path, socketMode } = at
@@ -99,15 +115,18 @@ export class Listener {
       else this.#accept(server, fields)
     } catch (error) {
       if (this.#closed || this.#sockets.stopped) return
-      const code = (error as NodeJS.ErrnoException).code ?? messageOf(error)
-      if (onFailure?.(code) === false) return
+      const { code = messageOf(error), syscall, address: ip } = error as NodeJS.ErrnoException & { address?: string }
+      if (onFailure?.(code, ip) === false) return
+      this.#isUnresolved = mayNotResolve && syscall === 'getaddrinfo'
       const waitMs = Math.round(this.#backoff.nextMs())
       const next = code === 'ENAMETOOLONG' ? shortenPath : 'free the address or register another one'
-      const level = !logsOnce ? 'error' : this.#hasFailed ? 'debug' : 'warn'
+      const level = !logsOnce && !this.#isUnresolved ? 'error' : this.#hasFailed ? 'debug' : 'warn'
       this.#hasFailed = true
-      logger[level]({ ...fields, code, retryMs: waitMs }, `cannot listen: ${next}; retrying`)
+      const text = this.#isUnresolved ? 'the name does not resolve here, so it is only advertised' : `cannot listen: ${next}`
+      logger[level]({ ...fields, code, retryMs: waitMs }, `${text}; retrying`)
       this.#retry = setTimeout(() => void this.#listen(), waitMs)
       this.#retry.unref()
+      if (this.#isUnresolved) return this.#sockets.report(this, undefined)
       const where = path ?? `${isIP(address) === 6 ? `[${address}]` : address}:${port}`
       const problem = new MeshError('unavailable', `cannot listen on ${where} for ${purpose} (${code}): ${next}`)
       this.#sockets.report(this, { error: problem, beganMs, retryNow: () => this.#retryNow() })

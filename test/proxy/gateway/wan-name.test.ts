@@ -1,0 +1,38 @@
+// A mesh gateway whose WAN address is a host name, in a private network with its own hosts file and resolver.
+import { execFileSync } from 'node:child_process'
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
+import { appendFileSync, writeFileSync } from 'node:fs'
+import { connect } from 'node:net'
+import { join } from 'node:path'
+import t from 'tap'
+import { enterNetwork, networkUnavailable, Site } from '../../../bench/wan/network.ts'
+import { loudly } from '../../support/go-program.ts'
+import { ClusterProcess, until } from '../../support/processes.ts'
+
+const skip = loudly(networkUnavailable())
+if (!skip) enterNetwork()
+
+t.test('readiness does not depend on the WAN name', { skip }, async t => {
+  const { directory } = new Site('home')
+  const files = { hosts: '127.0.0.1 localhost own.test\n', 'resolv.conf': 'nameserver 127.0.0.53\noptions timeout:30 attempts:5\n' }
+  for (const [name, text] of Object.entries(files)) {
+    writeFileSync(join(directory, name), text)
+    execFileSync('mount', ['--bind', join(directory, name), `/etc/${name}`])
+  }
+  const cluster = await ClusterProcess.start('west')
+  t.teardown(() => cluster.stop())
+  const ready = (name: string, port: number) =>
+    cluster.proxy(name, 'gateway', '--name', name, '--address', `127.0.0.1:${port}`, '--wan-address', `${name}.test:${port}`)
+
+  t.match((await ready('own', 8441)).log(), 'is a name of the LAN address')
+
+  t.match((await ready('late', 8442)).log(), 'the name does not resolve here')
+  appendFileSync(join(directory, 'hosts'), '127.0.0.2 late.test\n')
+  await t.resolves(until('the name is bound once it resolves', () => once(connect(8442, '127.0.0.2').end(), 'connect')))
+
+  const silent = createSocket('udp4').bind(53, '127.0.0.53').unref()
+  const [gateway] = await Promise.all([ready('silent', 8443), once(silent, 'message')])
+  t.notMatch(gateway.log(), 'does not resolve', 'ready while the lookup is in flight')
+  await gateway.stop('SIGKILL')
+})

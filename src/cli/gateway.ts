@@ -2,6 +2,7 @@
 import { isIP } from 'node:net'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { hostPort, splitHostPort } from '../lib/address.ts'
+import { parseNetwork } from '../lib/network.ts'
 import { encode } from '../lib/shape.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { isEdgeKind } from '../mesh/edge/listener.ts'
@@ -28,16 +29,18 @@ interface GatewayFlags extends ProxyFlags {
   service?: string
   node?: string
   dnsServer?: string[]
+  proxyProtocolFrom?: string[]
   httpAddr?: string
 }
 
 export function registerGateway(program: Command, context: CliContext): void {
   const command = agentCommand<GatewayFlags>(program, 'gateway', 'Register and run a gateway', context, async ({ client, flags }) => {
-    const { address, service, lanOnWan = false } = flags
+    const { address, service, lanOnWan = false, proxyProtocolFrom } = flags
     const kind = `${flags.kind}-gateway` as const
     if (kind !== 'mesh-gateway' && (flags.wanAddress !== undefined || lanOnWan))
       throw new CliError('--wan-address and --lan-on-wan are for --kind mesh')
     if (kind !== 'terminating-gateway' && flags.dnsServer !== undefined) throw new CliError('--dns-server is for --kind terminating')
+    if (kind === 'terminating-gateway' && proxyProtocolFrom) throw new CliError('--proxy-protocol-from is for --kind mesh, ingress and api')
     if ((address === undefined) === (service === undefined)) throw new CliError('give either --address HOST:PORT or --service FILE')
     const registration =
       service === undefined
@@ -54,10 +57,10 @@ export function registerGateway(program: Command, context: CliContext): void {
         // Loaded only here, so that other commands start faster.
         const { proxyId, agent, report } = registration
         const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
-        if (isEdgeKind(kind)) return (await import('../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind })
+        if (isEdgeKind(kind)) return (await import('../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind, proxyProtocolFrom })
         if (kind === 'terminating-gateway')
           return (await import('../proxy/terminating-gateway.ts')).startTerminatingGateway({ ...options, dnsServers: flags.dnsServer })
-        return (await import('../proxy/mesh-gateway.ts')).startGateway({ ...options, lanOnWan })
+        return (await import('../proxy/mesh-gateway.ts')).startGateway({ ...options, lanOnWan, proxyProtocolFrom })
       },
     })
   })
@@ -78,8 +81,20 @@ export function registerGateway(program: Command, context: CliContext): void {
         'terminating: look up the names of services only here; repeatable; default: as the system does',
         addDnsServer,
       )
+      .option(
+        '--proxy-protocol-from <cidr>',
+        'accept the PROXY protocol from load balancers in these networks; comma-separated or repeated',
+        addNetworks,
+      )
       .option('--lan-on-wan', 'serve internal and imported names on the WAN address too'),
   )
+}
+
+function addNetworks(text: string, before: string[] = []): string[] {
+  const words = text.split(',').map(word => word.trim())
+  const networks = words.map(word => (isIP(word) === 0 ? word : `${word}/${isIP(word) === 6 ? 128 : 32}`))
+  if (!networks.every(parseNetwork)) throw new InvalidArgumentError('Write IP addresses or networks: 10.0.0.7 or 10.0.0.0/24,fd00::/64.')
+  return [...before, ...networks]
 }
 
 function addDnsServer(text: string, before: string[] = []): string[] {

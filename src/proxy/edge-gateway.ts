@@ -22,6 +22,7 @@ import { noRouter } from './outbound/router.ts'
 import { Upstreams } from './outbound/upstreams.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import { Listener } from './sockets/listener.ts'
+import { LoadBalancers } from './sockets/load-balancers.ts'
 
 export const edgeLimits = {
   /** Unless MaxInboundConnections says otherwise. */
@@ -33,6 +34,8 @@ export const edgeLimits = {
 
 export interface EdgeGatewayOptions extends ProxyOptions {
   kind: (typeof edgeKinds)[number]
+  /** Networks of the load balancers that send the PROXY protocol, such as `10.0.0.0/24`. */
+  proxyProtocolFrom?: readonly string[] | undefined
   limits?: Partial<Http1Limits & Http2Limits & { handshakeMs: number }>
 }
 
@@ -80,6 +83,7 @@ class EdgeGateway extends ProxyBase {
       recorder,
       logger,
       sockets,
+      balancers: new LoadBalancers(logger, options.proxyProtocolFrom),
       failures: new FailureLog(logger),
       certificates: new Certificates({ agent: new AgentClient(options.agent), proxyId: options.proxyId, logger, onChange }),
       limits: { http1, http2, handshakeMs: options.limits?.handshakeMs ?? edgeLimits.handshakeMs },
@@ -212,7 +216,12 @@ class EdgeGateway extends ProxyBase {
     const onConnection = (socket: Socket) => {
       socket.on('error', () => {})
       socket.setTimeout(edgeLimits.headTimeoutMs, () => socket.destroy()).unref()
-      serveHttp1(socket, { open, finished: () => {} }, this.#owner.limits.http1)
+      const { balancers, limits } = this.#owner
+      const proceed = () => {
+        serveHttp1(socket, { open, finished: () => {} }, limits.http1)
+        socket.prependOnceListener('data', (first: Buffer) => balancers.diagnose(socket, first))
+      }
+      balancers.readHeader(socket, { timeoutMs: limits.handshakeMs, isOptional: true, proceed, refuse: () => socket.destroy() })
     }
     this.#health = at && {
       address,

@@ -15,6 +15,8 @@ export interface GatewayProxyOptions extends ProxyOptions {
    * Serves internal and imported names on the WAN address too. Callers of that address can then reach every service by its internal name.
    */
   lanOnWan?: boolean
+  /** Networks of the load balancers that send the PROXY protocol, such as `10.0.0.0/24`. */
+  proxyProtocolFrom?: readonly string[] | undefined
 }
 
 export interface RunningGateway extends RunningProxy {
@@ -44,6 +46,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       sockets,
       reportWay,
       hasWorkers,
+      proxyProtocolFrom: options.proxyProtocolFrom,
       ...(options.limits ? { limits: options.limits } : {}),
     })
   }

@@ -35,6 +35,7 @@ export type RefusalReason =
   | 'limit'
   | 'not-ready'
   | 'not-tls'
+  | 'proxy-protocol'
   | 'malformed'
   | 'too-long'
   | 'no-server-name'

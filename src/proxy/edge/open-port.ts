@@ -18,6 +18,7 @@ import { drainMs } from '../outbound/upstreams.ts'
 import type { Recorder } from '../records/recorder.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+import type { LoadBalancers } from '../sockets/load-balancers.ts'
 import { useSharedBuffer } from '../sockets/socket-reads.ts'
 import type { Certificates } from '../control/certificates.ts'
 import type { EdgeClient, EdgePort, EdgeService } from './edge-call.ts'
@@ -31,6 +32,7 @@ export interface PortOwner {
   logger: Logger
   failures: FailureLog
   sockets: ListeningSockets
+  balancers: LoadBalancers
   certificates: Certificates
   limits: EdgeLimits & { handshakeMs: number }
   service(name: string): EdgeService
@@ -122,21 +124,34 @@ export class OpenPort implements EdgePort {
   }
 
   #accept(raw: Socket): void {
-    const plan = this.#plan!
     raw.on('error', () => {})
     if (!this.#owner.admit(raw)) return this.#refuse(raw, 'limit')
     keepAlive(raw)
+    this.#owner.balancers.readHeader(this.#track(raw), {
+      timeoutMs: this.#owner.limits.handshakeMs,
+      // If it were optional, a load balancer that sends none would go unnoticed, and its clients could send their own.
+      isOptional: false,
+      proceed: () => this.#begin(raw),
+      refuse: () => this.#refuse(raw, 'proxy-protocol'),
+    })
+  }
+
+  #begin(raw: Socket): void {
+    const plan = this.#plan!
     const address = (raw.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
-    if (plan.tls === undefined) return this.#serve(this.#track(raw), plan, { address, scheme: 'http' })
+    if (plan.tls === undefined) return this.#serve(raw, plan, { address, scheme: 'http' })
     const server = this.#tls!
     if (server.pairs.length === 0) return this.#refuse(raw, 'not-ready')
     // A client that half-closes during the handshake is gone.
     raw.allowHalfOpen = false
     const timer = setTimeout(() => raw.destroy(), this.#owner.limits.handshakeMs).unref()
-    this.#track(raw).once('close', () => clearTimeout(timer))
+    raw.once('close', () => clearTimeout(timer))
     // Node keeps the first read buffer of a TLS socket for good: 64 KiB if it reads the hello itself, and the size of the hello if that was read before.
     raw.once('readable', () => {
       if (raw.destroyed || raw.readableLength === 0) return void raw.destroy()
+      const first = raw.read() as Buffer
+      raw.unshift(first)
+      this.#owner.balancers.diagnose(raw, first)
       this.#connections.delete(raw)
       this.#handshake(server.accept(raw), timer, plan, address)
     })
@@ -170,6 +185,8 @@ export class OpenPort implements EdgePort {
       plan.protocol === 'tcp'
         ? this.#serveTcp(socket)
         : serveEdgeHttp(socket, this, client, recorder.connection('outbound', '', socket, facts), limits)
+    // On a tcp listener a header may be meant for the app.
+    if (plan.protocol !== 'tcp') socket.prependOnceListener('data', (first: Buffer) => this.#owner.balancers.diagnose(socket, first))
     this.#connections.set(socket, served)
     if (this.#owner.isDraining()) served?.drain()
   }

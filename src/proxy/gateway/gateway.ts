@@ -11,6 +11,7 @@ import { keepAlive } from '../io/keep-alive.ts'
 import { resetSocket } from '../io/socket-reset.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+import { LoadBalancers } from '../sockets/load-balancers.ts'
 import type { ProxyMetrics, RefusalReason, Tally } from '../metrics.ts'
 import { asDuplex } from '../mux/as-duplex.ts'
 import { MuxStream } from '../mux/stream.ts'
@@ -25,7 +26,7 @@ import type { Recorder } from '../records/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 
 export interface GatewayLimits {
-  /** Time for a complete ClientHello. */
+  /** Time for a complete ClientHello, and for a PROXY protocol header before it. */
   peekMs: number
   connectMs: number
   /** Most endpoints dialed for one connection. */
@@ -92,6 +93,7 @@ export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers
   recorder: Recorder
   logger: Logger
   limits?: Partial<GatewayLimits>
+  proxyProtocolFrom?: readonly string[] | undefined
 }
 
 export class Gateway {
@@ -106,6 +108,7 @@ export class Gateway {
   readonly #dialer: RouteDialer
   readonly #reverse: ReverseSessions
   readonly #listeners = new Map<Table, { address: string; listener: Listener }>()
+  readonly #balancers: LoadBalancers
   readonly #accepted: Tally
   readonly #terminator: Terminator
   #plan: GatewayPlan | undefined
@@ -117,6 +120,7 @@ export class Gateway {
   constructor(options: GatewayOptions) {
     this.#options = options
     this.#limits = { ...gatewayLimits, ...options.limits }
+    this.#balancers = new LoadBalancers(options.logger, options.proxyProtocolFrom)
     this.#accepted = options.metrics.connections('gateway')
     this.#terminator = new Terminator(options)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
@@ -221,7 +225,8 @@ export class Gateway {
     const { listen, wan } = this.#plan!.self
     if (code === 'EADDRNOTAVAIL' || code === 'EAFNOSUPPORT') return 'does not belong to this machine'
     if (ip === listen.address && wan?.port === listen.port) return 'is a name of the LAN address'
-    return undefined
+    const isTaken = code === 'EADDRINUSE' || code === 'EACCES'
+    return isTaken && this.#balancers.isConfigured ? `is left to a load balancer on this machine (${code})` : undefined
   }
 
   #stop(table: Table): void {
@@ -256,14 +261,24 @@ export class Gateway {
     })
   }
 
-  /** 2. Reads the server name. */
   #admit(client: Client, lookUp: LookUp): void {
     this.#accepted.count += 1
     if (this.#clients.size >= this.#limits.maxConnections) return this.#refuse(client, 'limit')
     this.#clients.add(client)
     client.once('close', () => this.#clients.delete(client))
+    const proceed = () => this.#readName(client, lookUp)
+    if (client instanceof MuxStream) return proceed()
+    const refuse = () => this.#refuse(client, 'proxy-protocol')
+    this.#balancers.readHeader(client, { timeoutMs: this.#limits.peekMs, isOptional: true, proceed, refuse })
+  }
+
+  /** 2. Reads the server name. */
+  #readName(client: Client, lookUp: LookUp): void {
     readHello(client, this.#limits.peekMs, {
-      refuse: reason => this.#refuse(client, reason),
+      refuse: (reason, received) => {
+        if (received && !(client instanceof MuxStream)) this.#balancers.diagnose(client, received)
+        this.#refuse(client, reason)
+      },
       found: (hello, sni) => {
         if (client instanceof MuxStream || !this.#reverse.serves(sni)) return void this.#forward(client, lookUp, hello, sni)
         client.unshift(hello)

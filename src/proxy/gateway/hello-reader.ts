@@ -6,7 +6,7 @@ import { maxHelloBytes, peekServerName } from './sni-peek.ts'
 
 export interface HelloOutcomes {
   found(hello: Buffer, sni: string): void
-  refuse(reason: RefusalReason): void
+  refuse(reason: RefusalReason, received?: Buffer): void
 }
 
 export function readHello(client: ByteStream & EventEmitter, timeoutMs: number, outcomes: HelloOutcomes): void {
@@ -31,7 +31,7 @@ export function readHello(client: ByteStream & EventEmitter, timeoutMs: number, 
     if (peek.state === 'more') return
     stop()
     client.pause()
-    if (peek.state === 'refused') return outcomes.refuse(peek.reason)
+    if (peek.state === 'refused') return outcomes.refuse(peek.reason, room.subarray(0, length))
     outcomes.found(room.subarray(0, length), peek.sni)
   }
   const onEnd = () => {

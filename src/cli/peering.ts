@@ -47,6 +47,7 @@ interface PeeringView {
   StreamStatus: {
     ImportedServices: string[] | null
     ExportedServices: string[] | null
+    RttMs?: number
     LastHeartbeat: string | null
     LastSend: string | null
     LastReceive: string | null
@@ -201,6 +202,7 @@ function describe(peering: PeeringView, sameAgent: string): string {
     `Last Heartbeat:    ${date(stream.LastHeartbeat)}`,
     `Last Send:         ${date(stream.LastSend)}`,
     `Last Receive:      ${date(stream.LastReceive)}`,
+    ...(stream.RttMs === undefined ? [] : [`RTT:               ${stream.RttMs.toFixed(1)}ms`]),
     '',
     ...ages(stream),
     `Create Index: ${peering.CreateIndex}`,

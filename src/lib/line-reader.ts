@@ -12,8 +12,8 @@ export class LineReader {
     this.#onLine = onLine
   }
 
-  /** Returns true if a line has ended. Throws for a line that is too long. */
-  push(chunk: Uint8Array): boolean {
+  /** Throws for a line that is too long. */
+  push(chunk: Uint8Array): void {
     this.#rest += this.#decoder.write(Buffer.from(chunk.buffer, chunk.byteOffset, chunk.byteLength))
     let from = 0
     for (let at = this.#rest.indexOf('\n'); at >= 0; at = this.#rest.indexOf('\n', from)) {
@@ -23,6 +23,5 @@ export class LineReader {
     }
     if (from > 0) this.#rest = this.#rest.slice(from)
     if (this.#rest.length > this.#maxLength) throw new Error('a line is too long')
-    return from > 0
   }
 }

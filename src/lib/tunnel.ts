@@ -13,6 +13,8 @@ const maxRefusalLength = 1024
 
 export class Tunnel extends Duplex {
   readonly #stream: Http2Stream
+  /** Over a JavaScript stream instead of a socket, node:http2 would emit data before the response. */
+  #awaitsResponse: boolean
 
   constructor(stream: Http2Stream) {
     super({ allowHalfOpen: true })
@@ -20,7 +22,13 @@ export class Tunnel extends Duplex {
     // The body of a refused CONNECT is the reason, and no HTTP response.
     let refusal: string | undefined
     const refused = () => (refusal === undefined ? undefined : new Error(refusal || 'the server refused the connection'))
-    stream.once('response', (headers: IncomingHttpStatusHeader) => (refusal = headers[':status'] === 200 ? undefined : ''))
+    this.#awaitsResponse = stream.session?.type === constants.NGHTTP2_SESSION_CLIENT
+    if (this.#awaitsResponse) stream.pause()
+    stream.once('response', (headers: IncomingHttpStatusHeader) => {
+      refusal = headers[':status'] === 200 ? undefined : ''
+      this.#awaitsResponse = false
+      stream.resume()
+    })
     stream.on('data', (chunk: Buffer) => {
       if (refusal !== undefined) refusal = `${refusal}${chunk.toString()}`.slice(0, maxRefusalLength)
       else if (!this.push(chunk)) stream.pause()
@@ -32,7 +40,7 @@ export class Tunnel extends Duplex {
   }
 
   override _read(): void {
-    this.#stream.resume()
+    if (!this.#awaitsResponse) this.#stream.resume()
   }
 
   override _write(chunk: Buffer, _encoding: BufferEncoding, done: (error?: Error | null) => void): void {

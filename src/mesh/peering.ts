@@ -26,6 +26,8 @@ export const StreamStatus = z.object({
   lastHeartbeat: z.string().nullable().default(null),
   lastReceive: z.string().nullable().default(null),
   lastSend: z.string().nullable().default(null),
+  /** Only in isthmus: the round-trip time of the stream, while the peering is ACTIVE. */
+  rttMs: z.number().optional(),
   /** Only in isthmus; absent until something was imported. */
   freshness: PeeringFreshness.optional(),
   /** Only in isthmus, and only when a single peering is read: every imported service. */

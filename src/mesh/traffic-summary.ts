@@ -100,6 +100,8 @@ export const PeerCondition = z.object({
   state: z.enum(peeringStates),
   /** Since its last message, or its last heartbeat while the peering is not ACTIVE; null if this server has received none. */
   silentSeconds: z.number().nullable(),
+  /** Round-trip time of the peer stream, while the peering is ACTIVE. */
+  rttMs: z.number().optional(),
   freshness: Freshness.nullable(),
   /** Its mesh gateways, as it last told them. */
   gateways: z.number(),

@@ -262,6 +262,7 @@ export interface LinkRow {
 export interface PeerRow extends Row {
   state: Peering['state']
   datacenter: string
+  rttMs: number | undefined
   freshness: Peering['streamStatus']['freshness']
   imported: number
   exported: number

@@ -59,7 +59,7 @@ void t.test('peering: a token of one cluster joins the other, is listed, read an
         '',
         'Last Heartbeat:    (?:never|\\S+ \\S+ \\+0000 UTC)',
         'Last Send:         (?:never|\\S+ \\S+ \\+0000 UTC)',
-        'Last Receive:      (?:never|\\S+ \\S+ \\+0000 UTC)',
+        'Last Receive:      (?:never|\\S+ \\S+ \\+0000 UTC)(?:\\nRTT: +[\\d.]+ms)?',
         '',
         'Freshness:         FRESH \\d+\\.\\ds \\((?:digest|resync)\\)',
         'Repairs:           0',

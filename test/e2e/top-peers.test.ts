@@ -19,7 +19,7 @@ t.test('both clusters see a missing intention and a missing gateway', { skip }, 
     }
     t.ok(await until(text.source, isShown, 60_000, 250), `${cluster.datacenter}: ${text.source}`)
   }
-  await shows(east, /No problems.*\nwest +ACTIVE[^\n]* 1\/1 .*-> api@west.*-> db@west/s)
+  await shows(east, /No problems.*\nwest +ACTIVE[^\n]* ago +\S+s [^\n]* 1\/1 .*-> api@west.*-> db@west/s)
 
   for (const name of ['api', 'db']) await west.api('DELETE', `/v1/config/service-intentions/${name}`)
   await shows(west, /web@partner-east to api are denied: no intention.*web@partner-east to db are denied/s)

@@ -106,7 +106,7 @@ function neutral(instances: Instance[]): unknown {
   return JSON.parse(
     // The age is isthmus's own.
     JSON.stringify(instances, (key, value: unknown) =>
-      key === 'Freshness' ? undefined : ['CreateIndex', 'ModifyIndex'].includes(key) ? 0 : value,
+      key === 'Freshness' || key === 'RttMs' ? undefined : ['CreateIndex', 'ModifyIndex'].includes(key) ? 0 : value,
     )
       .replaceAll(/the-(?:consul|isthmus)/g, 'PEER')
       .replaceAll(/alpha|omega/g, 'DC')

@@ -238,7 +238,7 @@ const volatileKeys = new Set([
 ])
 /** Members that are not compared: Hash, a 64-bit number that clients ignore; the plaintext gRPC port, which only the recorded agents had; and those that only
  * isthmus has. */
-const leftOut = new Set(['Hash', 'grpc_port', 'Plaintext', 'Freshness', 'ImportedFreshness', 'Warnings'])
+const leftOut = new Set(['Hash', 'grpc_port', 'Plaintext', 'RttMs', 'Freshness', 'ImportedFreshness', 'Warnings'])
 const uuid = /[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}/g
 const isUuid = new RegExp(`^${uuid.source}$`)
 

@@ -4,6 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { connect as connectHttp2, constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
+import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { hostPort } from '../../lib/address.ts'
 import { pause } from '../../lib/abort.ts'
@@ -12,10 +13,11 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { readWhole } from '../../lib/http2-body.ts'
 import type { Logger } from '../../lib/log.ts'
-import { patience } from '../../lib/patience.ts'
+import { readAhead } from '../../lib/read-ahead.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
 import { agentProcess, type Generations, Greeting, nodeApi, translateWanHeader } from '../../wire/node-link.ts'
 import { dial, firstHeadStartMs, serversOf, type ServerAddress } from './dial.ts'
+import { LinkPings, pingEveryMs } from './link-pings.ts'
 import type { ServerLink } from './server-link.ts'
 
 /** What the agent got when it joined. */
@@ -51,12 +53,10 @@ export interface ConnectionOptions {
   random?: () => number
 }
 
-const pingEveryMs = 2000
 /** After so many pings, the server is asked again which others there are. */
 const pingsPerGreeting = 30
 /** The first time after so many: servers that start together do not know each other yet. */
 const pingsToSecondGreeting = 5
-const pingTimeoutMs = 5000
 const helloTimeoutMs = 15_000
 /** While connected to a fallback, the other servers are tried at this interval. */
 const betterEveryMs = 15_000
@@ -67,6 +67,13 @@ const restartWaitMs = 1000
 const maxAnswerBytes = 64 * 1024 * 1024
 const windowBytes = 1024 * 1024
 const ownProcess = { [agentProcess]: randomUUID() }
+
+interface Opened {
+  session: ClientHttp2Session
+  socket: Socket
+  connectMs: number
+  greeting: Greeting | undefined
+}
 
 export class Connection implements ServerLink {
   readonly #options: ConnectionOptions
@@ -86,7 +93,7 @@ export class Connection implements ServerLink {
   #better: Timer | undefined
   /** Why each server could not be used, by address, so that the same reason is written once. */
   readonly #problems = new Map<string, string>()
-  #pingTimeoutMs = pingTimeoutMs
+  #pings: LinkPings | undefined
   lastHeardMs: number | undefined
   /** The server that the connection leads to. */
   server: ServerAddress | undefined
@@ -147,11 +154,19 @@ export class Connection implements ServerLink {
     if (!session || !this.isUp) throw this.#unreachable()
     const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: path, ...ownProcess })
     const { timeoutMs = callTimeoutMs, signal } = options
-    const timer = this.#options.clock.after(timeoutMs, () => stream.destroy(new Error(`no answer within ${timeoutMs / 1000} s`)))
+    const { clock } = this.#options
+    let progressMs = clock.monotonicMs()
+    // Time on the link does not count, and each part of the response restarts the timeout.
+    const expire = () => {
+      const leftMs = progressMs + timeoutMs + 2 * this.#pings!.delayMs() - clock.monotonicMs()
+      if (leftMs > 0) timer = clock.after(leftMs, expire)
+      else stream.destroy(new Error(`no answer within ${timeoutMs / 1000} s`))
+    }
+    let timer = clock.after(timeoutMs, expire)
     const abort = () => stream.destroy(new Error('no longer wanted'))
     signal?.addEventListener('abort', abort, { once: true })
     try {
-      return await answerOf(stream, body)
+      return await answerOf(stream, body, () => (progressMs = clock.monotonicMs()))
     } catch (error) {
       if (error instanceof MeshError) {
         if (error.code === 'unauthorized') this.#options.onRefused?.()
@@ -233,10 +248,11 @@ export class Connection implements ServerLink {
   async #try(address: ServerAddress, over: AbortController): Promise<void> {
     this.#tried.add(nameOf(address))
     try {
-      const { session, greeting } = await this.#open(address, over.signal)
+      const opened = await this.#open(address, over.signal)
+      const { session, greeting } = opened
       if (this.#closed || over.signal.aborted) return session.destroy()
       over.abort()
-      this.#use(session, address)
+      this.#use(opened, address)
       if (greeting) this.#options.seen?.greeted(greeting, address)
     } catch (error) {
       if (!over.signal.aborted) this.#note(address, error)
@@ -248,14 +264,14 @@ export class Connection implements ServerLink {
   }
 
   /** Fails if the server does not answer, or was replaced. */
-  async #open(address: ServerAddress, over?: AbortSignal): Promise<{ session: ClientHttp2Session; greeting: Greeting | undefined }> {
+  async #open(address: ServerAddress, over?: AbortSignal): Promise<Opened> {
     const { identity: identityNow, seen, clock, logger } = this.#options
     const identity = identityNow()
     const server = hostPort(address.host, address.port)
     const beganMs = clock.monotonicMs()
     const socket = await dial(address, serversOf(identity), { cert: identity.certPem, key: identity.privateKeyPem }, over)
     const session = connectHttp2(`https://${server}`, {
-      createConnection: () => socket,
+      createConnection: () => readAhead(socket, windowBytes * 5),
       settings: { enablePush: false, initialWindowSize: windowBytes },
     })
     session.on('goaway', (_code, _stream, data?: Uint8Array) => {
@@ -263,12 +279,11 @@ export class Connection implements ServerLink {
       if (reason !== '') logger.warn({ server, reason }, 'the server ends the connection')
     })
     await settled(session)
-    // A server that is slow to connect is busy, not gone.
-    this.#pingTimeoutMs = Math.max(pingTimeoutMs, 4 * (clock.monotonicMs() - beganMs))
+    const connectMs = clock.monotonicMs() - beganMs
     const timer = clock.after(helloTimeoutMs, () => session.destroy(new Error(`no answer within ${helloTimeoutMs / 1000} s`)))
     try {
       const greeting = seen && (await greet(session, seen.generation))
-      if (greeting?.refusal === undefined) return { session, greeting }
+      if (greeting?.refusal === undefined) return { session, socket, connectMs, greeting }
       // It names others, which this agent may not know yet.
       seen!.greeted(greeting, address)
       throw new MeshError('unavailable', greeting.refusal)
@@ -290,7 +305,7 @@ export class Connection implements ServerLink {
     this.#options.logger.warn({ server, error: text }, what)
   }
 
-  #use(session: ClientHttp2Session, address: ServerAddress): void {
+  #use({ session, socket, connectMs }: Opened, address: ServerAddress): void {
     const { clock, logger } = this.#options
     session.setLocalWindowSize(windowBytes * 4)
     this.#session = session
@@ -322,27 +337,13 @@ export class Connection implements ServerLink {
       isSilent = true
       session.destroy(new Error('the server is silent'))
     }
-    this.#ping(session, onSilence, pingsToSecondGreeting, () => void this.#greetAgain(session, address))
+    const onAck = (count: number) => {
+      this.lastHeardMs = clock.monotonicMs()
+      if (count % pingsPerGreeting === pingsToSecondGreeting) void this.#greetAgain(session, address)
+    }
+    this.#pings = new LinkPings(session, { socket, clock, connectMs, onAck, onSilence })
     if (address.isFallback) this.#better = clock.after(betterEveryMs, () => void this.leaveFallback())
     this.#notify()
-  }
-
-  /** `left`: after so many pings `greetAgain` is called. */
-  #ping(session: ClientHttp2Session, onSilence: () => void, left: number, greetAgain: () => void): void {
-    const { clock } = this.#options
-    this.#timer = clock.after(pingEveryMs, () => {
-      if (session.destroyed) return
-      const silence = patience(clock, this.#pingTimeoutMs, onSilence)
-      session.ping(error => {
-        silence.cancel()
-        if (error || session.destroyed) return
-        this.lastHeardMs = clock.monotonicMs()
-        // A server that was busy when the agent connected has more time for some more pings.
-        this.#pingTimeoutMs = Math.max(pingTimeoutMs, this.#pingTimeoutMs * 0.9)
-        if (left <= 1) greetAgain()
-        this.#ping(session, onSilence, left <= 1 ? pingsPerGreeting : left - 1, greetAgain)
-      })
-    })
   }
 
   async #greetAgain(session: ClientHttp2Session, address: ServerAddress): Promise<void> {
@@ -413,7 +414,7 @@ export function settled(session: ClientHttp2Session): Promise<void> {
 }
 
 /** Sends the body of a request and reads the answer to it. Throws the refusal of the server as it was thrown there. */
-export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>, body: Uint8Array): Promise<Buffer> {
+export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>, body: Uint8Array, onData?: () => void): Promise<Buffer> {
   const heard = new Promise<IncomingHttpHeaders>((resolve, reject) => {
     stream.once('response', resolve)
     stream.once('error', reject)
@@ -421,7 +422,7 @@ export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>
   })
   stream.end(body)
   const headers = await heard
-  const answer = await readWhole(stream, maxAnswerBytes)
+  const answer = await readWhole(stream, maxAnswerBytes, onData)
   if (headers[constants.HTTP2_HEADER_STATUS as ':status'] === (200 as never)) return answer
   throw new MeshError((headers['error-code'] as ErrorCode | undefined) ?? 'internal', answer.toString('utf8'))
 }

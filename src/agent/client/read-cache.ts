@@ -36,6 +36,7 @@ const notPartOfKey = ['index', 'wait', 'cached', 'stale', 'leader']
 const tokenHeaders = ['x-consul-token', 'authorization'] as const
 const defaultWaitMs = 5 * 60_000
 const maxWaitMs = 10 * 60_000
+/** Without data. */
 const fetchTimeoutMs = 10_000
 /** About one connection, one time, or written anew. */
 const ownHeaders = new Set(['connection', 'keep-alive', 'transfer-encoding', 'content-length', 'date', 'x-cache', 'age'])
@@ -125,7 +126,12 @@ export class ReadCache {
   #fetchOnce(read: Read): Promise<ServerAnswer> {
     const known = this.#fetching.get(read.key)
     if (known) return known
-    const fetching = this.#fetch(read, 0, AbortSignal.timeout(fetchTimeoutMs)).finally(() => this.#fetching.delete(read.key))
+    const silence = new AbortController()
+    const timer = setTimeout(() => silence.abort(), fetchTimeoutMs).unref()
+    const fetching = this.#fetch(read, 0, silence.signal, () => timer.refresh()).finally(() => {
+      clearTimeout(timer)
+      this.#fetching.delete(read.key)
+    })
     this.#fetching.set(read.key, fetching)
     return fetching
   }
@@ -214,7 +220,7 @@ export class ReadCache {
   }
 
   /** One request on a tunnel of its own. */
-  #fetch({ path, headers }: Read, index: number, signal: AbortSignal): Promise<ServerAnswer> {
+  #fetch({ path, headers }: Read, index: number, signal: AbortSignal, onData?: () => void): Promise<ServerAnswer> {
     const { link } = this.#options
     const blocking = index > 0 ? `&index=${index}&wait=${maxWaitMs / 1000}s` : ''
     return new Promise((resolve, reject) => {
@@ -229,6 +235,7 @@ export class ReadCache {
       request.on('response', answer => {
         const chunks: Buffer[] = []
         answer.on('data', (chunk: Buffer) => chunks.push(chunk))
+        if (onData) answer.on('data', onData)
         answer.on('error', reject)
         answer.on('close', () => reject(new Error('the connection ended')))
         answer.on('end', () =>

@@ -196,7 +196,8 @@ export class SnapshotFeed {
     const reader: SnapshotReader = new SnapshotReader((resources, revision) => this.#received(resources, revision, reader.asks), held)
     answer.on('data', (chunk: Buffer) => {
       try {
-        if (reader.push(chunk)) this.#silentAfter(end)
+        this.#silentAfter(end)
+        reader.push(chunk)
       } catch (error) {
         end(messageOf(error))
       }

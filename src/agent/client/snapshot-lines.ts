@@ -47,8 +47,8 @@ export class SnapshotReader {
   }
 
   /** Throws if the text is no snapshot. */
-  push(chunk: Uint8Array): boolean {
-    return this.#lines.push(chunk)
+  push(chunk: Uint8Array): void {
+    this.#lines.push(chunk)
   }
 
   #read(text: string): void {

@@ -11,9 +11,13 @@ import {
 import { Server, ServerCredentials, status } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
+import { isPeeringServerName } from '../../mesh/sni.ts'
 import { discoveryService, type DiscoveryCall } from '../../wire/envoy/service.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
 import type { Peerings } from '../peering/peerings.ts'
+import { readAhead } from '../../lib/read-ahead.ts'
+import { receiveWindow } from '../../lib/session-monitor.ts'
+import { monitorAccepted } from '../peering/grpc-sessions.ts'
 
 export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'>
 export type ServeEnvoy = (call: DiscoveryCall, isDelta: boolean) => void
@@ -33,6 +37,8 @@ const maxIdleMs = 10_000
 const handshakeTimeout = 10_000
 /** Time to send the final status of streams when the server closes. */
 const lastWordsMs = 30
+/** A full window with its frame headers. */
+const readAheadBytes = receiveWindow.maxBytes + 1024 * 1024
 
 export class GrpcPort {
   readonly server = new Server({
@@ -40,8 +46,6 @@ export class GrpcPort {
     // Sessions check the size before they send.
     'grpc.max_send_message_length': messageLimits.sent,
     'grpc.max_concurrent_streams': maxStreams,
-    'grpc.keepalive_time_ms': 30_000,
-    'grpc.keepalive_timeout_ms': 20_000,
     'grpc.max_connection_idle_ms': maxIdleMs,
     'grpc.enable_channelz': 0,
   })
@@ -55,8 +59,10 @@ export class GrpcPort {
     this.#peerings = peerings
   }
 
-  serve(socket: Socket): void {
-    this.#injector.injectConnection(socket)
+  serve(socket: Socket & { servername?: string | false | null }): void {
+    // Only peers send much in both directions at once.
+    const connection = isPeeringServerName(socket.servername || '') ? readAhead(socket, readAheadBytes) : socket
+    monitorAccepted(this.server, socket, () => this.#injector.injectConnection(connection))
   }
 
   serveEnvoys(serve: ServeEnvoy): void {

@@ -45,6 +45,7 @@ import { Ending, headerOf, RequestCall } from './request-call.ts'
 import { urlForLog } from './request-log.ts'
 import { guardedReply } from './while-allowed.ts'
 import { parseTarget, Router, type Target } from './router.ts'
+import { allowSlowUpload, continuesUpload } from './slow-uploads.ts'
 import { routes } from './routes.ts'
 import { UiFiles } from './ui/files.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -200,7 +201,12 @@ class ApiServer {
     this.#closedToOthers = options.closedToOthers ?? (() => undefined)
     this.#accepting = createServer(this.#httpOptions(), (request, response) => void this.#serve(request, response))
     this.#accepting.maxHeadersCount = 0
-    enforceTimeLimits(this.#accepting.on('clientError', (_error, connection) => connection.destroy()))
+    enforceTimeLimits(
+      this.#accepting.on(
+        'clientError',
+        (error, connection) => continuesUpload(error, connection, this.#limits.requestTimeoutMs) || connection.destroy(),
+      ),
+    )
     this.#blockEndpoints = this.#config.blockEndpoints ?? []
     if (this.#config.uiPath) this.#ui = new UiFiles(this.#config.uiPath, this.#blockEndpoints)
     this.#writers = writersOf(this.#config.allowWriteHttpFrom ?? [])
@@ -224,7 +230,9 @@ class ApiServer {
     // By default node drops headers beyond a number, and the dropped one could be Origin: all are read, and requests with too many are refused.
     server.maxHeadersCount = 0
     server.prependListener(secure ? 'secureConnection' : 'connection', (socket: Socket) => this.#admit(server, socket))
-    server.on('clientError', (error: NodeJS.ErrnoException, socket) => refuseMalformed(error, socket as Socket))
+    server.on('clientError', (error: NodeJS.ErrnoException, socket) => {
+      if (!continuesUpload(error, socket, this.#limits.requestTimeoutMs)) refuseMalformed(error, socket as Socket)
+    })
     if ('socketPath' in address) await prepareSocketPath(address.socketPath)
     await new Promise<void>((resolve, reject) => {
       server.once('error', error => reject(cannotListen(address, error)))
@@ -356,6 +364,7 @@ class ApiServer {
         )
       if (route.method !== 'GET' && !this.#mayWrite(routed.origin)) return reply(text('Access is restricted', 403))
       if (!query) return reply(empty({}, 500))
+      if (route.body === 'upload') allowSlowUpload(request, response)
       if (this.#relay && (!route.agentLocal || route.relayed)) {
         if (this.#relay(request, response) === 'stream') this.#pending.remove(response)
         return

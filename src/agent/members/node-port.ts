@@ -19,6 +19,7 @@ import { readWhole } from '../../lib/http2-body.ts'
 import type { Logger } from '../../lib/log.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
 import type { Origin } from '../../lib/origin.ts'
+import { progressProbe } from '../../lib/socket-progress.ts'
 import { ruleOptions } from '../../lib/tls-suites.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -118,14 +119,33 @@ const { HTTP2_HEADER_METHOD: method, HTTP2_HEADER_PATH: path, HTTP2_HEADER_AUTHO
 export async function startNodePort(options: NodePortOptions): Promise<NodePort> {
   const { ca, serverCalls = {}, clock, logger } = options
   const sessions = new Map<ServerHttp2Session, ConnectedNode | undefined>()
+  const socketOf = new WeakMap<ServerHttp2Session, TLSSocket>()
   const silence = new SilenceWatch<ServerHttp2Session>({
     clock,
     maxMs: nodePortLimits.silentMs,
     onSilent: session => {
       logger.debug({ node: sessions.get(session)?.name }, 'nothing is heard from an agent; ending its connection')
       session.destroy()
+      // A session does not close while a write is blocked.
+      socketOf.get(session)?.destroy()
     },
   })
+  const watch = (session: ServerHttp2Session) => {
+    const hasProgress = progressProbe(session.socket)
+    let stepsWithoutPing = 0
+    session.on('ping', () => {
+      stepsWithoutPing = 0
+      silence.heard(session)
+      hasProgress()
+    })
+    silence.heard(session, () => {
+      stepsWithoutPing += 1
+      if (session.destroyed || !hasProgress()) return false
+      // The agent's PINGs wait behind its upload, so it receives no ACKs. This shows it that the upload arrives.
+      if (stepsWithoutPing > 2) session.ping(() => undefined)
+      return true
+    })
+  }
   const first = await ca.issueServerCertificate()
   let current: ServerCertificate = first
   const context = () => ({
@@ -159,6 +179,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   tls.maxConnections = maxAgents + maxStrangers
   const http2 = createHttp2Server({
     maxSessionMemory: 64,
+    maxOutstandingPings: 100,
     settings: { maxConcurrentStreams: nodePortLimits.streams, initialWindowSize: nodePortLimits.windowBytes },
   })
   const sockets = new OpenSockets()
@@ -173,6 +194,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     socket.on('error', () => socket.destroy())
     if (socket.alpnProtocol !== nodeProtocol) return void socket.destroy()
     socket.setNoDelay(true)
+    http2.once('session', session => socketOf.set(session, socket))
     http2.emit('connection', socket)
   })
   http2.on('sessionError', error => logger.debug({ error: messageOf(error) }, 'the connection of an agent failed'))
@@ -206,8 +228,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     const open = isNode(node) ? node.handlers.connected(node, () => answers(session, clock)) : undefined
     if (open) {
       strangers.isNode(socket)
-      silence.heard(session)
-      session.on('ping', () => silence.heard(session))
+      watch(session)
     }
     const endSoon = () => clock.after(nodePortLimits.joinTimeoutMs, () => session.destroy())
     let patience = open ? undefined : endSoon()
@@ -242,8 +263,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     sessions.set(session, undefined)
     session.setLocalWindowSize(nodePortLimits.windowBytes * 4)
     strangers.isNode(socket)
-    silence.heard(session)
-    session.on('ping', () => silence.heard(session))
+    watch(session)
     session.on('error', () => undefined)
     session.on('close', () => {
       sessions.delete(session)

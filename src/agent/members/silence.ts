@@ -16,6 +16,7 @@ export class SilenceWatch<Connection> {
   readonly #maxMs: number
   readonly #onSilent: (connection: Connection) => void
   readonly #silentMs = new Map<Connection, number>()
+  readonly #probes = new Map<Connection, () => boolean>()
   /** New connections by step, the present one first. */
   #opened: number[] = [0]
   /** Left of a rush that was foreseen. */
@@ -29,8 +30,9 @@ export class SilenceWatch<Connection> {
     this.#stepLater()
   }
 
-  /** Also starts to watch a connection. */
-  heard(connection: Connection): void {
+  /** Also starts to watch a connection. `hasProgress` is asked at each step from then on. */
+  heard(connection: Connection, hasProgress?: () => boolean): void {
+    if (hasProgress) this.#probes.set(connection, hasProgress)
     if (!this.#silentMs.has(connection)) this.#opened[0]! += 1
     this.#silentMs.set(connection, 0)
   }
@@ -39,6 +41,7 @@ export class SilenceWatch<Connection> {
   forget(connection: Connection): number {
     const ms = this.#silentMs.get(connection) ?? 0
     this.#silentMs.delete(connection)
+    this.#probes.delete(connection)
     return ms
   }
 
@@ -59,7 +62,7 @@ export class SilenceWatch<Connection> {
       this.#opened = [0, ...this.#opened.slice(0, rush.steps - 1)]
       const maxMs = isRush ? this.#maxMs * rush.patience : this.#maxMs
       for (const [connection, before] of this.#silentMs) {
-        const ms = before + stepMs
+        const ms = (this.#probes.get(connection)?.() ? 0 : before) + stepMs
         this.#silentMs.set(connection, ms)
         if (ms >= maxMs) this.#onSilent(connection)
       }

@@ -16,6 +16,8 @@ import {
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
 import { isMarked, termOf } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
+import type { SessionMonitor } from '../../lib/session-monitor.ts'
+import { monitorOfCall } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import type { OpenedStream } from './peering-runtime.ts'
 import type { PeeringRecords } from './records.ts'
@@ -272,9 +274,11 @@ class AcceptedStream implements Link {
   #onFirst: ((message: ReplicationMessage | undefined) => void) | undefined
   #remoteEnd: { error: Status | undefined } | undefined
   finished = false
+  readonly monitor: SessionMonitor | undefined
 
   constructor(call: StreamCall) {
     this.#call = call
+    this.monitor = monitorOfCall(call)
   }
 
   /** Calls back with the first message, or with undefined when none arrived in time. */
@@ -291,6 +295,7 @@ class AcceptedStream implements Link {
 
   serve(handler: StreamHandler): void {
     this.#handler = handler
+    if (this.monitor) this.monitor.mayGrowWindow = true
     for (const message of this.#early.splice(0)) handler.receive(message)
     this.#call.resume()
     if (this.#remoteEnd) handler.ended(this.#remoteEnd.error)

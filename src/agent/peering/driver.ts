@@ -10,6 +10,7 @@ import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { readHeartbeat } from '../../wire/freshness.ts'
 import { grpcCodes } from '../../wire/peer-stream.ts'
 import type { Changed, Tables } from '../catalog/tables.ts'
+import type { SessionMonitor } from '../../lib/session-monitor.ts'
 import type { Term } from '../store/upkeep.ts'
 import { OwedAnswers } from './answers.ts'
 import type { Exporter } from './exporter.ts'
@@ -26,6 +27,8 @@ export interface Link {
   close(status: Status): void
   pause(): void
   resume(): void
+  /** Of its connection; absent until that is up. */
+  monitor?: Pick<SessionMonitor, 'rttMs' | 'sinceDataMs'> | undefined
 }
 
 /** Receives what happens on a stream. */
@@ -88,9 +91,17 @@ export class SessionDriver {
     return this.#state.status
   }
 
-  /** Time since the last message of the peer. */
+  /** Time since the last message of the peer, or the last part of a large one. */
   get silentMs(): number {
-    return this.#options.clock.monotonicMs() - this.#lastHeardMs
+    return Math.min(this.#options.clock.monotonicMs() - this.#lastHeardMs, this.#sinceDataMs)
+  }
+
+  get rttMs(): number | undefined {
+    return this.#options.link.monitor?.rttMs
+  }
+
+  get #sinceDataMs(): number {
+    return this.#options.link.monitor?.sinceDataMs ?? Infinity
   }
 
   /** Starts the session; `link` must be up. */
@@ -237,7 +248,10 @@ export class SessionDriver {
     const { clock, link } = this.#options
     this.#timer?.cancel()
     const due = nextTickMs(this.#state)
-    if (due !== Infinity) this.#timer = clock.after(Math.max(0, due - clock.monotonicMs()), () => this.dispatch({ type: 'tick' }))
+    if (due !== Infinity)
+      this.#timer = clock.after(Math.max(0, due - clock.monotonicMs()), () =>
+        this.dispatch({ type: 'tick', sinceDataMs: this.#sinceDataMs }),
+      )
     const { holding } = this.#state
     if (holding === this.#paused) return
     this.#paused = holding

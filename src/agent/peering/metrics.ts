@@ -15,6 +15,7 @@ export interface PeeringCondition {
   state: PeeringState
   ways: Peering['ways']
   silentMs: number | undefined
+  rttMs: number | undefined
   status: SessionStatus | undefined
   freshness: PeeringFreshness | undefined
   /** Computed on demand, because it reads every imported service. */
@@ -47,6 +48,11 @@ export function peeringMetrics(registry: Registry, read: () => PeeringCondition[
   )
   gauge('isthmus_peering_age_seconds', 'Time since the last message of the peer on the open stream; absent without a stream.', seen =>
     seen.silentMs === undefined ? undefined : seen.silentMs / 1000,
+  )
+  gauge(
+    'isthmus_peering_rtt_seconds',
+    'Round-trip time of the peer stream, the lowest of the last three pings; absent unless the peering is ACTIVE.',
+    seen => (seen.rttMs === undefined ? undefined : seen.rttMs / 1000),
   )
   gauge(
     'isthmus_peering_imported_services',

@@ -81,6 +81,10 @@ export class PeeringRuntime {
     return this.#driver?.silentMs
   }
 
+  get rttMs(): number | undefined {
+    return this.#driver?.rttMs
+  }
+
   /** True while a stream is up that a dialer of this term must not replace. A later leader of the dialer's cluster may always do so. */
   isBusyFor(term: number): boolean {
     return this.#driver !== undefined && this.#driver.silentMs < presumedDeadMs && term <= this.#peerTerm

@@ -85,6 +85,7 @@ export class PeeringStatus {
         state,
         ways,
         silentMs: live?.silentMs,
+        rttMs: streamStatus.rttMs,
         status: live?.status,
         freshness: streamStatus.freshness,
         imported: () => summarize(this.#imported(peering, live?.status)),
@@ -97,7 +98,9 @@ export class PeeringStatus {
     const fails = this.#options.needsToken(peering.id) && !hasEnded(peering)
     const state = fails ? 'FAILING' : (live?.stateOf(peering) ?? peering.state)
     const ways = hasEnded(peering) ? undefined : waysOf(peering, this.#options.tables)
-    return { ...peering, state, ...(ways && { ways }), streamStatus: this.#streamStatus(peering, live?.status) }
+    const rttMs = state === 'ACTIVE' ? live?.rttMs : undefined
+    const streamStatus = { ...this.#streamStatus(peering, live?.status), ...(rttMs !== undefined && { rttMs }) }
+    return { ...peering, state, ...(ways && { ways }), streamStatus }
   }
 
   #streamStatus(peering: Peering, status: SessionStatus | undefined): StreamStatus {

@@ -13,8 +13,10 @@ import { readRootCertificate } from './root-certificates.ts'
 import type { Status } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 
-/** Total time for all attempts, as in Consul. */
+/** Attempts begin within this time, as in Consul. */
 const windowMs = 3000
+/** Connecting takes three or four round trips, of up to 800 ms, and perhaps a retransmission. */
+const connectMs = 5000
 
 export function readToken(text: string, own: { ownServerName: string; partition: string; allowPlaintext: boolean }): PeeringToken {
   const decoded = decodeToken(text)
@@ -84,7 +86,7 @@ async function exchangeWithRetries(
   const end = clock.monotonicMs() + windowMs
   for (let i = 0; ; i += 1) {
     const target = targets[i % targets.length]!
-    const answer = await transport.exchange(target, request, windowMs)
+    const answer = await transport.exchange(target, request, connectMs)
     if (answer.ok) return answer
     const { code } = answer.status
     attempts.push({ address: target.address, error: answer.status })

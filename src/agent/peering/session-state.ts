@@ -10,7 +10,7 @@ import { newDigestReply, nextReadMs, type DigestReply } from './digest-reply.ts'
 
 export type Role = 'acceptor' | 'dialer'
 
-/** A heartbeat is sent every 15 s. A stream without a heartbeat from the peer for 120 s is closed; other messages do not count. */
+/** A heartbeat is sent every 15 s. A stream without a heartbeat or bulk data from the peer for 120 s is closed. */
 export const heartbeatMs = 15_000
 export const silenceMs = 120_000
 /** A stream is closed when the peer reads nothing for this long while data waits. A message of 8 MiB at 30 KB/s takes less. */
@@ -96,7 +96,8 @@ export type Event =
   | { type: 'stored'; ticket: number; error?: string }
   /** The transport has written everything. */
   | { type: 'drained' }
-  | { type: 'tick' }
+  /** `sinceDataMs`: since the connection received bulk data, behind which heartbeats may wait. */
+  | { type: 'tick'; sinceDataMs?: number }
   /** The operator deleted this peering. */
   | { type: 'terminate' }
   /** This agent is shutting down; the peering stays. */

@@ -61,6 +61,7 @@ export function step(state: SessionState, event: Event, now: Now): [SessionState
       stored(state, event.ticket, event.error, effects, now)
       break
     case 'tick':
+      state.silentSinceMs = Math.max(state.silentSinceMs, now.monoMs - (event.sinceDataMs ?? Infinity))
       tick(state, effects, now)
       break
     case 'terminate':

@@ -9,6 +9,7 @@ import { dialer } from '../../lib/dial/dialer.ts'
 import { GrpcClient } from '../../wire/grpc-client.ts'
 import type { ExchangeSecretRequest, ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { grpcCodes, messageLimits, peerStreamService } from '../../wire/peer-stream.ts'
+import { monitorDialled } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import type { Status } from './session-state.ts'
 
@@ -27,11 +28,11 @@ export interface Target {
 }
 
 export interface PeerTransport {
-  /** One attempt at one address, with a deadline. Consul's own dialer would wait for ever. */
+  /** One attempt at one address, with a deadline for connecting. Consul's own dialer would wait for ever. */
   exchange(
     target: Target,
     request: ExchangeSecretRequest,
-    deadlineMs: number,
+    connectMs: number,
   ): Promise<{ ok: true; streamSecret: string } | { ok: false; status: Status }>
   /** Opens a stream and starts the session that `begin` returns. `over` is called once, when the stream has ended. */
   openStream(
@@ -46,20 +47,32 @@ export interface PeerTransport {
 
 /** Deadline for the first message. Acceptors subscribe at once, so silence means that the server hangs or is something else. */
 const answerMs = 10_000
+/** A silent connection is closed sooner than usual if there are other addresses to try. */
+const failoverMs = 30_000
+/** Once connected, an exchange has this long: the peer accepts the secret only once, so giving up wastes the token. */
+const exchangeMs = 20_000
 
 const { exchangeSecret, streamResources } = peerStreamService
 
 export const grpcTransport: PeerTransport = {
-  exchange(target, request, deadlineMs) {
+  exchange(target, request, connectMs) {
     const client = connect(target)
     return new Promise(resolve => {
-      client.makeUnaryRequest(
+      const connecting = setTimeout(() => {
+        resolve({
+          ok: false,
+          status: { code: grpcCodes.deadlineExceeded, message: client.explain(`no connection within ${connectMs / 1000} s`) },
+        })
+        call.cancel()
+      }, connectMs)
+      client.waitForReady(Infinity, () => clearTimeout(connecting))
+      const call = client.makeUnaryRequest(
         exchangeSecret.path,
         exchangeSecret.requestSerialize,
         exchangeSecret.responseDeserialize,
         request,
         new Metadata(),
-        { deadline: Date.now() + deadlineMs },
+        { deadline: Date.now() + exchangeMs },
         (error: ServiceError | null, response) => {
           client.close()
           resolve(
@@ -90,7 +103,11 @@ export const grpcTransport: PeerTransport = {
       })
     const patience = giveUpAfter(answerMs)
     const connecting = target.connectMs === undefined ? undefined : giveUpAfter(target.connectMs)
-    if (connecting) client.waitForReady(Infinity, () => connecting.cancel())
+    client.waitForReady(Infinity, () => {
+      connecting?.cancel()
+      // grpc-js reports a connection just before it stores it.
+      queueMicrotask(() => (link.monitor = monitorDialled(client, connecting && failoverMs)))
+    })
     const link: Link = {
       send: (message, taken) => {
         if (!finished && !call.writableEnded) call.write(message, () => taken())
@@ -141,12 +158,6 @@ function connect({ address, serverName, caPems, isLocal }: Target): GrpcClient {
     ...(serverName !== '' && { 'grpc.default_authority': serverName }),
     'grpc.max_receive_message_length': messageLimits.received,
     'grpc.max_send_message_length': messageLimits.sent,
-    // HTTP/2's default window of 64 KiB would limit a stream with 100 ms round trip to 640 KB/s.
-    'grpc-node.flow_control_window': 1024 * 1024,
-    // gRPC servers disconnect clients that ping more often than every 15 s.
-    'grpc.keepalive_time_ms': 20_000,
-    'grpc.keepalive_timeout_ms': 10_000,
-    'grpc.keepalive_permit_without_calls': 1,
     'grpc.enable_retries': 0,
     'grpc.enable_channelz': 0,
   })

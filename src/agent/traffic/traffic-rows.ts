@@ -279,13 +279,14 @@ function deniedCallers(reports: readonly TrafficReport[], isNamed: (caller: Othe
 
 function peerRow({ id, name, state, streamStatus }: Peering, calls: RateSum | undefined, scene: TrafficScene): PeerCondition {
   const { tables, nowMs } = scene
-  const { lastHeartbeat, freshness } = streamStatus
+  const { lastHeartbeat, freshness, rttMs } = streamStatus
   const silentMs =
     (state === 'ACTIVE' ? scene.silentMs(id) : undefined) ?? (lastHeartbeat === null ? null : nowMs - Date.parse(lastHeartbeat))
   return {
     peer: name,
     state,
     silentSeconds: silentMs === null ? null : Math.max(0, Math.round(silentMs / 1000)),
+    ...(rttMs !== undefined && { rttMs }),
     freshness: freshness ? { state: freshness.state, ageMs: freshness.ageMs, evidence: freshness.evidence } : null,
     ...gatewaysOf(tables, name),
     ...(calls ?? new RateSum()).rates,

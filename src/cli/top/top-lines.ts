@@ -52,13 +52,14 @@ function peerLines({ peers }: TrafficSummary, { width }: Layout): Line[] {
     each.peer,
     each.state,
     each.silentSeconds === null ? '-' : `${seconds(each.silentSeconds)} ago`,
+    latency(each.rttMs ?? null),
     each.freshness?.state ?? '-',
     each.gateways === 0 ? '-' : `${each.gatewaysUp}/${each.gateways}`,
     rate(each.requests),
     errorShare(each),
     latency(each.p99Ms),
   ])
-  return columns(['PEER', 'STATE', 'HEARD', 'DATA', 'GATEWAYS', 'REQ/S', 'ERR', 'P99'], rows, width)
+  return columns(['PEER', 'STATE', 'HEARD', 'RTT', 'DATA', 'GATEWAYS', 'REQ/S', 'ERR', 'P99'], rows, width)
 }
 
 function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, width }: Layout): Line[] {

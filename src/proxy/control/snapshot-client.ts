@@ -17,7 +17,7 @@ import { readText, type AgentClient } from './agent-client.ts'
 export const snapshotLimits = {
   maxLineLength: 4 * 1024 * 1024,
   maxResources: 100_000,
-  /** The stream is considered dead after this time without a line. */
+  /** The stream is considered dead after this time without data. */
   silenceMs: snapshotHeartbeatMs * 5,
 } as const
 
@@ -187,17 +187,17 @@ export class SnapshotClient {
     const lines = new LineReader(snapshotLimits.maxLineLength, text => {
       refused ??= this.#line(text, set)
     })
-    const lineReceived = () => {
+    const dataReceived = () => {
       clearTimeout(this.#silence)
       this.#silence = setTimeout(() => end('no message from the agent'), snapshotLimits.silenceMs)
       this.#silence.unref()
     }
-    lineReceived()
+    dataReceived()
     answer.on('data', (chunk: Buffer) => {
       try {
-        const hasLine = lines.push(chunk)
+        lines.push(chunk)
         if (refused !== undefined) end(refused)
-        else if (hasLine) lineReceived()
+        else dataReceived()
       } catch (error) {
         end(`invalid message from the agent: ${messageOf(error).slice(0, 512)}`)
       }

@@ -11,7 +11,7 @@ import { Notice, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { Problems } from '../parts/traffic.tsx'
 import { go, href, type Route } from '../route.ts'
-import { date } from '../text.ts'
+import { date, duration } from '../text.ts'
 import { ExportsCard } from './exports.tsx'
 import { metaTags } from './instances.tsx'
 import { IntentionTable } from './intentions.tsx'
@@ -119,6 +119,7 @@ function Peer(peering: Peering) {
             'Calls from it': ways?.incoming === 'reverse' ? 'Reverse: over sessions that the gateways here dial' : 'Direct',
             'Its datacenter': remote.datacenter,
             'Its servers': peerServerAddresses?.join(', '),
+            'Round-trip time': duration(stream.rttMs),
             'Last heartbeat': date(stream.lastHeartbeat),
             'Last received': date(stream.lastReceive),
             'Last sent': date(stream.lastSend),

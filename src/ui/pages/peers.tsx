@@ -71,6 +71,7 @@ export function PeerTable({ peers }: { peers: PeerRow[] }) {
         { title: 'Peer', cell: row => <a href={href('peer', { name: row.id })}>{row.id}</a> },
         { title: 'State', class: 'narrow', cell: row => <Status of={row.state} /> },
         { title: 'Imported data', class: 'broad', cell: row => <Age of={row.freshness} /> },
+        { title: 'RTT', class: 'number wide-only', cell: row => duration(row.rttMs) },
         { title: 'Imports', class: 'number wide-only', cell: row => row.imported },
         { title: 'Exports', class: 'number wide-only', cell: row => row.exported },
       ]}

@@ -14,6 +14,7 @@ import { type Greeting, nodeProtocol } from '../../../src/wire/node-link.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { ownNow } from '../../support/own-time.ts'
 import { startRelay } from '../../support/relay.ts'
+import { startSlowLink } from '../../support/slow-link.ts'
 import { eventually } from '../../support/until.ts'
 import { joinScene } from '../members/join-scene.ts'
 
@@ -207,4 +208,58 @@ t.test('a request through a tunnel that the server refuses fails with the reason
     const sent = request({ method, createConnection: () => connection.tunnel() }).end(method === 'PUT' ? Buffer.alloc(200_000) : '')
     await t.rejects(once(sent, 'response'), { message: 'the certificate of this agent does not count: CERT_HAS_EXPIRED' }, method)
   }
+})
+
+for (const way of ['up', 'down'] as const) {
+  t.test(`a slow transfer ${way} the link outlasts the timeouts of pings and calls; a black-out does not`, async t => {
+    const { startServer, connect } = await scene(t)
+    const clock = new FakeClock(Date.now())
+    const [large, none] = [Buffer.alloc(900_000), Buffer.alloc(0)]
+    const server = await startServer(0, 0, { clock, calls: { '/large': () => Promise.resolve(way === 'down' ? large : none) } })
+    const link = await startSlowLink(t, server.port)
+    const { connection } = await connect(() => [{ host: '127.0.0.1', port: link.port }], 0, { clock })
+    link.throttle()
+    let outcome: unknown
+    connection.call('/large', way === 'up' ? large : none, way === 'up' ? {} : { timeoutMs: 2500 }).then(
+      () => (outcome = 'complete'),
+      (error: unknown) => (outcome = error),
+    )
+    const isOver = () => outcome !== undefined
+    while (!isOver()) {
+      await link.pass(20_000)
+      await clock.advance(500)
+    }
+    t.same([outcome, connection.isUp], ['complete', true])
+    await clock.advance(10_000)
+    t.notOk(connection.isUp)
+  })
+}
+
+t.test('both sides give up a silent connection on which their writes are blocked', async t => {
+  const { startServer, connect } = await scene(t)
+  const clock = new FakeClock(Date.now())
+  const large = Buffer.alloc(1024 * 1024)
+  const waiting: ((body: Buffer) => void)[] = []
+  const closed = new Set<string>()
+  const server = await startServer(0, 0, {
+    clock,
+    calls: { '/large': () => new Promise(resolve => waiting.push(resolve)) },
+    connected: () => ({ close: () => void closed.add('server') }),
+  })
+  const link = await startSlowLink(t, server.port)
+  const { connection } = await connect(() => [{ host: '127.0.0.1', port: link.port }], 0, { clock })
+  connection.onChange(() => closed.add('agent'))
+  const call = (body: Buffer) => void connection.call('/large', body).catch(() => undefined)
+  for (let i = 0; i < 4; i++) call(Buffer.alloc(0))
+  await eventually(() => waiting.length === 4)
+  link.block()
+  for (const respond of waiting) {
+    respond(large)
+    call(large)
+  }
+  for (let second = 0; second < 20 && closed.size < 2; second++) {
+    await link.pass(0)
+    await clock.advance(1000)
+  }
+  t.same([...closed].sort(), ['agent', 'server'])
 })

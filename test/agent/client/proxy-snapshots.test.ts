@@ -7,12 +7,13 @@ import t, { type Test } from 'tap'
 import { KeptSnapshots, type KeptSnapshotsOptions } from '../../../src/agent/client/kept-snapshots.ts'
 import { ProxySnapshots } from '../../../src/agent/client/proxy-snapshots.ts'
 import { openResolver, type Resolver } from '../../../src/agent/acl/resolver.ts'
-import { systemClock } from '../../../src/lib/clock.ts'
+import { systemClock, type Clock } from '../../../src/lib/clock.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { createRegistry } from '../../../src/lib/metrics.ts'
 import { NodeService } from '../../../src/mesh/service.ts'
 import { heldSnapshotHeader, snapshotDigest } from '../../../src/wire/snapshot-digest.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
 import { TestLink } from '../../support/server-link.ts'
 import { eventually } from '../../support/until.ts'
 
@@ -73,7 +74,13 @@ class Server {
 
 async function scene(
   t: Test,
-  options: { defaultToken?: () => string; resolver?: Resolver; extendsTokens?: boolean; limits?: KeptSnapshotsOptions['limits'] } = {},
+  options: {
+    clock?: Clock
+    defaultToken?: () => string
+    resolver?: Resolver
+    extendsTokens?: boolean
+    limits?: KeptSnapshotsOptions['limits']
+  } = {},
 ) {
   const { defaultToken = () => '', resolver = openResolver, extendsTokens = true, limits } = options
   const directory = t.testdir()
@@ -93,7 +100,7 @@ async function scene(
       defaultToken,
       request: (path, headers) => send({ host: '127.0.0.1', port: serverPort, path, headers, agent: false }),
       metrics: createRegistry('test'),
-      clock: systemClock,
+      clock: options.clock ?? systemClock,
       logger: silentLogger(),
     })
     const port = await listen(t, (request, response) => void snapshots.serve(request, response))
@@ -282,4 +289,16 @@ t.test('files that are damaged are passed over, and their number is limited', as
   const proxy = again.follow('', 'c')
   await eventually(() => proxy.seen.ended)
   t.equal(proxy.seen.status, 500)
+})
+
+t.test('a resource that takes longer to arrive than the allowed silence does not restart the stream', async t => {
+  const clock = new FakeClock()
+  const { server, open } = await scene(t, { clock })
+  const proxy = (await open()).follow()
+  await proxy.arrived()
+  for (const character of JSON.stringify(endpoints('e2'))) {
+    for (const stream of server.streams) await new Promise(resolve => stream.write(character, resolve))
+    await clock.advance(300)
+  }
+  t.equal(server.asked.length, 1)
 })

@@ -242,6 +242,25 @@ t.test('a client that is slow to ask, or does not read its answer, is cut off (s
   t.ok((await isCutOff(1000)) || (await isCutOff(5000)))
 })
 
+t.test('the upload of a backup may outlast the request timeout, unless it stalls', async t => {
+  const limits = { headersTimeoutMs: 200, requestTimeoutMs: 1500 }
+  const server = await startHttpServer({ listen: { host: '127.0.0.1', port: 0 }, agent: agent.parts, logger: silentLogger(), limits })
+  t.teardown(() => server.close())
+  const backup = Buffer.from(await (await fetch(`${agent.url}/v1/snapshot`)).arrayBuffer())
+  const head = `PUT /v1/snapshot HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: ${backup.length}\r\n\r\n`
+  const slow = (await opened(server.port)).on('error', () => {})
+  t.teardown(() => void slow.destroy())
+  const response = new Promise(resolve => slow.once('data', resolve).once('close', resolve))
+  slow.write(head)
+  for (let at = 0; at < 50; at++) {
+    slow.write(backup.subarray(at, at + 1))
+    await new Promise(resolve => setTimeout(resolve, 80))
+  }
+  slow.write(backup.subarray(50))
+  t.match(String(await response), /^HTTP\/1\.1 200 /)
+  t.equal(await raw(server.port, head), '')
+})
+
 t.test('a path that is too long for a unix socket is refused', async t => {
   const listen = { socketPath: join(tmpdir(), 'x'.repeat(108)) }
   await t.rejects(startHttpServer({ listen, agent: agent.parts, logger: silentLogger() }), /more than 10\d bytes; shorten addresses.http/)

@@ -43,7 +43,7 @@ async function good(agent: HttpTestAgent, method: string, path: string, body?: u
 /** Removes what differs between runs (trust domains, indexes, virtual addresses), and the freshness that only isthmus reports. */
 function neutral(value: unknown): unknown {
   const text = JSON.stringify(value, (key, each: unknown) => {
-    if (key === 'Freshness') return undefined
+    if (key === 'Freshness' || key === 'RttMs') return undefined
     return key === 'CreateIndex' || key === 'ModifyIndex' ? 0 : each
   })
   return JSON.parse(text.replaceAll(/[0-9a-f-]{36}\.consul/g, 'TRUST-DOMAIN').replaceAll(/240\.0\.0\.\d+/g, 'VIRTUAL'))

@@ -75,6 +75,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
         id: name,
         state,
         datacenter: remote.datacenter,
+        rttMs: streamStatus.rttMs,
         freshness: streamStatus.freshness,
         imported: streamStatus.importedServices?.length ?? 0,
         exported: streamStatus.exportedServices?.length ?? 0,

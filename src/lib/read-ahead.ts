@@ -1,0 +1,29 @@
+/**
+ * node:http2 stops reading while a write is blocked. Two such ends deadlock when both send more than the kernel buffers, which their windows allow. One end
+ * that keeps reading up to its window prevents that.
+ */
+import type { Socket } from 'node:net'
+import { Duplex } from 'node:stream'
+import { TLSSocket } from 'node:tls'
+
+/** A stream over `socket` that buffers up to `bytes` while its reader is paused. */
+export function readAhead(socket: Socket, bytes: number): Duplex {
+  const stream = new Duplex({
+    readableHighWaterMark: bytes,
+    read: () => void socket.resume(),
+    writev: (chunks, done) => void socket.write(Buffer.concat(chunks.map(each => each.chunk as Buffer)), done),
+    final: done => void socket.end(done),
+    destroy(error, done) {
+      socket.destroy()
+      done(error)
+    },
+  })
+  socket.on('data', (chunk: Buffer) => stream.push(chunk) || socket.pause())
+  socket.on('end', () => stream.push(null))
+  socket.on('error', (error: Error) => stream.destroy(error))
+  socket.on('close', () => stream.destroy())
+  // node:http2 does both only for sockets that it is given directly.
+  socket.setNoDelay(true)
+  if (socket instanceof TLSSocket) socket.disableRenegotiation()
+  return stream
+}

@@ -4,7 +4,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
-import { startIsthmus, stopCluster, type Cluster } from './clusters.ts'
+import { until } from '../support/until.ts'
+import { ask, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import { loopbackHost } from './hosts.ts'
 import { Peered } from './peered.ts'
 
@@ -33,5 +34,9 @@ void t.test('a new leader has the peering within seconds, with all that changed 
     t.ok(activeMs < 12_000, `ACTIVE after ${Math.round(activeMs)} ms`)
     const equalMs = await peered.equal()
     t.ok(equalMs < 2000, `equal ${Math.round(equalMs)} ms later`)
+    for (const server of side.cluster.servers.filter(each => !each.hasEnded)) {
+      const read = async () => JSON.stringify((await ask(side.cluster, server, `/v1/peering/${side.peer}`)).json)
+      await t.resolves(until(`${server.name} reports the RTT`, async () => (await read()).includes('"RttMs":')))
+    }
   }
 })

@@ -130,6 +130,7 @@ const table: Row[] = [
   },
   { at: 'src/agent', src: [...everyMesh, 'src/wire', 'src/agent'], packages: ['node:*'], why: 'the wiring of servers and client agents' },
   { at: 'src/proxy/io', src: ['src/lib'], packages: ['node:*'], why: 'buffers, writers and timers of the codecs: knows no protocol' },
+  { at: 'src/proxy/link', src: ['src/lib'], packages: [], why: 'round-trip time, liveness and window sizes: knows no framing' },
   {
     at: 'src/proxy/http1',
     src: [...everyMesh, 'src/proxy/io'],
@@ -138,19 +139,19 @@ const table: Row[] = [
   },
   {
     at: 'src/proxy/mux',
-    src: ['src/lib', 'src/proxy/io'],
+    src: ['src/lib', 'src/proxy/io', 'src/proxy/link'],
     packages: ['node:*'],
     why: 'streams over one connection: knows no HTTP and no plan',
   },
   {
     at: 'src/proxy/http2/wire',
-    src: ['src/lib', 'src/proxy/io'],
+    src: ['src/lib', 'src/proxy/io', 'src/proxy/link'],
     packages: ['node:*'],
     why: 'frames, header compression, flow control: knows no message and no plan',
   },
   {
     at: 'src/proxy/http2',
-    src: [...everyMesh, 'src/proxy/http1', 'src/proxy/io'],
+    src: [...everyMesh, 'src/proxy/http1', 'src/proxy/io', 'src/proxy/link'],
     packages: ['node:*'],
     why: 'the same for HTTP/2; refusals, outcomes and deadlines are those of http1',
   },

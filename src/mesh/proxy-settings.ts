@@ -31,3 +31,6 @@ export const ExposePath = z.object({
 })
 export type ExposePath = z.infer<typeof ExposePath>
 export const Expose = z.object({ checks: z.boolean().optional(), paths: z.array(ExposePath).optional() })
+
+/** In the `Config` of proxy-defaults: the longest network outage that a connection with in-flight requests survives. */
+export const outageToleranceKey = 'isthmus_outage_tolerance_ms'

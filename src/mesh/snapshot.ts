@@ -86,6 +86,8 @@ export const Self = z.object({
   /** For mesh TLS that it accepts, and that it dials. Absent without limits. */
   incomingTls: TlsLimits.optional(),
   outgoingTls: TlsLimits.optional(),
+  /** See `outageToleranceKey`. Absent if it is not configured. */
+  outageToleranceMs: z.number().optional(),
   /** The app gets no X-Forwarded-Client-Cert. */
   hidesClientCert: z.boolean().optional(),
   /** Absent if none is set. The proxies of isthmus ignore them. */
@@ -144,6 +146,8 @@ export const UpstreamResource = z.object({
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),
+  /** False gives each TCP connection a TLS connection of its own. */
+  tcpMultiplexing: z.boolean().optional(),
   /** Name of the `endpoints` resource. */
   endpoints: z.string(),
   /** Absent if not configured: the plan has the defaults. */

@@ -11,6 +11,10 @@ export interface Relay {
   resume(): void
   /** From now on, existing connections forward what the client says, but no answer. */
   loseAnswers(): void
+  /** Holds back all data, as TCP does during an outage, until the returned function is called. */
+  blackOut(): () => void
+  /** Bytes that servers have sent, for each connection in the order of their opening. */
+  answered: number[]
   /** Ends the existing connections. */
   cut(): void
 }
@@ -21,16 +25,20 @@ export async function startRelay(t: Pick<Test, 'teardown'>, to: number, delayMs 
   let silent = false
   let silences = 0
   let losses = 0
-  const later = (pass: () => void) => void (delayMs === 0 ? pass() : setTimeout(pass, delayMs))
-  const server = createServer({ allowHalfOpen: true }, near => {
+  let held: (() => void)[] | undefined
+  const answered: number[] = []
+  const later = (pass: () => void) => void (held ? held.push(pass) : delayMs === 0 ? pass() : setTimeout(pass, delayMs))
+  const server = createServer({ allowHalfOpen: true, noDelay: true }, near => {
     sockets.add(near)
     near.on('error', () => {})
     if (silent) return void near.pause()
     const before = silences
     const isDead = () => silences > before
     const lossesBefore = losses
-    const far = connect({ port: to, host: '127.0.0.1', allowHalfOpen: true })
+    const far = connect({ port: to, host: '127.0.0.1', allowHalfOpen: true, noDelay: true })
     sockets.add(far)
+    const index = answered.push(0) - 1
+    far.on('data', ({ length }: Buffer) => (answered[index]! += length))
     far.on('error', () => near.destroy())
     for (const [from, onto] of [
       [near, far],
@@ -61,5 +69,13 @@ export async function startRelay(t: Pick<Test, 'teardown'>, to: number, delayMs 
     resume: () => (silent = false),
     loseAnswers: () => (losses += 1),
     cut,
+    answered,
+    blackOut: () => {
+      const passes: (() => void)[] = (held = [])
+      return () => {
+        held = undefined
+        for (const pass of passes) later(pass)
+      }
+    },
   }
 }

@@ -1,15 +1,18 @@
-/** What the mesh entry sets for all proxies. A setting that has its default is left out, so that other changes of the entry send nothing. */
+/** The settings that apply to every proxy of a cluster: those of the mesh entry, and the outage tolerance of proxy-defaults. */
 import { tlsLimits } from '../../mesh/config/mesh-tls.ts'
+import { numberOf, outageToleranceKey } from '../../mesh/proxy-settings.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function meshSettingsOf(
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): Pick<Self, 'incomingTls' | 'outgoingTls' | 'hidesClientCert'> {
+): Pick<Self, 'incomingTls' | 'outgoingTls' | 'hidesClientCert' | 'outageToleranceMs'> {
   const { tls, http } = builder.read(tables.configEntry('mesh', 'mesh')) ?? {}
   const [incomingTls, outgoingTls] = [tlsLimits(tls?.incoming), tlsLimits(tls?.outgoing)]
+  const outageToleranceMs = numberOf(builder.read(tables.configEntry('proxy-defaults', 'global'))?.config?.[outageToleranceKey])
   return {
+    ...(outageToleranceMs !== undefined && { outageToleranceMs }),
     ...(incomingTls && { incomingTls }),
     ...(outgoingTls && { outgoingTls }),
     ...(http?.sanitizeXForwardedClientCert && { hidesClientCert: true }),

@@ -29,7 +29,10 @@ export interface TrafficSources {
 
 const weak = { weak: true }
 
-type Traffic = Pick<UpstreamResource, 'connectTimeoutMs' | 'requestTimeoutMs' | 'balance' | 'limits' | 'passiveHealthCheck'>
+type Traffic = Pick<
+  UpstreamResource,
+  'connectTimeoutMs' | 'requestTimeoutMs' | 'balance' | 'limits' | 'passiveHealthCheck' | 'tcpMultiplexing'
+>
 
 export function trafficOf({ upstream, client, resolver, peered, locality }: TrafficSources): Traffic {
   const traffic: Traffic = { connectTimeoutMs: connectTimeoutMs(upstream, client, resolver?.connectTimeoutMs) }
@@ -37,6 +40,7 @@ export function trafficOf({ upstream, client, resolver, peered, locality }: Traf
   const balance = balanceOf(resolver?.loadBalancer, upstream.config, locality)
   if (balance) traffic.balance = balance
   const { config = {} } = upstream
+  if (config['tcp_multiplexing'] === false) traffic.tcpMultiplexing = false
   const override = overrideFor(upstream, client)
   const defaults = client?.upstreamConfig?.defaults
   const limits = readable(config['limits'], given => decode(UpstreamLimits, given, weak)) ?? override?.limits ?? defaults?.limits

@@ -8,6 +8,21 @@ import type { OutlierLimits } from './config.ts'
 
 export type ConnectionState = 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
 
+/** What pings show of a multiplexed connection. */
+export interface LinkState {
+  /** The round-trip time, 0 while unknown, and the same including the connection's queue. */
+  readonly rttMs: number
+  readonly lagMs: number
+  /** Bytes in both directions. */
+  readonly transferred: number
+  /** How long it has made no progress. */
+  readonly silentForMs: number
+  /** A ping is overdue: new requests prefer other connections. */
+  readonly isSilent: boolean
+  /** A ping has been overdue for seconds: the connection is replaced, and stays open only for its in-flight requests. */
+  readonly isStalled: boolean
+}
+
 /** The connections to one address. Each connection reports changes of its state here. */
 export interface ConnectionGroup {
   /** Requests in progress on all connections to the address. */
@@ -16,6 +31,8 @@ export interface ConnectionGroup {
   readonly serverRequests: number
   /** How long the server kept the last idle connection that it closed; Infinity if it closed none lately. */
   readonly serverIdleMs: number
+  /** One of the connections is silent, so the others are pinged, too. */
+  readonly isSuspect: boolean
   nowMs(): number
   /** True if enough connections remain when one more is ejected. `instances`: how many there are behind the gateway. */
   mayEject(instances: number): boolean
@@ -30,8 +47,12 @@ export interface ConnectionGroup {
   available(connection: PooledConnection): void
   /** `byServer`: the server ends the connection, or will. */
   draining(connection: PooledConnection, byServer: boolean): void
-  /** The server has stopped answering. Called before the requests on the connection fail. */
-  silent(connection: PooledConnection): void
+  /** True if the connection stays open although it is idle. */
+  keepsWarm(connection: PooledConnection): boolean
+  /** A request has ended, and the connection has transferred so many bytes since the one before. */
+  completed(connection: PooledConnection, bytes: number): void
+  /** The server has stopped answering. Called before any request on the connection is retried. */
+  stalled(connection: PooledConnection): void
   closed(connection: PooledConnection): void
 }
 
@@ -45,6 +66,7 @@ export interface ConnectionFacts {
   /** When it takes no more requests. */
   expiresAtMs: number
   limits: ConnectionLimits
+  outageToleranceMs?: (() => number | undefined) | undefined
 }
 
 export interface ConnectionLimits {
@@ -52,6 +74,8 @@ export interface ConnectionLimits {
   idleMs: number
   /** The same for a connection that carries many requests. */
   idleMultiplexedMs: number
+  /** An idle connection that carries many requests is pinged this often. */
+  idlePingMs: number
   /** After a connection reported that no app was reached: how long others to the same address are preferred, because they may lead elsewhere. */
   avoidMs: number
 }
@@ -64,12 +88,16 @@ export abstract class PooledConnection<Lease = unknown> {
   readonly openedAtMs: number
   /** It carries several requests at a time. */
   abstract readonly isMultiplexed: boolean
+  /** Only multiplexed connections are pinged. */
+  readonly link: LinkState | undefined = undefined
   state: ConnectionState = 'READY'
   requests = 0
   /** Number of its last request among all requests of the pool. */
   lastUse = 0
   /** Used only until its successor is open. */
   isExpiring = false
+  /** Requests would wait clearly longer on it than on another connection to the address, such as behind a transfer. */
+  isLagging = false
   drainingSinceMs = 0
   /** Consecutive requests that ended with a server error. */
   failures = 0
@@ -81,6 +109,8 @@ export abstract class PooledConnection<Lease = unknown> {
   private ejectedUntilMs = 0
   /** Set by the first `check` that finds it without a request. */
   private idleSinceMs = 0
+  private transferredBefore = 0
+  private hasStalled = false
 
   constructor(facts: ConnectionFacts, maxRequests: number) {
     this.facts = facts
@@ -113,12 +143,12 @@ export abstract class PooledConnection<Lease = unknown> {
 
   /** It does not answer a ping yet. */
   get isSilent(): boolean {
-    return false
+    return this.link?.isSilent === true
   }
 
   /** How long nothing was received; only connections that are pinged can tell. */
   get silentForMs(): number {
-    return Infinity
+    return this.link?.silentForMs ?? Infinity
   }
 
   get key(): string {
@@ -143,7 +173,7 @@ export abstract class PooledConnection<Lease = unknown> {
     if (this.avoidUntilMs !== 0 && this.isAvoided) return 4
     if (this.isSilent) return 3
     if (this.ejectedUntilMs !== 0) return 2
-    return this.isExpiring ? 1 : 0
+    return this.isExpiring || this.isLagging ? 1 : 0
   }
 
   /**
@@ -181,14 +211,24 @@ export abstract class PooledConnection<Lease = unknown> {
     else this.drain()
   }
 
-  /** Called regularly. Drains the connection if it is too old or was idle for too long. */
+  /** Called regularly. Drains the connection if it has stalled, is too old or was idle for too long. */
   check(nowMs: number): void {
+    if (this.link?.isStalled === true) return this.stall()
     if (nowMs >= this.ejectedUntilMs) this.ejectedUntilMs = 0
     if (this.requests > 0 || this.isEjected) this.idleSinceMs = 0
     else if (this.idleSinceMs === 0) this.idleSinceMs = nowMs
-    const { openedAtMs, expiresAtMs } = this.facts
-    if (nowMs >= expiresAtMs || (this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs)) this.drain()
+    const { openedAtMs, expiresAtMs, group } = this.facts
+    const isUnused = this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs
+    if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this))) this.drain()
     else if (!this.isExpiring && nowMs >= expiresAtMs - (expiresAtMs - openedAtMs) * expiringShare) this.expire()
+  }
+
+  protected stall(): void {
+    // A drained connection without requests has sent its end, and cannot be pinged any more.
+    if (this.hasStalled || (this.state === 'DRAINING' && this.requests === 0)) return
+    this.hasStalled = true
+    this.facts.group.stalled(this)
+    this.drain()
   }
 
   protected get idleLimitMs(): number {
@@ -208,6 +248,11 @@ export abstract class PooledConnection<Lease = unknown> {
     this.requests -= 1
     this.facts.group.requests -= 1
     this.idleSinceMs = 0
+    if (this.link !== undefined) {
+      const { transferred } = this.link
+      this.facts.group.completed(this, transferred - this.transferredBefore)
+      this.transferredBefore = transferred
+    }
     this.update()
   }
 

@@ -69,6 +69,8 @@ export class RequestAttempts implements Affinity {
   timeoutMs: number | undefined
   /** Without a byte in either direction; 0 is no limit, undefined the default (`idleLimitMs`). */
   idleTimeoutMs: number | undefined
+  /** Set if the request is routed: whether a new attempt would go to an endpoint that is not suspected. */
+  routing: { readonly hasReachableTarget: boolean } | undefined
   private route: RetryLimits | undefined
   private upstream: UpstreamShare | undefined
   /** Where the attempt went; undefined while it has no connection. */
@@ -123,6 +125,11 @@ export class RequestAttempts implements Affinity {
   /** The address that the last attempt went to: the next one prefers another. */
   get tried(): ReadonlySet<string> {
     return this.endpoint === undefined ? noneTried : new Set([addressOf(this.endpoint)])
+  }
+
+  /** The connection of the attempt has stalled, and there is another way. */
+  get isStranded(): boolean {
+    return this.isConnected && this.connection?.link?.isStalled === true && this.routing?.hasReachableTarget === true
   }
 
   /** Statuses (4xx, 5xx) that are retried. */

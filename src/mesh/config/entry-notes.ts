@@ -9,6 +9,7 @@ import { metricsKeys } from './metrics-settings.ts'
 import type { ServiceRouter } from './routing-entry.ts'
 import { terminatingNotes } from './terminating-entry.ts'
 import { shortTimeoutNotes } from './timeout-notes.ts'
+import { numberOf, outageToleranceKey } from '../proxy-settings.ts'
 import { reverseKey } from '../peer-way.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
@@ -101,6 +102,7 @@ const centralKeys = new Set([
   'local_connect_timeout_ms',
   'local_request_timeout_ms',
   'local_idle_timeout_ms',
+  outageToleranceKey,
   reverseKey,
 ])
 const notCentral = 'proxies do not read this key from proxy-defaults'
@@ -119,6 +121,11 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
     return [
       ...shared,
       ['FailoverPolicy', mode === 'order-by-locality' || regions, 'the targets of a failover are tried in their order'],
+      [
+        `Config.${outageToleranceKey}`,
+        numberOf(entry.config?.[outageToleranceKey] ?? 0) === undefined,
+        'write a number of milliseconds that is not negative',
+      ],
       ...Object.entries(metricsKeys).map(([name, judge]): Row => {
         const problem = judge(entry.config?.[name] ?? '')
         return [`Config.${name}`, problem, problem ?? '']

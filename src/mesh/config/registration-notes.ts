@@ -5,7 +5,7 @@
 import type { ZodType } from 'zod'
 import { decode } from '../../lib/shape.ts'
 import { reverseKey } from '../peer-way.ts'
-import { numberOf } from '../proxy-settings.ts'
+import { numberOf, outageToleranceKey } from '../proxy-settings.ts'
 import { isAnyAddress } from '../registration.ts'
 import type { ProxyConfig, ServiceDefinition, Upstream } from '../service.ts'
 import { PassiveHealthCheck, UpstreamLimits } from './config-entry.ts'
@@ -35,6 +35,7 @@ const upstreamSettings: Readonly<Record<string, Judge>> = {
   limits: fits(UpstreamLimits),
   passive_health_check: fits(PassiveHealthCheck),
   slow_start_ms: isNumber,
+  tcp_multiplexing: isFlag,
   prioritize_by_locality: value => (value === 'failover' ? undefined : 'only "failover" is served'),
   mesh_gateway: () => 'set MeshGateway beside Config',
   balance_outbound_connections: ofEnvoy,
@@ -50,6 +51,7 @@ const proxySettings: Readonly<Record<string, Judge>> = {
   isthmus_lan_names_on_wan: isFlag,
   isthmus_terminate_http: isFlag,
   [reverseKey]: () => 'it counts in proxy-defaults, for the whole cluster',
+  [outageToleranceKey]: () => 'it counts in proxy-defaults, for the whole cluster',
   protocol: () => 'the protocol is that of the service-defaults entry of the service',
   balance_inbound_connections: ofEnvoy,
   ...metricsKeys,

@@ -3,23 +3,33 @@ import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
 import { hostPort } from '../../lib/address.ts'
 import type { Logger } from '../../lib/log.ts'
+import { distanceLimits, Distances } from '../../mesh/balance/distances.ts'
 import { Outlier } from '../../mesh/balance/outlier.ts'
 import type { Picker } from '../../mesh/balance/picker.ts'
 import type { GatewayRoute } from '../../mesh/plan.ts'
 import { noDescriptors, ownerName } from '../../mesh/failure-words.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot.ts'
-import { keepAlive } from '../io/keep-alive.ts'
+import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../metrics.ts'
 import { dialPlain, type DialFailure } from '../upstream/dial.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
+import { headStartMs, raceDials } from '../upstream/dial-race.ts'
+import { measureGateways } from '../upstream/upstream-gateways.ts'
 
 type Client = EventEmitter & { readonly destroyed: boolean }
+
+interface Connected {
+  stream: Socket
+  endpoint: Endpoint
+}
 
 export class RouteDialer {
   readonly #metrics: ProxyMetrics
   readonly #limits: { attempts: number; connectMs: number }
   readonly #log: EndpointLog
   readonly #outlier = new Outlier()
+  /** Of the gateways of other clusters. */
+  readonly #distances = new Distances()
   /** Addresses of endpoints that were healthy in the last plan. */
   #healthy: ReadonlySet<string> = new Set()
   /** Connections to each address, including those being opened. */
@@ -34,45 +44,60 @@ export class RouteDialer {
   }
 
   update(routes: readonly GatewayRoute[]): void {
-    this.#outlier.update(undefined, new Set(routes.flatMap(route => route.endpoints.map(addressOf))))
+    const addresses = new Set(routes.flatMap(route => route.endpoints.map(addressOf)))
+    this.#outlier.update(undefined, addresses)
+    this.#distances.keep(addresses)
     const healthy = new Set(routes.flatMap(route => route.endpoints.filter(endpoint => endpoint.healthy).map(addressOf)))
     // Ends the ejection of an instance that is healthy again. Ejections from its restart would delay its first connections.
     for (const address of healthy) if (!this.#healthy.has(address)) this.#outlier.reached(address)
     this.#healthy = healthy
   }
 
-  /** Undefined if no endpoint is reached. */
-  async dial(route: GatewayRoute, client: Client): Promise<{ stream: Socket; endpoint: Endpoint } | undefined> {
-    const leavesCluster = route.scope === 'peer-server' || (route.scope === 'imported' && route.peer !== '')
+  /** Undefined if no endpoint is reached. Of the gateways of another cluster the nearest are preferred, and their dials are raced. */
+  async dial(route: GatewayRoute, client: Client): Promise<Connected | undefined> {
+    const { attempts, connectMs } = this.#limits
     const tried = new Set<string>()
+    const distances = route.scope === 'imported' ? this.#distances : undefined
+    const leastLoaded = leastConnections(route, address => this.#loads.get(address) ?? 0)
+    const picker = distances?.nearest(leastLoaded, route.endpoints) ?? leastLoaded
+    if (distances) measureGateways(distances, route.endpoints, leavesCluster(route), connectMs)
+    return raceDials({
+      next: () => (tried.size < attempts ? this.#outlier.pick(picker, tried, connectMs) : undefined),
+      dial: endpoint => {
+        tried.add(addressOf(endpoint))
+        return this.#connect(route, endpoint, client)
+      },
+      // The connection may stay for minutes, so a gateway of unknown distance has to win against the others.
+      headStartMs: endpoint =>
+        distances && (distances.rttOf(endpoint) === undefined ? distanceLimits.marginMs : headStartMs(distances.rttOf(endpoint), 1)),
+      overtaken: endpoint => distances?.overtaken(endpoint),
+      surplus: ({ stream }) => stream.destroy(),
+    })
+  }
+
+  async #connect(route: GatewayRoute, endpoint: Endpoint, client: Client): Promise<Connected | undefined> {
     const dials = this.#dialsOf(route)
-    const picker = leastConnections(route, address => this.#loads.get(address) ?? 0)
-    for (let attempt = 0; attempt < this.#limits.attempts; attempt += 1) {
-      const endpoint = this.#outlier.pick(picker, tried, this.#limits.connectMs)
-      if (!endpoint) return undefined
-      const address = addressOf(endpoint)
-      tried.add(address)
-      this.#addLoad(address, 1)
-      const dialed = await dialPlain(leavesCluster ? { ...endpoint, leavesCluster } : endpoint, this.#limits.connectMs)
-      dials[dialed.ok ? 'ok' : 'failed'].count += 1
-      if (dialed.ok) {
-        this.#outlier.reached(address)
-        keepAlive(dialed.stream, route.scope === 'imported')
-        this.#countUntilClose(client, dialed.stream, address)
-        return { stream: dialed.stream, endpoint }
-      }
-      this.#addLoad(address, -1)
-      if (this.#outlier.failed(address)) dials.ejected.count += 1
-      this.#logFailure(route, endpoint, dialed)
+    const address = addressOf(endpoint)
+    this.#addLoad(address, 1)
+    const dialed = await dialPlain(leavesCluster(route) ? { ...endpoint, leavesCluster: true } : endpoint, this.#limits.connectMs)
+    dials[dialed.ok ? 'ok' : 'failed'].count += 1
+    if (dialed.ok) {
+      this.#outlier.reached(address)
+      if (route.scope === 'imported') this.#distances.measured(endpoint, dialed.connectMs ?? 0)
+      keepAlive(dialed.stream, route.scope === 'imported')
+      this.#countUntilClose(client, dialed.stream, address)
+      return { stream: dialed.stream, endpoint }
     }
+    this.#addLoad(address, -1)
+    if (this.#outlier.failed(address)) dials.ejected.count += 1
+    this.#logFailure(route, endpoint, dialed)
     return undefined
   }
 
   /** All services of a peer are behind the same gateways, so they share a line. */
   #logFailure(route: GatewayRoute, { address, port }: Endpoint, { reason, cause: detail = reason }: DialFailure): void {
     const endpoint = hostPort(address, port)
-    const isRemote = route.scope === 'imported' || route.scope === 'peer-server'
-    const upstream = isRemote ? ownerName(route) : route.service
+    const upstream = isRemote(route) ? ownerName(route) : route.service
     const kind = route.scope === 'imported' ? 'the mesh gateway' : route.scope === 'peer-server' ? 'a server or gateway' : 'an instance'
     const next = noDescriptors.codes.test(detail)
       ? `${noDescriptors.cause}. ${noDescriptors.advice}`
@@ -111,6 +136,15 @@ export class RouteDialer {
     }
     return dials
   }
+}
+
+function isRemote({ scope }: GatewayRoute): boolean {
+  return scope === 'imported' || scope === 'peer-server'
+}
+
+/** False for another partition. */
+function leavesCluster({ scope, peer }: GatewayRoute): boolean {
+  return scope === 'peer-server' || (scope === 'imported' && peer !== '')
 }
 
 /**

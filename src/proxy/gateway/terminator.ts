@@ -205,6 +205,7 @@ export class Terminator {
     if (!isIsthmus) return serveHttp1(socket, newHandler(), defaultHttp1Limits)
     return serveMux(socket, {
       serve: stream => serveHttp1(stream, newHandler(), defaultHttp1Limits),
+      outageToleranceMs: () => this.#plan!.self.outageToleranceMs,
       closed: fault => {
         if (fault !== '') logger.warn({ fault, caller: uri }, 'multiplexed connection failed')
       },

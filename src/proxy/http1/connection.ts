@@ -377,6 +377,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     const isIdle = idleMs > 0 && nowMs - this.movedAt >= idleMs
     if (this.phase === exchanging) {
       if (isIdle) this.exchange.timeout()
+      else this.exchange.retryIfStranded()
       return
     }
     if (this.timers.clock.nowMs() >= this.tunnelUntilMs) this.reauthorize()

@@ -157,6 +157,11 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     else this.fail(504, 'upstream request timeout', 'upstream', 'timeout')
   }
 
+  /** Repeats a request elsewhere if its connection has stalled and that is safe. Any other request waits for the connection. */
+  retryIfStranded(): void {
+    if (this.opened?.attempts.isStranded === true && !this.relay.hasData && this.mayRetry('broken')) this.retry()
+  }
+
   /** How long no data may be transferred; 0 means no limit. */
   get idleLimitMs(): number {
     const { opened, requestBody, relay, upstream, owner } = this

@@ -15,6 +15,7 @@ export interface AttemptOwner {
 }
 
 export class Attempt implements StreamOwner {
+  readonly closesWindow = true
   readonly channel: Carrier
   /** All connections had recently reported an unreachable app. */
   readonly isLastResort: boolean

@@ -2,7 +2,8 @@
 import type { RequestFields } from './fields.ts'
 import type { Http2Stream, StreamOwner } from './wire/stream.ts'
 
-export type CarrierStream = Pick<Http2Stream, 'sendData' | 'sendTrailers' | 'end' | 'reset' | 'expect' | 'consumed' | 'isBlocked'>
+export type CarrierStream = Pick<Http2Stream, 'sendData' | 'sendTrailers' | 'end' | 'reset' | 'expect' | 'consumed' | 'isBlocked'> &
+  Partial<Pick<Http2Stream, 'window'>>
 
 export interface Carrier {
   /** The bytes below it. */

@@ -4,10 +4,11 @@
  * therefore cannot have more of them in progress than others.
  */
 import type { Socket } from 'node:net'
-import type { TLSSocket } from 'node:tls'
+import { TLSSocket } from 'node:tls'
 import { TokenBucket } from '../io/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
+import { windowBudget } from '../link/stream-window.ts'
 import { bad, refusalOf } from '../http1/refusals.ts'
 import { localReply as http1LocalReply } from '../http1/writer.ts'
 import type { Http2RequestHandler } from './request-handler.ts'
@@ -137,7 +138,9 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
   }
 
   private start(): Http2Session {
-    return (this.session = new Http2Session(this.socket, 'server', this.limits, this))
+    this.session = new Http2Session(this.socket, 'server', this.limits, this, this.timers.clock)
+    if (this.socket instanceof TLSSocket) this.session.measureLink()
+    return this.session
   }
 
   // Called by the session.
@@ -146,7 +149,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     this.hasServed = true
     const { session, limits } = this
     // Refused streams whose response was not read yet count as well.
-    if (session!.streams.size > limits.maxConcurrentStreams || session!.backlog > limits.heldBytes) {
+    if (session!.streams.size > limits.maxConcurrentStreams || session!.backlog > limits.heldBytes + windowBudget.used) {
       stream.reset(errorCode.refusedStream)
       this.countReset()
       return
@@ -213,7 +216,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
   /** Asks the client to open no more streams here. Those that are already on their way are still accepted. */
   private startDrain(): void {
     if (this.closesMs > 0 || this.session === undefined || this.session.isClosed) return
-    this.closesMs = this.nowMs() + this.limits.goawayGraceMs
+    this.closesMs = this.nowMs() + this.limits.goawayGraceMs + this.session.link.lagMs
     this.session.goaway()
   }
 
@@ -223,14 +226,18 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
       if (nowMs - this.idleSinceMs >= limits.prefaceTimeoutMs) this.socket.destroy()
       return
     }
+    const isIsthmus = (this.socket as TLSSocket).alpnProtocol === isthmusHttp2
+    session.link.check(nowMs, Infinity, isIsthmus)
     const wallMs = this.timers.clock.nowMs()
     for (const exchange of this.exchanges) exchange.check(nowMs, wallMs)
     if (this.closesMs > 0 && nowMs >= this.closesMs) session.close()
     if (this.exchanges.size > 0) return
     const idleMs = nowMs - this.idleSinceMs
     if (session.closing) {
-      // Responses that the client has not read yet get as much time as any stream without progress.
-      if (idleMs >= (session.backlog > 0 ? limits.bodyIdleTimeoutMs : limits.lingerMs)) this.socket.destroy()
+      // Responses that the client has not read yet get as much time as any stream without progress. Across a network, they may be in the
+      // socket's buffer, which a reset would discard.
+      const mayHaveUnread = session.backlog > 0 || (this.hasServed && (isIsthmus || session.tuner.isLongLink))
+      if (idleMs >= (mayHaveUnread ? limits.bodyIdleTimeoutMs : limits.lingerMs)) this.socket.destroy()
     } else if (idleMs >= limits.idleTimeoutMs) session.close()
   }
 }

@@ -60,6 +60,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private request: HandledRequest = internalErrorRequest
   /** The current attempt. */
   private attempt: Attempt | undefined
+  /** The attempt whose response is forwarded. Its stream may close before the client has read all of it. */
+  private responder: Attempt | undefined
   /** When the exchange began to wait for a stream. */
   private connectingAt = 0
   /** Incremented for each attempt, to ignore a `connect` that completes too late. */
@@ -159,7 +161,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
       if (!this.requestEnded && !this.answered) this.fail(408, 'request timeout', 'downstream', 'request-timeout', errorCode.cancel)
       else if (this.answered && this.fields.grpc && !this.client.isBlocked) this.endGrpc('timeout', timeoutText)
       else this.fail(504, timeoutText, 'upstream', 'timeout', errorCode.cancel)
-    }
+    } else if (!this.answered && this.request.attempts.isStranded && this.mayRetry('broken')) this.retry(true)
   }
 
   /** No data was transferred for longer than allowed. */
@@ -213,6 +215,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     }
     // If the client did not read the whole response, the upstream stream is no longer needed.
     this.dropUpstream(isForwardable(code) ? code : errorCode.cancel)
+    this.responder?.stream!.window?.close()
     const isEarlyReset = by === 'peer' && !this.answered && this.owner.nowMs() - this.startedAt < this.limits.earlyResetMs
     this.owner.ended(this, isEarlyReset || by === 'fault')
   }
@@ -369,6 +372,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     const fields = outgoingResponse(head, edited => this.request.editResponse?.(edited))
     if (unreached && this.handler.reportUnreached === true) fields.push(...unreachedFields)
     this.answered = true
+    this.responder = attempt
     this.hasLength = head.length > 0
     // From here on, only the timeout of the whole request applies, not that of an attempt.
     if (this.requestEnded) this.deadline = this.request.attempts.endsMs

@@ -57,6 +57,7 @@ class Http1Stream extends Duplex {
     this.channel = channel
     this.request.begin()
     this.owner = {
+      closesWindow: true,
       headers: (head, end) => this.headersIn(head, end),
       data: (bytes, end) => this.dataIn(bytes, end),
       sent: length => this.sent(length),
@@ -83,6 +84,7 @@ class Http1Stream extends Duplex {
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     if (this.stream === undefined) this.channel.release()
     else this.stream.reset(errorCode.cancel)
+    this.stream?.window.close()
     done(error)
   }
 

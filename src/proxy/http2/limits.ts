@@ -61,13 +61,10 @@ export const defaultHttp2Limits: Readonly<Http2Limits> = {
 export interface ChannelLimits {
   /** Streams on one connection. The server may allow fewer. */
   maxStreams: number
-  /** Sends a PING on silent connections to an address with requests in progress, and closes them if nothing arrives after it. */
+  /** Measures the link, and sends a PING on silent connections to an address with requests in progress. */
   probe: boolean
-  /** How long nothing may arrive before the PING, and after it. */
+  /** How long nothing may arrive before the PING. */
   pingAfterMs: number
-  pongWithinMs: number
-  /** The same if unsent data is queued, behind which the PING may have to wait. */
-  slowPongWithinMs: number
   /** How long a draining connection may be without a stream before it is closed here: its server should close it. */
   farewellMs: number
 }
@@ -75,9 +72,7 @@ export interface ChannelLimits {
 export const upstreamChannelLimits: Readonly<ChannelLimits> = {
   maxStreams: 128,
   probe: true,
-  pingAfterMs: 400,
-  pongWithinMs: 3000,
-  slowPongWithinMs: 10_000,
+  pingAfterMs: 200,
   farewellMs: 5000,
 }
 

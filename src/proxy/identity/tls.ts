@@ -75,6 +75,10 @@ export class ClientContexts {
 
 /** ALPN protocol for many streams over one connection (proxy/mux), spoken between isthmus proxies. */
 export const muxProtocol = 'isthmus-mux/1'
+/** The same framing with a TCP connection in each stream. */
+export const tcpMuxProtocol = 'isthmus-tcp-mux/1'
+/** What a caller offers to a tcp service. An isthmus proxy that knows neither selects the first one, which means a single connection. */
+export const tcpProtocols = ['isthmus-tcp/1', tcpMuxProtocol]
 
 /**
  * Selects a protocol from a client's ALPN offer. Falls back to the client's first offer, because without a selection Node aborts the
@@ -82,6 +86,7 @@ export const muxProtocol = 'isthmus-mux/1'
  */
 export function chooseAlpn(offered: readonly string[], protocol: string): string | undefined {
   if (protocol === 'http' && offered.includes(muxProtocol)) return muxProtocol
+  if (protocol === 'tcp' && offered.includes(tcpMuxProtocol)) return tcpMuxProtocol
   if (isHttp2(protocol) && offered.includes(isthmusHttp2)) return isthmusHttp2
   if (isHttp2(protocol) && offered.includes('h2')) return 'h2'
   if (offered.includes('http/1.1')) return 'http/1.1'

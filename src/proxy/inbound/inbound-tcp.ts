@@ -7,6 +7,7 @@ import type { Decision } from '../../mesh/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { Tally } from '../metrics.ts'
+import type { MuxStream } from '../mux/stream.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { AppDialer } from './app-dialer.ts'
 import type { OutsideService } from './outside-service.ts'
@@ -27,9 +28,9 @@ export interface InboundTcpOptions {
   allowed: Tally
 }
 
-export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): ServedConnection {
+export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundTcpOptions): ServedConnection {
   const { binding, dialer, outside, callerUri } = options
-  const record = options.connection.recordAtClose()
+  const record = options.connection.recordAtClose(socket)
   const authorize = () => (record.decision = options.authorize())
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
@@ -41,7 +42,6 @@ export function serveInboundTcp(socket: TLSSocket, options: InboundTcpOptions): 
   const connect = async () => {
     options.allowed.count += 1
     socket.pause()
-    socket.setTimeout(0)
     const stream = await (outside ? outside.dial(record) : dialApp())
     if (!stream || !binding() || socket.destroyed || !authorize().allow) {
       stream?.destroy()

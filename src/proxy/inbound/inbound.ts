@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
-import { keepAlive } from '../io/keep-alive.ts'
+import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -28,10 +28,11 @@ import { serveInboundTcp } from './inbound-tcp.ts'
 import type { OutsideService } from './outside-service.ts'
 import { type DecisionLabel, type ProxyMetrics, type RefusalReason, type RequestTallies, type Tally } from '../metrics.ts'
 import { serveMux } from '../mux/mux-connection.ts'
+import type { MuxStream } from '../mux/stream.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../sockets/socket-reads.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller } from '../identity/tls-server.ts'
-import { chooseAlpn, muxProtocol } from '../identity/tls.ts'
+import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../records/recorder.ts'
 import type { RecordedConnection } from '../records/request-record.ts'
@@ -94,6 +95,8 @@ export class Inbound {
   readonly #http2Limits: Http2Limits
   #muxSessions = 0
   #muxStreams = 0
+  /** Sessions that carry TCP connections. Only their streams count towards the limit. */
+  #tcpSessions = 0
   /** The binding that was applied last. */
   #binding: SidecarBinding | undefined
   #formerAuthorizer: Authorizer | undefined
@@ -149,7 +152,7 @@ export class Inbound {
     raw.on('error', () => {})
     if (!binding || this.#closed || this.#binding === undefined) return this.#reject(raw, 'not-ready')
     const { maxInboundConnections } = binding.plan.self
-    if (maxInboundConnections > 0 && this.#sockets.size >= maxInboundConnections) return this.#reject(raw, 'limit')
+    if (maxInboundConnections > 0 && this.#connections >= maxInboundConnections) return this.#reject(raw, 'limit')
     if (this.#handshakes.size >= maxHandshakes) {
       // Anyone who can reach the gateway can leave handshakes unfinished. An honest one takes milliseconds, so the oldest is closed.
       const [oldest] = this.#handshakes.values()
@@ -165,6 +168,10 @@ export class Inbound {
       this.#handshakeEnded(key, raw)
     })
     this.#tlsServer.accept(raw)
+  }
+
+  get #connections(): number {
+    return this.#sockets.size + (this.#tcpSessions > 0 ? this.#muxStreams - this.#tcpSessions : 0)
   }
 
   #handshakeEnded(key: string, raw?: Socket): void {
@@ -186,8 +193,9 @@ export class Inbound {
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller | undefined {
     const outside = this.#outsideOf(socket)
     if (this.#options.outsideOf && !outside) return undefined
-    this.#accepted.count += 1
     const { protocol } = this.#options.binding()!.plan.self
+    if (socket.alpnProtocol !== tcpMuxProtocol) this.#accepted.count += 1
+    else if (protocol !== 'tcp') return undefined
     useSharedBuffer(socket)
     return { socket, tlsPeer, protocol, outside, served: this.#connectionOf(socket, tlsPeer, protocol, outside) }
   }
@@ -202,10 +210,24 @@ export class Inbound {
     const connection = recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername, plan })
     const link = { connection, outside }
     if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, link)
-    if (isHttpLike(protocol))
-      return socket.alpnProtocol === muxProtocol ? this.#serveMux(socket, tlsPeer, link) : this.#serveHttp1(socket, tlsPeer, link, false)
-    return serveInboundTcp(socket, {
-      binding,
+    if (isHttpLike(protocol)) {
+      if (socket.alpnProtocol !== muxProtocol) return this.#serveHttp1(socket, tlsPeer, link, false)
+      return this.#serveMux(socket, tlsPeer, stream => this.#serveHttp1(stream, tlsPeer, link, true))
+    }
+    socket.setTimeout(0)
+    if (socket.alpnProtocol !== tcpMuxProtocol) return this.#serveTcp(socket, tlsPeer, link)
+    this.#tcpSessions += 1
+    socket.once('close', () => (this.#tcpSessions -= 1))
+    return this.#serveMux(socket, tlsPeer, stream => {
+      this.#accepted.count += 1
+      stream.lingers = true
+      return this.#serveTcp(stream, tlsPeer, link)
+    })
+  }
+
+  #serveTcp(stream: TLSSocket | MuxStream, tlsPeer: PeerIdentity, { connection, outside }: Link): ServedConnection {
+    return serveInboundTcp(stream, {
+      binding: this.#options.binding,
       outside,
       dialer: this.#appDialer,
       callerUri: tlsPeer.uri,
@@ -225,19 +247,20 @@ export class Inbound {
   }
 
   /** Each stream of a multiplexed session counts as a connection towards the limit. */
-  #serveMux(socket: TLSSocket, tlsPeer: PeerIdentity, link: Link): ServedConnection {
+  #serveMux(socket: TLSSocket, tlsPeer: PeerIdentity, serve: (stream: MuxStream) => ServedConnection): ServedConnection {
     this.#muxSessions += 1
     return serveMux(socket, {
       serve: stream => {
         const { maxInboundConnections } = this.#options.binding()!.plan.self
-        if (maxInboundConnections > 0 && this.#sockets.size + this.#muxStreams >= maxInboundConnections) {
+        if (maxInboundConnections > 0 && this.#sockets.size - this.#tcpSessions + this.#muxStreams >= maxInboundConnections) {
           this.#countRefusal('limit')
           return undefined
         }
         this.#muxStreams += 1
         stream.once('close', () => (this.#muxStreams -= 1))
-        return this.#serveHttp1(stream, tlsPeer, link, true)
+        return serve(stream)
       },
+      outageToleranceMs: () => this.#binding?.plan.self.outageToleranceMs,
       closed: fault => {
         this.#muxSessions -= 1
         if (fault !== '') this.#options.logger.warn({ fault, caller: tlsPeer.uri }, 'multiplexed connection failed')

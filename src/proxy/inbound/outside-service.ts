@@ -1,5 +1,5 @@
 /** What a terminating gateway has in place of a sidecar's app: the instances of a service outside the mesh, for one server name. */
-import type { Socket } from 'node:net'
+import type { ByteStream } from '../io/byte-stream.ts'
 import type { HttpFacts } from '../../mesh/authorize.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
@@ -16,7 +16,7 @@ export interface OutsideService {
   /** Ends the record of a request, before its attempts are ended. */
   leave(attempts: RequestAttempts, record: RequestRecord, outcome: Outcome): void
   /** Opens a connection for a tunnel. Undefined if that fails: the record has the cause. */
-  dial(record: RequestRecord): Promise<Socket | undefined>
+  dial(record: RequestRecord): Promise<ByteStream | undefined>
 }
 
 /** A copy of a head whose Host is about to be replaced, so that an open stream is authorized again by what the caller has sent. */

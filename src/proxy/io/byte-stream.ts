@@ -7,6 +7,8 @@ export interface ByteStream {
   readonly destroyed: boolean
   /** `write` copies its bytes before it returns, so they may be in the shared read buffer (read-buffer.ts). */
   readonly copies?: boolean
+  /** The other side has reset it, possibly after its end. A socket reports that as an error of the next write. */
+  readonly wasReset?: boolean
   /** `close` was emitted. */
   readonly closed: boolean
   readonly writable: boolean

@@ -25,6 +25,8 @@ export class FrameBatcher {
   congested = false
   /** Bytes that the connection has not written yet. */
   pending = 0
+  /** Bytes that it has written. */
+  written = 0
   /** The connection was half-closed: nothing more may be written. */
   protected ending = false
   private readonly socket: Duplex
@@ -115,6 +117,7 @@ export class FrameBatcher {
     // After an error, the system may still read from the batch: never reuse it.
     if (error) return
     this.pending -= batch.length
+    this.written += batch.length
     batch.giveBack()
     this.writeNext()
     if (!this.congested || this.pending > this.limits.maxUnsentBytes / 2) return

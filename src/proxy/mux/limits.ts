@@ -16,19 +16,15 @@ export interface MuxLimits {
   awaitedPingAfterMs: number
   /** ... or for this time, while the session has no stream. */
   unusedPingAfterMs: number
-  /** While the session has streams, `lagMs` is measured so often. */
-  measureEveryMs: number
-  /** The session is closed when nothing is received for this time after a ping. */
-  pongWithinMs: number
-  /** The same while the ping is queued behind unsent bytes on a slow network. */
-  slowPongWithinMs: number
+  /** A stream that has sent nothing for this time gives back the window that it was granted beyond the initial one. */
+  idleWindowMs: number
   /** Most frames in one second that transfer nothing: pings, resets, ends, go-aways, tiny window updates and updates for closed streams. */
   maxIdleFramesPerSecond: number
   /** Most replies (to pings and refused streams) that may be queued while the other side reads nothing. One more closes the session. */
   maxUntakenFrames: number
   /** The accepting side closes a session that had no stream for this time. */
   unusedMs: number
-  /** After a go-away, a connection without streams is closed after this time, even if the other side does not end its half. */
+  /** After a go-away, a connection with nothing in flight is closed after this time, even if the other side does not end its half. */
   farewellMs: number
 }
 
@@ -37,11 +33,9 @@ export const defaultMuxLimits: Readonly<MuxLimits> = {
   maxUnsentBytes: 512 * 1024,
   flushBytes: 256 * 1024,
   pingAfterMs: 5000,
-  awaitedPingAfterMs: 400,
+  awaitedPingAfterMs: 200,
   unusedPingAfterMs: Infinity,
-  measureEveryMs: Infinity,
-  pongWithinMs: 3000,
-  slowPongWithinMs: 10_000,
+  idleWindowMs: 5000,
   maxIdleFramesPerSecond: 10_000,
   maxUntakenFrames: 16_384,
   unusedMs: 300_000,

@@ -9,6 +9,7 @@ export interface MuxHandler {
   serve(stream: MuxStream): ServedConnection | undefined
   /** `fault` says how the client violated the protocol or a limit; empty after an ordinary end. */
   closed(fault: string): void
+  outageToleranceMs: () => number | undefined
 }
 
 export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnection {
@@ -22,7 +23,9 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
       stream.once('close', () => streams.delete(stream))
     },
     onClose: () => handler.closed(session.fault),
+    outageToleranceMs: handler.outageToleranceMs,
   })
+  session.link.ping()
   return {
     reauthorize: () => {
       for (const served of streams.values()) served.reauthorize()

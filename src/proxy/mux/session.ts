@@ -7,6 +7,8 @@ import type { Duplex } from 'node:stream'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import type { SharedBufferReader } from '../io/read-buffer.ts'
 import { readUint32 } from '../io/uint32.ts'
+import { LinkMonitor } from '../link/link-monitor.ts'
+import { WindowTuner } from '../link/window-tuner.ts'
 import { flag, frame, goAway, headerBytes } from './frames.ts'
 import { defaultMuxLimits, type MuxLimits } from './limits.ts'
 import { FrameWriter } from './frame-writer.ts'
@@ -22,6 +24,8 @@ export interface MuxOptions {
   onClose?: () => void
   /** True while requests to the same address wait for a response. A silent connection is then pinged sooner. */
   isAwaited?: () => boolean
+  /** The longest network outage that open streams survive, if it is configured. */
+  outageToleranceMs?: (() => number | undefined) | undefined
   limits?: Partial<MuxLimits>
   timers?: TimerWheel
 }
@@ -30,20 +34,18 @@ export interface MuxOptions {
 export type MuxFault = 'protocol' | 'window exceeded' | 'flood' | 'silent' | ''
 
 const maxStreamId = 0xffff_fffd
-/** The value of the ping that is sent after a go-away. */
-const goAwayPing = 1
-/** The value of a ping whose answer is timed. */
-const timedPing = 2
+/**
+ * Values of pings: `timed` measures the link, `goAway` follows a go-away. Two pongs answer no ping, so other implementations ignore them: `progress`
+ * acknowledges data, and one with a stream id gives back as much of that stream's window as its value says.
+ */
+const pingValue = { timed: 0, goAway: 1, progress: 3 } as const
 /** Window updates below this size count as idle frames. */
 const smallWindow = 4096
-/**
- * The longest silence that is counted between two checks. After a longer gap this process was paused, and could not have received
- * anything.
- */
-const maxCheckGapMs = 1000
 
 export class MuxSession implements Watched {
   readonly socket: Duplex
+  readonly link: LinkMonitor
+  readonly tuner: WindowTuner
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
@@ -67,16 +69,11 @@ export class MuxSession implements Watched {
   private endsCurrent = false
   /** Frames sent while the other side reads nothing. */
   private unsentReplies = 0
-  private heard = true
-  /** How long nothing was received, as of the last check, and the value of that when the last ping was sent; -1 if no ping is pending. */
-  private silentMs = 0
-  private pingedAtMs = -1
-  private checkedAt: number
-  private pingIsLate = false
-  /** When the last timed ping was sent, whether its answer is awaited, and how long the last answer took. */
-  private timedAt = 0
-  private isTiming = false
-  private answeredInMs = 0
+  /** Ends of streams that were sent: in all, before the outstanding ping, and before the last one that was answered. */
+  private sentEnds = 0
+  private sentEndsAtPing = 0
+  private deliveredEnds = 0
+  private sweptAt: number
   private idleFrames = 0
   private idleSince = 0
   private unusedSince: number
@@ -89,7 +86,21 @@ export class MuxSession implements Watched {
     this.timers = options.timers ?? sharedTimers
     this.writer = new FrameWriter(socket, this.limits, () => this.drained())
     this.nextId = options.role === 'client' ? 1 : 2
-    this.checkedAt = this.unusedSince = this.timers.clock.monotonicMs()
+    this.sweptAt = this.unusedSince = this.timers.clock.monotonicMs()
+    const transport = {
+      writer: this.writer,
+      ping: () => {
+        this.sentEndsAtPing = this.sentEnds
+        this.control(frame.ping, flag.syn, 0, pingValue.timed)
+      },
+      acknowledge: () => this.control(frame.ping, flag.ack, 0, pingValue.progress),
+      measured: () => {
+        this.deliveredEnds = this.sentEndsAtPing
+        this.tuner.measured()
+      },
+    }
+    this.link = new LinkMonitor(transport, this.timers.clock)
+    this.tuner = new WindowTuner(this.link, (id, increment) => this.control(frame.window, 0, id, increment))
     const reader: Duplex & SharedBufferReader = socket
     reader.acceptsSharedBuffer = true
     socket.on('data', (chunk: Buffer) => this.read(chunk))
@@ -119,34 +130,6 @@ export class MuxSession implements Watched {
     return this.closed
   }
 
-  /** A ping was not answered by the next check, and nothing else was received since. */
-  get isDoubted(): boolean {
-    return this.pingIsLate && !this.heard
-  }
-
-  /** How long nothing was received, as of the last check. */
-  get silentForMs(): number {
-    return this.heard ? 0 : this.silentMs
-  }
-
-  /** How long a ping has been waiting for any byte, as of the last check. */
-  get unansweredMs(): number {
-    return this.heard || this.pingedAtMs < 0 ? 0 : this.silentMs - this.pingedAtMs
-  }
-
-  /** How long frames wait on their way there and back, behind those of other streams. Needs `measureEveryMs`. */
-  get lagMs(): number {
-    const lastMs = this.streams.size === 0 ? 0 : this.answeredInMs
-    return this.isTiming ? Math.max(lastMs, this.timers.clock.monotonicMs() - this.timedAt) : lastMs
-  }
-
-  /** Sends a ping now, unless one is waiting. */
-  ping(): void {
-    if (this.pingedAtMs >= 0 && !this.heard) return
-    this.pingedAtMs = this.silentMs
-    this.control(frame.ping, flag.syn, 0, 0)
-  }
-
   /** Opens a stream. Undefined if the session accepts no more. The other side learns of it with its first frame. */
   open(): MuxStream | undefined {
     if (this.closed || this.leaving || this.nextId > maxStreamId || this.streams.size >= this.limits.maxStreams) return undefined
@@ -165,7 +148,7 @@ export class MuxSession implements Watched {
     this.startLeaving()
     this.control(frame.goAway, 0, 0, goAway.normal)
     if (this.options.role === 'client') this.goAwayConfirmed = true
-    else this.control(frame.ping, flag.syn, 0, goAwayPing)
+    else this.control(frame.ping, flag.syn, 0, pingValue.goAway)
     this.endIfUnused()
   }
 
@@ -181,11 +164,13 @@ export class MuxSession implements Watched {
     if (!this.closed) this.writer.data(this.flagsOf(stream), stream.id, data, start, end)
   }
 
-  sendWindow(stream: MuxStream, delta: number): void {
-    this.control(frame.window, this.flagsOf(stream), stream.id, delta)
+  /** Sends the flags that open or accept a stream, unless another frame has carried them. */
+  announce(stream: MuxStream): void {
+    if (stream.firstFlags !== 0) this.control(frame.window, this.flagsOf(stream), stream.id, 0)
   }
 
   sendFin(stream: MuxStream): void {
+    this.sentEnds += 1
     this.control(frame.window, this.flagsOf(stream) | flag.fin, stream.id, 0)
   }
 
@@ -209,31 +194,30 @@ export class MuxSession implements Watched {
 
   /** Called periodically. Pings a silent connection, closes a dead one, and closes one without streams. */
   check(nowMs: number): void {
-    const { unusedMs, farewellMs } = this.limits
+    const { link, limits, hasInFlight } = this
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
-    if (this.leaving && unusedFor >= farewellMs) return this.destroy()
-    this.silentMs = this.heard ? 0 : this.silentMs + Math.min(nowMs - this.checkedAt, maxCheckGapMs)
-    this.checkedAt = nowMs
-    if (this.heard) this.pingedAtMs = -1
-    this.heard = false
-    this.pingIsLate = this.pingedAtMs >= 0
-    if (this.pingIsLate && this.silentMs - this.pingedAtMs >= this.patienceMs) this.fail('silent')
-    else if (!this.pingIsLate && this.shouldPing()) this.ping()
-    else if (this.options.role === 'server' && unusedFor >= unusedMs) this.goAway()
-    if (this.streams.size === 0 || this.isTiming || nowMs - this.timedAt < this.limits.measureEveryMs) return
-    this.timedAt = nowMs
-    this.isTiming = true
-    this.control(frame.ping, flag.syn, 0, timedPing)
+    if (this.leaving && unusedFor >= (hasInFlight ? defaultMuxLimits.unusedMs : limits.farewellMs)) return this.destroy()
+    link.check(nowMs, this.pingAfterMs, link.rttMs > 0)
+    if (hasInFlight ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
+    if (this.options.role === 'server' && unusedFor >= limits.unusedMs) this.goAway()
+    if (nowMs - this.sweptAt < limits.idleWindowMs) return
+    this.sweptAt = nowMs
+    for (const stream of this.streams.values()) {
+      const unused = stream.takeIdleWindow()
+      if (unused > 0) this.control(frame.ping, flag.ack, stream.id, unused)
+    }
   }
 
-  private shouldPing(): boolean {
-    const isAwaited = this.options.isAwaited?.() === true
-    if (this.streams.size === 0 && (!isAwaited || this.leaving)) return this.silentMs >= this.limits.unusedPingAfterMs
-    return this.silentMs >= (isAwaited ? this.limits.awaitedPingAfterMs : this.limits.pingAfterMs)
+  /** The last bytes of a closed stream may still be queued on a slow link, and closing the socket could discard them. */
+  private get hasInFlight(): boolean {
+    return this.streams.size > 0 || this.deliveredEnds < this.sentEnds
   }
 
-  private get patienceMs(): number {
-    return this.socket.writableLength > 0 ? this.limits.slowPongWithinMs : this.limits.pongWithinMs
+  private get pingAfterMs(): number {
+    const { limits } = this
+    if (this.streams.size === 0 && this.leaving) return this.hasInFlight ? limits.pingAfterMs : Infinity
+    if (this.options.isAwaited?.() === true) return limits.awaitedPingAfterMs
+    return this.streams.size === 0 ? limits.unusedPingAfterMs : limits.pingAfterMs
   }
 
   private flagsOf(stream: MuxStream): number {
@@ -260,7 +244,7 @@ export class MuxSession implements Watched {
   }
 
   private read(chunk: Buffer): void {
-    this.heard = true
+    this.link.read(chunk.length)
     const end = chunk.length
     let at = 0
     while (at < end && !this.closed) {
@@ -299,7 +283,7 @@ export class MuxSession implements Watched {
       case frame.window:
         return this.windowFrame(flags, streamId, length)
       case frame.ping:
-        return this.pingFrame(flags, length)
+        return this.pingFrame(flags, streamId, length)
       case frame.goAway:
         return this.goAwayFrame(length)
       default:
@@ -307,13 +291,13 @@ export class MuxSession implements Watched {
     }
   }
 
-  private pingFrame(flags: number, value: number): void {
+  private pingFrame(flags: number, streamId: number, value: number): void {
     if (!this.allowIdleFrame()) return
     if ((flags & flag.syn) !== 0) this.control(frame.ping, flag.ack, 0, value)
-    else if (value === timedPing && this.isTiming) {
-      this.isTiming = false
-      this.answeredInMs = this.timers.clock.monotonicMs() - this.timedAt
-    } else if (value === goAwayPing && this.leaving) {
+    else if (streamId !== 0) {
+      if (this.streams.get(streamId)?.window.giveBack(value) === false) this.fail('window exceeded')
+    } else if (value === pingValue.timed) this.link.pong()
+    else if (value === pingValue.goAway && this.leaving) {
       this.goAwayConfirmed = true
       this.endIfUnused()
     }
@@ -327,7 +311,7 @@ export class MuxSession implements Watched {
     this.dataLeft = length
     this.endsCurrent = (flags & flag.fin) !== 0
     if (stream === undefined) return
-    if (!stream.reserveWindow(length)) return this.fail('window exceeded')
+    if (!stream.window.reserve(length)) return this.fail('window exceeded')
     // Data after the end of the stream.
     if (length > 0 && stream.remoteEnded) return this.fail('protocol')
     if (resets) return stream.resetByPeer()
@@ -372,7 +356,7 @@ export class MuxSession implements Watched {
     this.options.onStream!(stream)
     if (stream.destroyed) return undefined
     // Acknowledged at once, because the reference implementation limits unacknowledged streams.
-    if (stream.firstFlags !== 0) this.sendWindow(stream, 0)
+    this.announce(stream)
     return stream
   }
 
@@ -390,7 +374,7 @@ export class MuxSession implements Watched {
     if (this.leaving) return
     this.leaving = true
     this.unusedSince = this.timers.clock.monotonicMs()
-    for (const stream of this.streams.values()) if (stream.firstFlags !== 0) this.sendWindow(stream, 0)
+    for (const stream of this.streams.values()) this.announce(stream)
   }
 
   /** Counts a frame that transfers nothing. False if there were too many; the session is then closed. */
@@ -429,7 +413,7 @@ export class MuxSession implements Watched {
     this.timers.delete(this)
     this.waiting.clear()
     for (const stream of this.streams.values()) {
-      if (hard) stream.discard()
+      if (hard && !stream.lingers) stream.discard()
       else stream.resetByPeer()
     }
     this.streams.clear()

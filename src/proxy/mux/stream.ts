@@ -6,6 +6,7 @@ import { EventEmitter } from 'node:events'
 import { ByteQueue } from '../io/byte-queue.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { readBuffer } from '../io/read-buffer.ts'
+import { StreamWindow } from '../link/stream-window.ts'
 import { initialWindow } from './frames.ts'
 import type { MuxSession } from './session.ts'
 
@@ -13,6 +14,10 @@ export class MuxStream extends EventEmitter implements ByteStream {
   readonly id: number
   readonly session: MuxSession
   readonly copies = true
+  readonly window: StreamWindow
+  /** It stands for a TCP connection: the bytes that arrived before a reset are still delivered. */
+  lingers = false
+  wasReset = false
   destroyed = false
   closed = false
   readableEnded = false
@@ -21,10 +26,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
   bytesWritten = 0
   /** Flags for the next frame: `syn` for the first one of an opened stream, `ack` for that of an accepted one, then none. */
   firstFlags: number
-  /** Bytes that the other side may still send, and consumed bytes for which no window update was sent yet. */
-  private receiveWindow = initialWindow
-  private consumed = 0
   private sendWindow = initialWindow
+  private writtenAtSweep = 0
   /** Bytes that wait for a window: at most what was written before the writer learned that it has to wait. */
   private readonly unsent = new ByteQueue()
   private readonly received = new ByteQueue(queuedBlockBytes)
@@ -41,6 +44,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.session = session
     this.id = id
     this.firstFlags = firstFlags
+    this.window = new StreamWindow(session.tuner, id, initialWindow)
   }
 
   get writable(): boolean {
@@ -83,7 +87,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
   }
 
   write(data: string | Buffer, _more?: unknown): boolean {
-    if (!this.writable) return false
+    if (!this.writable) return this.lingers && this.wasReset
     this.bytesWritten += data.length
     if (this.unsent.length > 0) this.unsent.push(bytesOf(data))
     else {
@@ -114,7 +118,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
 
   destroy(): this {
     if (this.destroyed) return this
-    if (!this.finSent || !this.remoteEnded) this.session.reset(this)
+    if (!this.wasReset && (!this.finSent || !this.remoteEnded)) this.session.reset(this)
     this.discard()
     return this
   }
@@ -127,16 +131,21 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.returnWindow(bytes.length)
   }
 
-  /** Called at the start of a data frame. False if it exceeds the window. */
-  reserveWindow(length: number): boolean {
-    this.receiveWindow -= length
-    return this.receiveWindow >= 0
+  /** Called periodically. Gives up the send window beyond the initial one if nothing was written since the last call, and returns how much that is. */
+  takeIdleWindow(): number {
+    const isIdle = this.bytesWritten === this.writtenAtSweep && !this.ended && !this.writableNeedDrain
+    const unused = this.sendWindow - initialWindow
+    this.writtenAtSweep = this.bytesWritten
+    if (!isIdle || unused < queuedBlockBytes) return 0
+    this.sendWindow = initialWindow
+    return unused
   }
 
   /** Handles the end of the other side's half. */
   remoteEnd(): void {
-    if (this.remoteEnded) return
+    if (this.remoteEnded || this.wasReset) return
     this.remoteEnded = true
+    this.window.close(this.received.length)
     if (this.received.length === 0 && !this.paused && !this.resuming) this.emitEnd()
   }
 
@@ -172,9 +181,14 @@ export class MuxStream extends EventEmitter implements ByteStream {
    * delivered.
    */
   resetByPeer(): void {
-    if (!this.remoteEnded || this.readableEnded) return this.discard()
+    this.wasReset = true
+    const hasUnread = this.remoteEnded ? !this.readableEnded : this.lingers && this.received.length > 0
+    if (!hasUnread) return this.discard()
+    this.window.close(this.received.length)
     this.ended = this.finSent = true
     this.unsent.clear()
+    // The writer may read only after it has written everything.
+    if (this.lingers && this.writableNeedDrain) this.emit('drain')
   }
 
   /** Closes the stream without telling the other side. */
@@ -183,6 +197,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.destroyed = true
     this.received.clear()
     this.unsent.clear()
+    this.window.close()
     this.session.forget(this)
     process.nextTick(() => {
       this.closed = true
@@ -198,24 +213,22 @@ export class MuxStream extends EventEmitter implements ByteStream {
       this.emit('data', bytes)
       this.returnWindow(bytes.length)
     }
-    if (this.remoteEnded && this.received.length === 0 && !this.paused && !this.destroyed) this.emitEnd()
+    if (this.received.length > 0 || this.destroyed) return
+    if (this.wasReset && !this.remoteEnded) this.discard()
+    else if (this.remoteEnded && !this.paused) this.emitEnd()
   }
 
   private emitEnd(): void {
     if (this.readableEnded) return
     this.readableEnded = true
+    this.window.close()
     this.emit('end')
     this.closeIfDone()
   }
 
-  /** Adds consumed bytes to the window. Sends a window update once they are half a window. */
   private returnWindow(length: number): void {
     this.bytesRead += length
-    this.consumed += length
-    if (this.consumed < initialWindow / 2 || this.remoteEnded || this.destroyed) return
-    this.receiveWindow += this.consumed
-    this.session.sendWindow(this, this.consumed)
-    this.consumed = 0
+    this.window.consumed(length)
   }
 
   private sendFin(): void {

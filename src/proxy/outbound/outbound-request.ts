@@ -123,6 +123,11 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.acquire = acquire
     this.client = client
     this.record = new RequestRecord(client.connection)
+    this.attempts.routing = this
+  }
+
+  get hasReachableTarget(): boolean {
+    return this.routed !== undefined && this.router!.target(this.routed.resolver)?.reaches === true
   }
 
   /** Routes a request and edits its head as its route says. Returns the refusal, if any. */

@@ -1,6 +1,6 @@
 /** Serves a connection of the app to a name without requests (protocol tcp): a byte tunnel to the first target that can be reached. */
+import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
-import type { Duplex } from 'node:stream'
 import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { resetSocket } from '../io/socket-reset.ts'
@@ -60,7 +60,7 @@ function resetWhenHeard(socket: Socket): void {
 }
 
 /** A denial looks like this. A server that only receives does not: it waits for the end of the app's stream. */
-function countIfUnanswered(app: Socket, server: Duplex, unanswered: Tally): void {
+function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: Tally): void {
   const stop = () => void server.off('data', stop).off('end', ended).off('error', ended).off('close', ended)
   const ended = () => {
     stop()
@@ -69,7 +69,7 @@ function countIfUnanswered(app: Socket, server: Duplex, unanswered: Tally): void
   server.on('data', stop).on('end', ended).on('error', ended).on('close', ended)
 }
 
-type Connected = Extract<Awaited<ReturnType<Upstream['dial']>>, { ok: true }> & { upstream: Upstream }
+type Connected = Extract<Awaited<ReturnType<Upstream['connectTcp']>>, { ok: true }> & { upstream: Upstream }
 
 async function dialFirstTarget(socket: Socket, router: Router, record: RequestRecord): Promise<Connected | undefined> {
   const routed = router.route(noRequest)
@@ -83,7 +83,7 @@ async function dialFirstTarget(socket: Socket, router: Router, record: RequestRe
     }
     tried.add(upstream)
     upstream.plan.hash?.of(noRequest, socket.remoteAddress ?? '', affinity)
-    const dialled = await upstream.dial(affinity.hash)
+    const dialled = await upstream.connectTcp(affinity.hash)
     record.upstream = upstream.plan
     record.cause = undefined
     if (dialled.ok) return { ...dialled, upstream }

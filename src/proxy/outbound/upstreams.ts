@@ -16,7 +16,7 @@ import { ChainRouter, SingleRoute, type Router } from './router.ts'
 export const drainMs = 10_000
 
 export interface RoutedPlan {
-  self: Pick<Self, 'outgoingTls'>
+  self: Pick<Self, 'outgoingTls' | 'outageToleranceMs'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
   /** By realm. */
@@ -37,6 +37,7 @@ export class Upstreams {
   readonly #chains = new Map<string, ChainRouter>()
   /** Upstreams that have left the plan and wait for their requests to end. */
   readonly #draining = new Set<Held>()
+  #outageToleranceMs: number | undefined
 
   constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger) {
     this.#metrics = metrics
@@ -55,6 +56,7 @@ export class Upstreams {
   /** Applies a new plan or leaf. The caller calls the returned function once all connections use the new routers. */
   update(plan: RoutedPlan, identity: ProxyIdentity): () => void {
     this.#contexts.setLimits(plan.self.outgoingTls)
+    this.#outageToleranceMs = plan.self.outageToleranceMs
     const gone: Held[] = []
     for (const [name, held] of this.#held) {
       const next = plan.upstreams.get(name)
@@ -86,7 +88,7 @@ export class Upstreams {
     const known = this.#held.get(name)
     if (known) return known.upstream.update(plan, identity)
     const parts = { contexts: this.#contexts, metrics: this.#metrics, logger: this.#logger, http2Limits: this.#http2Limits }
-    const upstream = new Upstream(plan, identity, parts)
+    const upstream = new Upstream(plan, identity, { ...parts, outageToleranceMs: () => this.#outageToleranceMs })
     this.#held.set(name, { upstream, router: new SingleRoute(upstream) })
   }
 

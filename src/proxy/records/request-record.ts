@@ -92,10 +92,9 @@ export class RecordedConnection {
     return (this.#addresses ??= this.#readAddresses())
   }
 
-  /** Records a connection without requests when it closes. Until then the caller fills in the record. */
-  recordAtClose(): RequestRecord {
+  /** Records a connection without requests, or one of its streams, when it closes. Until then the caller fills in the record. */
+  recordAtClose(socket = this.#socket): RequestRecord {
     const record = new RequestRecord(this)
-    const socket = this.#socket
     record.begunMs = performance.now()
     if (this.door === 'outbound') record.trace()
     socket.once('close', () => {

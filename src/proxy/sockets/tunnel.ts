@@ -95,6 +95,10 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     side.on('close', () => {
       // After an ordinary end, the other side closes by itself once its last bytes are written.
       if (other.destroyed || !side.readableEnded) broke()
+      else if (side.wasReset === true) {
+        other.once('data', broke)
+        other.resume()
+      }
     })
     side.resume()
   }

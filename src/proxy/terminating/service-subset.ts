@@ -2,7 +2,7 @@
  * The instances of one subset of a linked service, as an upstream whose endpoints are addresses: each host name is replaced by what DNS says of it.
  * Requests to a host name get it as their Host, so of several names a service with requests uses only the first healthy one, as in Consul.
  */
-import { isIP, type Socket } from 'node:net'
+import { isIP } from 'node:net'
 import { HostAddresses } from '../../lib/dial/host-addresses.ts'
 import { defaultBalance } from '../../mesh/balance/config.ts'
 import { pickable } from '../../mesh/balance/picker.ts'
@@ -15,6 +15,7 @@ import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
 import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
 import { validHost } from '../http1/head.ts'
 import type { Outcome, Refused } from '../http1/request-handler.ts'
+import type { ByteStream } from '../io/byte-stream.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import type { OutsideService } from '../inbound/outside-service.ts'
 import { isUnreached } from '../records/call-facts.ts'
@@ -91,11 +92,11 @@ export class ServiceSubset implements OutsideService {
     this.#options.failures.report('warn', plan.name, failureText(plan.resource.service, outcome, attempts, settings), record)
   }
 
-  async dial(record: RequestRecord): Promise<Socket | undefined> {
+  async dial(record: RequestRecord): Promise<ByteStream | undefined> {
     const { plan } = this.upstream
     const affinity: Affinity = { hash: undefined, setCookie: '' }
     plan.hash?.of(noRequest, sourceOf(record), affinity)
-    const dialed = await this.upstream.dial(affinity.hash)
+    const dialed = await this.upstream.connectTcp(affinity.hash)
     record.upstream = plan
     if (dialed.ok) record.endpoint = dialed.endpoint
     else record.cause = dialed.failure === overflow ? { reason: 'overflow', detail: '' } : this.#cause

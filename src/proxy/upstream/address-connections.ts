@@ -26,10 +26,13 @@ export interface AddressOwner<Lease> {
   silent(address: string, isSilent: boolean): void
   /** A connection to the endpoint stopped answering, and nothing arrives on the others. */
   lost(endpoint: Endpoint): void
+  completed(connection: PooledConnection<Lease>, bytes: number): void
 }
 
 /** How long the idle time of a server is remembered. A server that restarts closes connections earlier than it usually does. */
 const serverIdleKeptMs = 600_000
+/** A connection lags from so far behind the best one. The margin is wide, because its instance gets no requests meanwhile. */
+const lagging = { factor: 1.5, marginMs: 100 } as const
 
 export class AddressConnections<Lease> implements ConnectionGroup {
   readonly address: string
@@ -37,6 +40,9 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   readonly dials: Dial[] = []
   requests = 0
   serverRequests = Infinity
+  isSuspect = false
+  /** One multiplexed connection stays open without requests. */
+  isWarm = false
   /** Number of requests in progress at which another connection is opened. */
   growAt = 0
   /** Requests that the next connection is expected to carry. */
@@ -47,6 +53,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   /** Multiplexed connections that there should be, however few requests there are. */
   #minConnections: number
   #retryAtMs = 0
+  #rewarmAtMs = 0
   #isSilent = false
   #uses = 0
   #serverIdle = { ms: Infinity, untilMs: 0 }
@@ -73,9 +80,22 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.dials.length > 0 || (this.#multiplexed.length < this.#minConnections && this.nowMs() >= this.#retryAtMs)
   }
 
+  /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
+  get rttMs(): number {
+    return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
+  }
+
+  /** True if the caller has to open a connection now, because none would be left for the next request. */
+  takeRewarm(nowMs: number): boolean {
+    if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs) return false
+    if (!this.mayDial || this.#multiplexed.some(({ isExpiring, isSilent }) => !isExpiring && !isSilent)) return false
+    this.#rewarmAtMs = nowMs + this.#limits.rewarmMs
+    return true
+  }
+
   /** Data arrived from the address within the last `heardMs`. */
   get isHeard(): boolean {
-    for (const { silentForMs } of this.all) if (silentForMs < this.#limits.heardMs) return true
+    for (const { silentForMs, link } of this.all) if (link?.isStalled === false && silentForMs < this.#limits.heardMs) return true
     return false
   }
 
@@ -113,6 +133,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.expectedRequests = connection.isMultiplexed ? this.#limits.expectedRequests : 1
     this.ready(connection)
     if (connection.isMultiplexed) this.#drainReplaced()
+    this.#setSilent(false)
     this.recount()
   }
 
@@ -140,7 +161,9 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#drainReplaced()
     if (replaceBeforeMs > 0) this.#replaceOne(replaceBeforeMs)
     const multiplexed = this.#multiplexed
-    this.#setSilent(multiplexed.length > 0 && multiplexed.every(({ isSilent }) => isSilent))
+    this.isSuspect = multiplexed.some(({ isSilent }) => isSilent)
+    this.#setSilent(this.isSuspect && multiplexed.every(({ isSilent }) => isSilent))
+    if (this.isWarm) markLagging(multiplexed)
     this.recount()
   }
 
@@ -210,7 +233,15 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#owner.draining(byServer && connection.isMultiplexed)
   }
 
-  silent({ endpoint }: PooledConnection<Lease>): void {
+  keepsWarm(connection: PooledConnection<Lease>): boolean {
+    return this.isWarm && this.#multiplexed.at(-1) === connection
+  }
+
+  completed(connection: PooledConnection<Lease>, bytes: number): void {
+    this.#owner.completed(connection, bytes)
+  }
+
+  stalled({ endpoint }: PooledConnection<Lease>): void {
     if (!this.isHeard) this.#owner.lost(endpoint)
   }
 
@@ -252,6 +283,12 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#isSilent = isSilent
     this.#owner.silent(this.address, isSilent)
   }
+}
+
+function markLagging(connections: readonly PooledConnection[]): void {
+  const lagOf = ({ link, requests }: PooledConnection) => (requests > 0 ? link!.lagMs : link!.rttMs)
+  const leastMs = Math.min(...connections.map(each => (each.isSilent ? 0 : lagOf(each)) || Infinity))
+  for (const each of connections) each.isLagging = lagOf(each) > leastMs * lagging.factor + lagging.marginMs
 }
 
 /** The one with fewer requests; of equals, the one used less recently, because each may lead to another instance. */

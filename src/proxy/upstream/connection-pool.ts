@@ -10,6 +10,7 @@ import type { ConnectFailure } from '../http1/request-handler.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { AddressConnections, type AddressOwner, type Dial } from './address-connections.ts'
 import { poolLimits, type PoolLimits } from './pool-limits.ts'
+import { StickyRun } from './sticky-run.ts'
 import { overflow } from './upstream-limits.ts'
 
 export type Opened<Stream> = { ok: true; stream: Stream; endpoint: Endpoint } | { ok: false; failure: ConnectFailure }
@@ -41,6 +42,23 @@ export interface PoolDialer<Lease, Stream> {
   silent?(address: string, isSilent: boolean): void
   /** A server closed a multiplexed connection, or announced that it will. */
   drainedByServer?(): void
+  /** False if the control plane no longer lists the endpoint as healthy. A stalled connection to it is then not waited for. */
+  isHealthy?(endpoint: Endpoint): boolean
+  outageToleranceMs?: () => number | undefined
+  /** Undefined unless the endpoints are gateways. */
+  gateways?(): PoolGateways | undefined
+}
+
+export interface PoolGateways {
+  /** The gateways to which a connection is kept open. */
+  readonly warm: readonly Endpoint[]
+  /** Multiplexed connections to each gateway that is in use. */
+  readonly minConnections: number
+  /** How many consecutive requests may stay on one connection. */
+  readonly maxRun: number
+  /** True if a request may go to `kept` although `picked` was picked for it. */
+  isAsGood(kept: Endpoint, picked: Endpoint): boolean
+  measured(endpoint: Endpoint, rttMs: number): void
 }
 
 /** What becomes of a connection when the plan changes. */
@@ -73,15 +91,19 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   /** What each connection was made of, for `update`. */
   readonly #streams = new WeakMap<PooledConnection, Stream>()
   readonly #owner: AddressOwner<Lease>
+  readonly #run: StickyRun<Lease>
+  /** A request has arrived since the last check, and until when connections are kept warm. */
+  #wasUsed = false
+  #warmUntilMs = 0
   #key = ''
   #minConnections = 1
-  #isWatched = false
   #isClosed = false
 
   constructor(dialer: PoolDialer<Lease, Stream>, limits: Partial<PoolLimits> = {}, timers: TimerWheel = sharedTimers) {
     this.#dialer = dialer
     this.#limits = { ...poolLimits, ...limits }
     this.#timers = timers
+    this.#run = new StickyRun(timers.clock)
     this.#owner = {
       clock: timers.clock,
       available: connection => {
@@ -92,6 +114,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
         if (this.#line.size > 0) this.dialForWaiting()
       },
       lost: endpoint => dialer.lost?.(endpoint),
+      completed: (connection, bytes) => this.#run.completed(connection, bytes),
       silent: (address, isSilent) => dialer.silent?.(address, isSilent),
     }
   }
@@ -103,18 +126,35 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   acquire(attempts: RequestAttempts, fresh = false): Lease | ConnectFailure | Promise<Lease | ConnectFailure> {
     const endpoint = this.#dialer.pick(attempts, fresh)
     if ('reset' in endpoint) return endpoint
-    if (this.#dialer.needsNewConnection?.(endpoint) === true) return this.#wait(endpoint, attempts)
+    return this.take(endpoint, attempts, fresh) ?? this.#wait(endpoint, attempts)
+  }
+
+  /** A connection, or a stream of one, that is ready now for a request to this endpoint. */
+  take(picked: Endpoint, attempts: RequestAttempts | undefined, fresh = false): Lease | undefined {
+    const dialer = this.#dialer
+    const gateways = dialer.gateways?.()
+    this.#wasUsed = true
+    let kept = gateways === undefined || fresh ? undefined : this.#run.next(gateways.maxRun)
+    if (kept !== undefined && !gateways!.isAsGood(kept.endpoint, picked)) kept = undefined
+    const endpoint = kept === undefined || addressOf(kept.endpoint) === addressOf(picked) ? picked : kept.endpoint
+    if (dialer.needsNewConnection?.(endpoint) === true) return undefined
     const address = this.#addressOf(endpoint)
-    for (let connection = address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
+    for (let connection = kept ?? address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
       // No app was reached through any of them. Another connection may lead to an instance that has one.
       if (connection.isAvoided && address.mayGrow) break
+      // What is sent into an outage cannot be taken back. The request waits for a new connection, or for this one to respond.
+      if (gateways !== undefined && connection.isSilent) {
+        if (attempts !== undefined && address.dials.length === 0 && address.mayDial) this.#dial(endpoint, true)
+        break
+      }
       const lease = address.lend(connection, fresh)
       if (lease === undefined) continue
-      attempts.connected(endpoint, attempts.attemptId, connection)
+      if (gateways !== undefined) this.#run.used(connection, connection === kept)
+      attempts?.connected(endpoint, attempts.attemptId, connection)
       if (address.requests >= address.growAt) this.#dial(endpoint, true)
       return lease
     }
-    return this.#wait(endpoint, attempts)
+    return undefined
   }
 
   /** Begins an attempt on a stream that its client has kept. False if the connection is draining or belongs to another pool. */
@@ -213,7 +253,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   #offer(connection: PooledConnection<Lease>): void {
     for (const waiter of this.#line) {
       if (connection.state !== 'READY') return
-      const isForIt = !connection.isAvoided && this.#addressOf(waiter.endpoint).all.has(connection)
+      const isForIt = !connection.isAvoided && !connection.isSilent && this.#addressOf(waiter.endpoint).all.has(connection)
       if (isForIt || waiter.dial === undefined) this.#serve(waiter, connection)
     }
   }
@@ -253,9 +293,16 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   /** Takes over a connection that was opened with the present key, but for no request. */
-  add(stream: Stream, endpoint: Endpoint): void {
-    if (this.#isClosed || stream.destroyed) stream.destroy()
-    else this.#add(stream, endpoint, this.#key)
+  add(stream: Stream, endpoint: Endpoint): PooledConnection<Lease> | undefined {
+    if (!this.#isClosed && !stream.destroyed) return this.#add(stream, endpoint, this.#key)
+    stream.destroy()
+    return undefined
+  }
+
+  /** Takes over a connection, and begins a request on it. */
+  addAndTake(stream: Stream, endpoint: Endpoint): Lease | undefined {
+    const connection = this.add(stream, endpoint)
+    return connection && this.#addressOf(endpoint).lend(connection, false)
   }
 
   /** What new connections are opened with (leaf, roots, server name). Those opened with another key are replaced; requests under way on them go on. */
@@ -266,6 +313,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   /** Multiplexed connections to each endpoint, however few requests there are: a gateway pins each connection to one instance. */
   setMinConnections(count: number): void {
+    if (count === this.#minConnections) return
     this.#minConnections = count
     for (const address of this.#addresses.values()) address.setMinConnections(count)
   }
@@ -273,6 +321,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   /** Drains or closes the connections that a new plan no longer has. */
   update(verdict: (stream: Stream, endpoint: Endpoint) => Verdict): void {
     this.#byEndpoint = new WeakMap()
+    this.#run.end()
     for (const [name, address] of this.#addresses) {
       for (const connection of address.all) {
         const outcome = verdict(this.#streams.get(connection)!, connection.endpoint)
@@ -311,29 +360,54 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   check(nowMs: number): void {
     const replaceBeforeMs = this.#dialer.replaceBeforeMs?.() ?? 0
-    let isUnused = true
+    const gateways = this.#dialer.gateways?.()
+    const warm = this.#warmGateways(gateways, nowMs)
+    if (gateways !== undefined) this.setMinConnections(gateways.minConnections)
+    let isUnused = warm.size === 0
     for (const address of this.#addresses.values()) {
+      address.isWarm = warm.has(address)
       address.check(nowMs, replaceBeforeMs)
+      for (const connection of address.all) {
+        if (connection.link === undefined) continue
+        if (connection.link.isStalled && this.#dialer.isHealthy?.(connection.endpoint) === false) connection.destroy()
+        // It may have been silent until now.
+        else if (this.#line.size > 0 && this.#dialer.needsNewConnection?.(connection.endpoint) !== true) this.#offer(connection)
+      }
       isUnused &&= address.isUnused
     }
-    if (!isUnused) return
-    this.#isWatched = false
-    this.#timers.delete(this)
+    for (const [address, endpoint] of warm) {
+      const { rttMs } = address
+      if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
+      // An endpoint that is ejected has its probes.
+      if (this.#dialer.needsNewConnection?.(endpoint) !== true && address.takeRewarm(nowMs)) this.#dial(endpoint, true)
+    }
+    if (isUnused) this.#timers.delete(this)
   }
 
-  #add(stream: Stream, endpoint: Endpoint, key: string): void {
+  #warmGateways(gateways: PoolGateways | undefined, nowMs: number): Map<AddressConnections<Lease>, Endpoint> {
+    if (this.#wasUsed) this.#warmUntilMs = nowMs + this.#limits.warmMs
+    this.#wasUsed = false
+    const endpoints = this.#isClosed || nowMs >= this.#warmUntilMs ? undefined : gateways?.warm
+    return new Map(endpoints?.map(endpoint => [this.#addressOf(endpoint), endpoint]))
+  }
+
+  #add(stream: Stream, endpoint: Endpoint, key: string): PooledConnection<Lease> {
     const address = this.#addressOf(endpoint)
     const openedAtMs = this.#timers.clock.monotonicMs()
     const expiresAtMs = openedAtMs + this.#limits.maxAgeMs * (1 - Math.random() * 0.2)
-    const connection = this.#dialer.connection(stream, { group: address, endpoint, key, openedAtMs, expiresAtMs, limits: this.#limits })
+    const { outageToleranceMs } = this.#dialer
+    const facts = { group: address, endpoint, key, openedAtMs, expiresAtMs, limits: this.#limits, outageToleranceMs }
+    const connection = this.#dialer.connection(stream, facts)
     this.#streams.set(connection, stream)
     // The leaf was renewed meanwhile.
     const isOutdated = key !== this.#key
     connection.isExpiring = isOutdated
     address.add(connection)
     if (isOutdated) connection.expire()
-    if (!this.#isWatched) this.#timers.add(this)
-    this.#isWatched = true
+    // The pool is checked after its sessions, so that it acts on their findings in the same tick.
+    this.#timers.delete(this)
+    this.#timers.add(this)
+    return connection
   }
 
   #addressOf(endpoint: Endpoint): AddressConnections<Lease> {

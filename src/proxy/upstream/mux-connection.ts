@@ -2,43 +2,63 @@
  * A multiplexed session to a proxy of this program, and its streams. A stream is used like a connection of HTTP/1.1, one request after another;
  * idle streams are kept for the next requests.
  */
-import type { TLSSocket } from 'node:tls'
+import type { Socket } from 'node:net'
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
+import type { TimerWheel } from '../io/timer-wheel.ts'
+import type { LinkMonitor } from '../link/link-monitor.ts'
 import { defaultMuxLimits } from '../mux/limits.ts'
 import { MuxSession } from '../mux/session.ts'
 import type { MuxStream } from '../mux/stream.ts'
 
-export class MuxConnection extends PooledConnection<UpstreamStream> {
+/** What the pooled sessions for requests and for TCP connections have in common. */
+export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
   readonly isMultiplexed = true
-  private readonly session: MuxSession
-  /** The one used last is at the end. */
-  private readonly idle: PooledStream[] = []
+  override readonly link: LinkMonitor
+  protected readonly session: MuxSession
 
-  constructor(socket: TLSSocket, facts: ConnectionFacts) {
+  constructor(socket: Socket, facts: ConnectionFacts, timers: TimerWheel) {
     super(facts, defaultMuxLimits.maxStreams)
     this.session = new MuxSession(socket, {
       role: 'client',
+      timers,
+      limits: { unusedPingAfterMs: facts.limits.idlePingMs },
+      outageToleranceMs: facts.outageToleranceMs,
       onGoAway: () => this.drain(true),
       onClose: () => {
-        if (this.session.fault === 'silent') facts.group.silent(this)
+        if (this.session.fault === 'silent') this.stall()
         this.ended()
       },
-      isAwaited: () => facts.group.requests > 0,
+      isAwaited: () => this.isAwaited || facts.group.isSuspect,
     })
+    this.link = this.session.link
+    this.link.ping()
   }
+
+  /** A response from the address is expected, so a silent session is pinged sooner. */
+  protected abstract get isAwaited(): boolean
+
+  destroy(): void {
+    this.drain()
+    this.session.destroy()
+  }
+
+  protected goAway(): void {
+    this.session.goAway()
+  }
+}
+
+export class MuxConnection extends PooledSession<UpstreamStream> {
+  /** The one used last is at the end. */
+  private readonly idle: PooledStream[] = []
 
   /** Sessions take turns: an instance that fails at once, and so has fewer requests, must not attract more. */
   override get load(): number {
     return 0
   }
 
-  override get isSilent(): boolean {
-    return this.session.isDoubted
-  }
-
-  override get silentForMs(): number {
-    return this.session.isClosed ? Infinity : this.session.silentForMs
+  protected get isAwaited(): boolean {
+    return this.facts.group.requests > 0
   }
 
   override get idleStreams(): number {
@@ -70,14 +90,9 @@ export class MuxConnection extends PooledConnection<UpstreamStream> {
     return this.avoid()
   }
 
-  destroy(): void {
-    this.drain()
-    this.session.destroy()
-  }
-
-  protected goAway(): void {
+  protected override goAway(): void {
     for (const { stream } of this.idle.splice(0)) stream.destroy()
-    this.session.goAway()
+    super.goAway()
   }
 
   /** Keeps a stream for the next request. */

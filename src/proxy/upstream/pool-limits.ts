@@ -20,6 +20,9 @@ export interface PoolLimits extends ConnectionLimits {
   leavingMs: number
   /** An address from which something arrived within this time is reachable, even if one of its connections is silent. */
   heardMs: number
+  /** For this time after the last request, one connection to each gateway stays open. A missing one is dialed at most every `rewarmMs`. */
+  warmMs: number
+  rewarmMs: number
 }
 
 export const poolLimits: Readonly<PoolLimits> = {
@@ -27,6 +30,7 @@ export const poolLimits: Readonly<PoolLimits> = {
   /** Shorter than the idle time of the server on the other side, so that a connection is seldom closed under a request. */
   idleMs: 30_000,
   idleMultiplexedMs: 60_000,
+  idlePingMs: Infinity,
   maxIdle: 1024,
   expectedRequests: 128,
   busyRequests: 128,
@@ -36,4 +40,11 @@ export const poolLimits: Readonly<PoolLimits> = {
   avoidMs: 5000,
   leavingMs: 1000,
   heardMs: 1500,
+  warmMs: 1_800_000,
+  rewarmMs: 10_000,
 }
+
+/** For connections to gateways. Pings keep the entries of a NAT alive, and find a dead connection before a request does. */
+export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { idlePingMs: 10_000 }
+/** For sessions that carry TCP connections. A spare one is opened when all are in use, so that a lost packet seldom delays more than one connection. */
+export const tcpPoolLimits: Readonly<Partial<PoolLimits>> = { ...gatewayPoolLimits, busyRequests: 1 }

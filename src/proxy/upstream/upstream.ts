@@ -25,8 +25,13 @@ import { MuxConnection } from './mux-connection.ts'
 import { Channel } from '../http2/channel.ts'
 import { upstreamChannelLimits, type Http2Limits } from '../http2/limits.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
-import { muxProtocol, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
-import { minGatewayConnections, UpstreamLimits } from './upstream-limits.ts'
+import { muxProtocol, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
+import { UpstreamLimits } from './upstream-limits.ts'
+import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
+import { headStartMs, raceDials } from './dial-race.ts'
+import { gatewayPoolLimits, tcpPoolLimits } from './pool-limits.ts'
+import { TcpSession, type TcpLease } from './tcp-session.ts'
+import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../records/request-record.ts'
 
@@ -53,10 +58,17 @@ export interface UpstreamParts {
   metrics: ProxyMetrics
   logger: Logger | undefined
   http2Limits: Http2Limits
+  outageToleranceMs?: () => number | undefined
 }
 
 /** The second time is for connections that were being opened at the first. */
 const leaveAfterMs = [500, 3000]
+/** After meeting a server without sessions, TCP connections are not multiplexed for this time. Otherwise the others would get them all. */
+const plainTcpMs = 60_000
+/** A server that speaks mTLS by itself may refuse an offer of protocols that it does not know. */
+const noCommonProtocol = 'ERR_SSL_TLSV1_ALERT_NO_APPLICATION_PROTOCOL'
+/** The nearest gateway gets all requests, so its connections are checked more often than others. */
+const gatewayTimers = new TimerWheel(undefined, 250)
 
 export class Upstream {
   readonly limits: UpstreamLimits
@@ -65,19 +77,26 @@ export class Upstream {
   readonly #dateWarning: DateWarning
   /** Which connections to a peer's gateways are replaced because there are more instances behind them. */
   readonly #redeal = new Redeal()
-  /** One of these two exists, depending on the protocol. */
+  /** One of these three exists, depending on the protocol. */
   readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
   readonly #http2: ConnectionPool<Channel, Socket> | undefined
+  readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
   #plan: UpstreamPlan
+  #gateways: UpstreamGateways | undefined
+  #plainTcpUntilMs = 0
   #target: TlsTarget
   #key: string
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined
 
-  constructor(plan: UpstreamPlan, identity: ProxyIdentity, { contexts, metrics, logger, http2Limits, outside }: UpstreamParts) {
+  constructor(
+    plan: UpstreamPlan,
+    identity: ProxyIdentity,
+    { contexts, metrics, logger, http2Limits, outside, outageToleranceMs }: UpstreamParts,
+  ) {
     this.#outside = outside
     this.#contexts = contexts
     this.#dateWarning = new DateWarning(logger)
@@ -97,22 +116,18 @@ export class Upstream {
       failed: metrics.dials(name, 'failed'),
       identity: metrics.dials(name, 'refused-identity'),
     }
+    const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
+    const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
+      new ConnectionPool({ ...this.#dialer(), outageToleranceMs, connection }, own, timers)
     if (isHttp2(plan.resource.protocol)) {
-      this.#http2 = new ConnectionPool({
-        ...this.#dialer(),
-        connection: (socket, facts) => new Channel(socket, facts, upstreamChannelLimits, http2Limits),
-      })
-    } else {
-      this.#http1 = new ConnectionPool({
-        ...this.#dialer(),
-        connection: (socket, facts) =>
-          socket instanceof TLSSocket && socket.alpnProtocol === muxProtocol
-            ? new MuxConnection(socket, facts)
-            : new Http1Connection(socket, facts),
-      })
-    }
+      this.#http2 = poolOf((socket, facts) => new Channel(socket, facts, upstreamChannelLimits, http2Limits))
+    } else if (plan.resource.protocol === 'http') {
+      this.#http1 = poolOf((socket, facts) =>
+        alpnOf(socket) === muxProtocol ? new MuxConnection(socket, facts, timers) : new Http1Connection(socket, facts),
+      )
+    } else this.#tcp = poolOf((socket, facts) => new TcpSession(socket, facts, timers), tcpPoolLimits)
     this.#pool.setKey(key)
-    this.#pool.setMinConnections(connectionsFor(plan))
+    this.#updateGateways()
     this.#redeal.update(plan.instances)
   }
 
@@ -134,7 +149,7 @@ export class Upstream {
   }
 
   get sessions(): number {
-    return this.#http1?.multiplexedCount ?? 0
+    return (this.#http1 ?? this.#tcp)?.multiplexedCount ?? 0
   }
 
   /** Takes over a new plan or leaf. */
@@ -153,7 +168,7 @@ export class Upstream {
     const addresses = new Set(plan.endpoints.map(addressOf))
     this.limits.update(plan)
     this.#showTier()
-    this.#pool.setMinConnections(connectionsFor(plan))
+    this.#updateGateways()
     this.#redeal.update(plan.instances)
     this.#pool.update((socket, endpoint) => {
       if (!this.accepts(socket)) return 'close'
@@ -161,6 +176,11 @@ export class Upstream {
     })
     // The limits may be higher now.
     this.#pool.dialForWaiting()
+  }
+
+  #updateGateways(): void {
+    this.#gateways = isBehindGateways(this.#plan.resource) ? new UpstreamGateways(this.#plan, this.#gateways) : undefined
+    this.#pool.setMinConnections(this.#gateways?.minConnections ?? 1)
   }
 
   /**
@@ -202,11 +222,18 @@ export class Upstream {
     return this.#pool.resume(connection, attempts)
   }
 
-  /** Opens a connection outside of the pool, for a TCP tunnel. Connections with the same `hash` go to the same endpoint. */
-  dial(hash?: number): Promise<Opened<Socket>> {
+  /** A stream of a session, or else a new connection, for a TCP tunnel. Tunnels with the same `hash` go to the same endpoint. */
+  async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
-    if (!limits.circuit.beginConnection()) return Promise.resolve({ ok: false, failure: limits.over('connections') })
-    return this.#dial(undefined, hash)
+    if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
+    const first = this.#multiplexesTcp ? this.#pick(noneTried, hash) : undefined
+    let lease = first && this.#tcp!.take(first, undefined)
+    if (lease === undefined) {
+      const opened = await this.#dial(first, hash)
+      if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
+      lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
+    }
+    return this.#count<Opened<MuxStream>>(lease ? { ok: true, ...lease } : { ok: false, failure: unusable })
   }
 
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */
@@ -218,8 +245,13 @@ export class Upstream {
     this.#gauges.locality.delete(this.#plan.name)
   }
 
-  get #pool(): ConnectionPool<UpstreamStream, Socket> | ConnectionPool<Channel, Socket> {
-    return (this.#http1 ?? this.#http2)!
+  get #pool(): ConnectionPool<UpstreamStream, Socket> | ConnectionPool<Channel, Socket> | ConnectionPool<TcpLease, Socket> {
+    return (this.#http1 ?? this.#http2 ?? this.#tcp)!
+  }
+
+  get #multiplexesTcp(): boolean {
+    const isAllowed = this.#tcp !== undefined && this.#gateways !== undefined && this.#plan.resource.tcpMultiplexing !== false
+    return isAllowed && performance.now() >= this.#plainTcpUntilMs
   }
 
   /** How the pool chooses endpoints, opens connections and counts them. */
@@ -230,10 +262,10 @@ export class Upstream {
         (fresh ? this.#pick(attempts.tried, attempts.hash) : undefined) ?? this.#pick(noneTried, attempts.hash) ?? this.#noEndpoint,
       needsNewConnection: endpoint => outlier.doubts(endpoint),
       beginConnection: () => {
-        if (circuit.beginConnection()) return 'begun'
+        if (this.#beginPooled()) return 'begun'
         return circuit.connections > 0 ? 'later' : this.limits.over('connections')
       },
-      dial: (first, hash) => this.#dial(first, hash),
+      dial: async (first, hash) => this.#count(await this.#dial(first, hash)),
       dialExtra: endpoint => this.#dialExtra(endpoint),
       beginPending: () => (circuit.beginPending() ? undefined : this.limits.over('pending')),
       endPending: () => circuit.endPending(),
@@ -242,6 +274,8 @@ export class Upstream {
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
+      isHealthy: endpoint => this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
+      gateways: () => (this.#tcp === undefined || this.#multiplexesTcp ? this.#gateways : undefined),
     }
   }
 
@@ -256,67 +290,94 @@ export class Upstream {
   /** The protocols that connections offer. HTTP/1.1 requests share multiplexed sessions if the server is a proxy of this program. */
   get #alpn(): readonly string[] {
     const { protocol } = this.#plan.resource
+    if (this.#multiplexesTcp) return tcpProtocols
     return protocol === 'http' ? [muxProtocol, 'http/1.1'] : isHttp2(protocol) ? [isthmusHttp2, 'h2'] : []
   }
 
   /** Opens one more connection to this endpoint, beside others. A failure says nothing about the endpoint, which can be reached. */
   async #dialExtra(endpoint: Endpoint): Promise<Opened<Socket>> {
     const target = this.#target
-    const dialled = this.#count(await this.#connect(endpoint, target))
+    const dialled = this.#countPooled(await this.#connect(endpoint, target))
     if (!dialled.ok) return { ok: false, failure: { reset: dialled.reset } }
     const { stream } = dialled
-    if (target !== this.#target && !this.accepts(stream)) {
+    if (!this.#canPool(stream) || (target !== this.#target && !this.accepts(stream))) {
       stream.destroy()
       return { ok: false, failure: unusable }
     }
     this.#dials.ok.count += 1
+    this.limits.outlier.reached(addressOf(endpoint))
     return { ok: true, stream, endpoint }
   }
 
   /** Tries an address that could not be reached. The connection is kept for the next request. */
   async #probe(address: string): Promise<void> {
     const endpoint = this.#plan.endpoints.find(each => addressOf(each) === address)
-    if (endpoint === undefined || !this.limits.circuit.beginConnection()) return
+    if (endpoint === undefined || !this.#beginPooled()) return
     const target = this.#target
-    const dialled = this.#count(await this.#reach(endpoint, target))
-    if (!dialled.ok) return
-    const isPooled = this.#alpn.length > 0 && target === this.#target
-    if (isPooled) this.#pool.add(dialled.stream, endpoint)
-    else dialled.stream.destroy()
+    const dialled = this.#countPooled(await this.#reach(endpoint, target))
+    if (dialled.ok) this.#keep(dialled.stream, endpoint, target)
   }
 
-  /** Tries up to `maxAttempts` endpoints. The caller has counted the connection with `beginConnection`. */
+  /** Keeps a connection that was opened for no request. */
+  #keep(socket: Socket, endpoint: Endpoint, target: TlsTarget): void {
+    if (this.#canPool(socket) && target === this.#target) this.#pool.add(socket, endpoint)
+    else socket.destroy()
+  }
+
+  #canPool(socket: Socket): boolean {
+    return this.#tcp === undefined || alpnOf(socket) === tcpMuxProtocol
+  }
+
+  /** Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. */
   async #dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<Socket>> {
     const tried = new Set<string>()
+    const distances = hash === undefined ? this.#gateways?.distances : undefined
+    let [attempts, timeouts] = [0, 0]
     let failure: DialFailure | undefined
-    for (let attempt = 0, timeouts = 0; attempt < maxAttempts && timeouts < maxTimeouts; attempt += 1) {
-      const endpoint = attempt === 0 && first ? first : this.#pick(tried, hash)
-      if (!endpoint) break
-      tried.add(addressOf(endpoint))
-      const target = this.#target
-      const dialled = await this.#reach(endpoint, target)
-      if (!dialled.ok) {
-        failure = dialled
-        if (dialled.reason === 'timeout') timeouts += 1
-        continue
-      }
-      // If the plan has changed meanwhile, the server may no longer be accepted.
-      if (target === this.#target || this.accepts(dialled.stream)) {
-        this.#count(dialled)
-        return { ok: true, stream: dialled.stream, endpoint }
-      }
-      dialled.stream.destroy()
-      // A gateway may lead the next connection to another server.
-      tried.delete(addressOf(endpoint))
-    }
-    this.limits.circuit.endConnection()
-    return { ok: false, failure: failure ? { reset: failure.reset } : this.#noEndpoint }
+    const won = await raceDials({
+      next: () => {
+        if (++attempts > maxAttempts || timeouts >= maxTimeouts) return undefined
+        return attempts === 1 && first ? first : this.#pick(tried, hash)
+      },
+      dial: async endpoint => {
+        tried.add(addressOf(endpoint))
+        const target = this.#target
+        const dialled = await this.#reach(endpoint, target)
+        if (!dialled.ok) {
+          failure = dialled
+          if (dialled.reason === 'timeout') timeouts += 1
+          return undefined
+        }
+        // If the plan has changed meanwhile, the server may no longer be accepted.
+        if (target === this.#target || this.accepts(dialled.stream)) return { ...dialled, endpoint, target }
+        dialled.stream.destroy()
+        // A gateway may lead the next connection to another server.
+        tried.delete(addressOf(endpoint))
+        return undefined
+      },
+      headStartMs: endpoint => distances && headStartMs(distances.rttOf(endpoint), 3),
+      overtaken: endpoint => distances?.overtaken(endpoint),
+      surplus: late =>
+        this.#beginPooled() ? this.#keep(this.#countPooled(late).stream, late.endpoint, late.target) : late.stream.destroy(),
+    })
+    return won ?? { ok: false, failure: failure ? { reset: failure.reset } : this.#noEndpoint }
   }
 
   async #connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
     if (this.#outside) return this.#outside.dial(endpoint, this.#plan.resource.connectTimeoutMs)
-    const dialled = await dialTls(endpoint, target, this.#alpn, this.#plan.resource.connectTimeoutMs)
+    const alpn = this.#alpn
+    const { connectTimeoutMs } = this.#plan.resource
+    const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
     if (!dialled.ok && dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
+    if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
+      this.#plainTcpUntilMs = performance.now() + plainTcpMs
+      if (!dialled.ok) return this.#connect(endpoint, target)
+    }
+    if (!dialled.ok || this.#gateways === undefined) return dialled
+    // Pings measure multiplexed connections.
+    if (this.#http2 !== undefined || [muxProtocol, tcpMuxProtocol].includes(alpnOf(dialled.stream))) return dialled
+    this.#gateways.measured(endpoint, dialled.connectMs ?? 0)
+    measureGateways(this.#gateways.distances, this.#plan.endpoints, target.leavesCluster === true, connectTimeoutMs)
     return dialled
   }
 
@@ -348,8 +409,17 @@ export class Upstream {
     this.#probes.schedule(this.#plan.resource.connectTimeoutMs)
   }
 
-  /** Counts an open connection until it closes. */
-  #count(dialled: Dialed<Socket>): Dialed<Socket> {
+  /** The limit on connections applies to TCP tunnels, not to the sessions that carry them. */
+  #beginPooled(): boolean {
+    return this.#tcp !== undefined || this.limits.circuit.beginConnection()
+  }
+
+  #countPooled<D extends Dialed<Socket>>(dialled: D): D {
+    return this.#tcp === undefined ? this.#count(dialled) : dialled
+  }
+
+  /** Counts an open connection until it closes. The caller has called `beginConnection`. */
+  #count<D extends { ok: true; stream: ByteStream } | { ok: false }>(dialled: D): D {
     const { circuit } = this.limits
     if (dialled.ok && !dialled.stream.closed) {
       dialled.stream.once('close', () => {
@@ -361,7 +431,7 @@ export class Upstream {
   }
 
   #pick(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
-    return this.limits.outlier.pick(this.#plan.picker, tried, this.#plan.resource.connectTimeoutMs, hash)
+    return this.limits.outlier.pick((this.#gateways ?? this.#plan).picker, tried, this.#plan.resource.connectTimeoutMs, hash)
   }
 
   #bind(plan: UpstreamPlan, identity: ProxyIdentity): { key: string; target: TlsTarget } {
@@ -380,9 +450,6 @@ export class Upstream {
   }
 }
 
-/** Multiplexed connections to each endpoint. An instance needs one; a gateway leads each connection to one instance. */
-function connectionsFor({ resource, endpoints, instances }: UpstreamPlan): number {
-  if (!isBehindGateways(resource)) return 1
-  const healthy = endpoints.filter(endpoint => endpoint.healthy).length
-  return Math.max(minGatewayConnections, Math.ceil((instances ?? 0) / Math.max(1, healthy)))
+function alpnOf(socket: Socket): string {
+  return (socket instanceof TLSSocket && socket.alpnProtocol) || ''
 }

@@ -12,6 +12,8 @@ import type { PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { errorCode } from '../../../src/proxy/http2/wire/frames.ts'
 import type { Http2Stream, StreamOwner } from '../../../src/proxy/http2/wire/stream.ts'
 import { endpointAt, until } from '../../support/proxy-scene.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 import { startApp } from './scene.ts'
 
@@ -239,7 +241,8 @@ t.test('a server that is gone without a word is found out', async t => {
   })
   await new Promise<void>(resolve => mute.listen(0, '127.0.0.1', resolve))
   const { port } = mute.address() as AddressInfo
-  const { pool, state } = open([port], { checkMs: 30, pingAfterMs: 30, pongWithinMs: 30 })
+  setLimits(t, linkLimits, { stalledAfterMs: 30, outageToleranceMs: 30 })
+  const { pool, state } = open([port], { checkMs: 30, pingAfterMs: 30 })
   t.teardown(() => {
     pool.close()
     mute.close()
@@ -255,7 +258,8 @@ t.test('a server that goes silent is doubted before it is given up, and one that
   const app = await startApp(() => {})
   t.teardown(() => app.close())
   const way = await startRelay(t, app.port)
-  const { pool, state } = open([way.port], { wanted: 1, checkMs: 100, pingAfterMs: 50, pongWithinMs: 2000 })
+  const { pool, state } = open([way.port], { wanted: 1, checkMs: 100, pingAfterMs: 50 })
+  setLimits(t, linkLimits, { outageToleranceMs: 100 })
   t.teardown(() => pool.close())
   const request = new Request(await take(pool))
   await new Promise(resolve => setTimeout(resolve, 3000))

@@ -5,7 +5,7 @@ import { defaultMuxLimits } from '../../../src/proxy/mux/limits.ts'
 import { settle } from '../../support/fake-clock.ts'
 import { ack, data, encode, fin, goAwayFrame, hand, listen, ping, rst, syn, window, type Hand } from './wire.ts'
 
-const { maxStreams, maxIdleFramesPerSecond, pingAfterMs, pongWithinMs, unusedMs, farewellMs } = defaultMuxLimits
+const { maxStreams, maxIdleFramesPerSecond, pingAfterMs, unusedMs, farewellMs } = defaultMuxLimits
 
 t.test('a ping is answered with its value, whatever is under way', async t => {
   for (const role of ['client', 'server'] as const) {
@@ -16,26 +16,28 @@ t.test('a ping is answered with its value, whatever is under way', async t => {
 })
 
 t.test('a slow session still counts as slow while it is measured again', async t => {
-  const { session, clock, hear, said } = hand('client', { limits: { measureEveryMs: 500 } })
+  const { session, clock, hear } = hand('client')
   session.open()
-  await clock.advance(4000)
-  await hear(ping(ack, 2))
-  const { lagMs } = session
-  await said()
+  for (const ms of [100, 3000, 3000]) {
+    session.link.ping()
+    await clock.advance(ms)
+    await hear(ping(ack, 0))
+  }
+  session.link.ping()
   await clock.advance(1000)
-  t.strictSame([await said(), lagMs >= 3000, session.lagMs], [['ping syn 0 2'], true, lagMs])
-  await hear(ping(ack, 2))
-  t.ok(session.lagMs <= 1000)
+  t.equal(session.link.lagMs, 3000)
+  await hear(ping(ack, 0))
+  t.equal(session.link.lagMs, 1000)
 })
 
-t.test('a silent peer is asked, and given up when it does not answer', async t => {
+t.test('a silent peer is asked, and given up only after TCP would have recovered from an outage of 30 s', async t => {
   const client = hand('client')
   const events = listen(client.session.open()!)
   await client.clock.advance(pingAfterMs + 1000)
   t.strictSame(await client.said(), ['ping syn 0 0'])
-  await client.clock.advance(pongWithinMs - 1500)
+  await client.clock.advance(61_000)
   t.strictSame([client.session.fault, events.log], ['', []])
-  await client.clock.advance(1500)
+  await client.clock.advance(4000)
   t.strictSame([client.session.fault, events.log, client.events], ['silent', ['close'], ['closed']])
   t.strictSame(await client.said(), [], 'nothing is said to the dead')
 })
@@ -47,12 +49,9 @@ t.test('any byte is a sign of life; a session without streams is not asked, but 
   client.session.open()!.write('x', 'latin1')
   await client.clock.advance(1000)
   t.strictSame(await client.said(), ['data syn 1 "x"', 'ping syn 0 0'])
-  await client.hear(ping(ack, 0))
-  for (let i = 0; i < 6; i += 1) {
-    await client.clock.advance(pingAfterMs + 1000)
-    t.strictSame(await client.said(), ['ping syn 0 0'])
-    await client.hear(i % 2 === 0 ? ping(ack, 0) : data(0, 1, 'x').subarray(0, 12))
-    if (i % 2 === 1) await client.hear(Buffer.from('x'))
+  for (const byte of data(0, 1, 'x')) {
+    await client.clock.advance(50_000)
+    await client.hear(Buffer.from([byte]))
   }
   t.strictSame([client.session.fault, client.session.size], ['', 1])
 })

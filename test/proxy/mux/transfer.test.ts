@@ -15,7 +15,7 @@ import { seeded } from '../../support/seeded.ts'
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const [streamCount, sessionCount] = deep ? [10_000, 8] : [600, 3]
 
-const limits = { maxStreams: streamCount, maxIdleFramesPerSecond: Infinity, pongWithinMs: 60_000 }
+const limits = { maxStreams: streamCount, maxIdleFramesPerSecond: Infinity }
 
 interface Tally {
   whole: number

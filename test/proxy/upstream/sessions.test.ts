@@ -8,9 +8,8 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { internalSni } from '../../../src/mesh/sni.ts'
 import { names, type UpstreamResource } from '../../../src/mesh/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
-import { frame } from '../../../src/proxy/mux/frames.ts'
-import { defaultMuxLimits, type MuxLimits } from '../../../src/proxy/mux/limits.ts'
-import { poolLimits, type PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { decode } from '../mux/wire.ts'
+import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { startSidecar, type RunningSidecar } from '../../support/sidecars.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import {
@@ -34,6 +33,8 @@ import {
   westResources,
   type Scene,
 } from '../../support/proxy-scene.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 
 t.setTimeout(180_000)
@@ -97,13 +98,6 @@ function slow(port: number): { begun: Promise<void>; outcome: Promise<string> } 
     request.end()
   })
   return { begun: started, outcome }
-}
-
-/** Limits of this process for one test. */
-function set<L extends PoolLimits | MuxLimits>(t: Test, defaults: Readonly<L>, limits: Partial<L>): void {
-  const before = { ...defaults }
-  Object.assign(defaults, limits)
-  t.teardown(() => Object.assign(defaults, before))
 }
 
 t.test('four sessions to a gateway, and not more however many requests there are', async t => {
@@ -191,7 +185,7 @@ t.test('a server that offers http/1.1 only gets a connection for each request at
 })
 
 t.test('sessions that grow old are renewed, and no request fails', async t => {
-  set(t, poolLimits, { maxAgeMs: 1000 })
+  setLimits(t, poolLimits, { maxAgeMs: 1000 })
   const { scene, app } = await start(t)
   const load = new Load(() => apiPort(scene), 10)
   const began = await metricOf(scene.gateway, 'isthmus_proxy_connections_total')
@@ -293,7 +287,7 @@ t.test('a caller whose handshake was under way when the sidecar began to drain i
   const socket = connectTls({ socket: raw, ALPNProtocols: [muxProtocol], ...identity })
   t.teardown(() => socket.destroy())
   const first = await new Promise<Buffer>((resolve, reject) => socket.once('data', resolve).once('error', reject))
-  t.equal(first[1], frame.goAway)
+  t.ok(decode(first).some(({ type }) => type === 'goAway'))
   socket.destroy()
   await drained
 })
@@ -384,7 +378,7 @@ t.test('streams count as connections where those are limited', async t => {
 })
 
 t.test('a gateway that goes silent in the middle is noticed, and its requests go elsewhere', async t => {
-  set(t, defaultMuxLimits, { pingAfterMs: 500, pongWithinMs: 500 })
+  setLimits(t, linkLimits, { stalledAfterMs: 500 })
   const { scene } = await start(t)
   const ways = [await startRelay(t, scene.gateway.port('wan')!), await startRelay(t, scene.gateway.port('wan')!)] as const
   tellWeb(scene, ways[0].port, ways[1].port)

@@ -18,15 +18,14 @@ import {
 } from '../../support/proxy-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 import { startRelay, type Relay } from '../../support/relay.ts'
-import { defaultMuxLimits, type MuxLimits } from '../../../src/proxy/mux/limits.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { setLimits } from '../../support/limits.ts'
 
 t.setTimeout(120_000)
 
 /** `web` calls `api` through `count` ways to its gateway. A request to `/slow` is answered when `release` is called. */
-async function start(t: Test, count: number, limits: Partial<MuxLimits> = {}) {
-  const before = { ...defaultMuxLimits }
-  Object.assign(defaultMuxLimits, limits)
-  t.teardown(() => Object.assign(defaultMuxLimits, before))
+async function start(t: Test, count: number, limits: Partial<typeof linkLimits> = {}) {
+  setLimits(t, linkLimits, limits)
   const scene = await startScene()
   t.teardown(() => scene.close())
   const held: (() => void)[] = []
@@ -56,7 +55,7 @@ async function start(t: Test, count: number, limits: Partial<MuxLimits> = {}) {
 
 t.test('new requests leave a silent gateway before its connections are given up', async t => {
   // So long that only doubt can lead requests elsewhere.
-  const { ways, post, sessions } = await start(t, 2, { pongWithinMs: 600_000, slowPongWithinMs: 600_000 })
+  const { ways, post, sessions } = await start(t, 2, { stalledAfterMs: 600_000 })
   ways[0]!.silence()
   const silentAt = ownNow()
   const batches: { beganMs: number; answered: number }[] = []
@@ -80,7 +79,7 @@ t.test('new requests leave a silent gateway before its connections are given up'
 })
 
 t.test('an app that is slow to answer is not taken for a silent connection', async t => {
-  const { held, post, scene } = await start(t, 1, { pongWithinMs: 500, slowPongWithinMs: 500 })
+  const { held, post, scene } = await start(t, 1, { stalledAfterMs: 500, outageToleranceMs: 0 })
   const slow = Promise.all(Array.from({ length: 8 }, () => post('/slow')))
   await until(() => held.length === 8)
   await new Promise(resolve => setTimeout(resolve, 4000))
@@ -93,7 +92,7 @@ t.test('an app that is slow to answer is not taken for a silent connection', asy
 })
 
 t.test('where all of a peer is silent calls fail at once, and go through again when it is back', async t => {
-  const { ways, post } = await start(t, 2)
+  const { ways, post } = await start(t, 2, { outageToleranceMs: 0 })
   for (const way of ways) way.silence()
   const timed = async () => {
     const began = ownNow()

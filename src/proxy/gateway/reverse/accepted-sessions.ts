@@ -1,9 +1,10 @@
 /**
  * The sessions that the gateways of one peer have dialled to this one. Opens a stream for each connection to a service of that peer. Connections are
- * spread over the peer's gateways; on each, those of one service share a session, and services get different ones where there are enough. A session
+ * spread over the peer's nearest gateways; on each, those of one service share a session, and services get different ones where there are enough. A session
  * that a thin link has filled is avoided.
  */
 import type { TLSSocket } from 'node:tls'
+import { isClearlyLonger } from '../../../mesh/balance/distances.ts'
 import type { TimerWheel } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
@@ -20,17 +21,24 @@ export type NoStream = 'no-session' | 'limit'
 
 export class AcceptedSessions {
   readonly #timers: TimerWheel
+  readonly #outageToleranceMs: () => number | undefined
   readonly #sessions = new Set<Accepted>()
   readonly #waiting = new Set<() => void>()
   /** When this gateway last had a reason to expect new sessions: its start, or the announced end of one. */
   #plannedMs = performance.now()
 
-  constructor(timers: TimerWheel) {
+  constructor(timers: TimerWheel, outageToleranceMs: () => number | undefined) {
+    this.#outageToleranceMs = outageToleranceMs
     this.#timers = timers
   }
 
   get usable(): number {
     return this.#usable().length
+  }
+
+  /** The round-trip time to the farthest gateway; 0 if unknown. */
+  get rttMs(): number {
+    return Math.max(0, ...this.#usable().map(({ session }) => session.link.rttMs))
   }
 
   /** Undefined if the peer has too many. `onClose` gets the fault of the peer, or an empty text. */
@@ -41,12 +49,15 @@ export class AcceptedSessions {
       role: 'client',
       limits: acceptedSession,
       timers: this.#timers,
+      outageToleranceMs: this.#outageToleranceMs,
+      isAwaited: () => [...this.#sessions].some(each => each.gateway === name.gateway && each.session.link.isSilent),
       onGoAway: () => (this.#plannedMs = performance.now()),
       onClose: () => {
         this.#sessions.delete(accepted)
         onClose(session.fault)
       },
     })
+    session.link.ping()
     const accepted: Accepted = { ...name, session, streams: new Map() }
     this.#sessions.add(accepted)
     for (const wake of this.#waiting) wake()
@@ -62,10 +73,16 @@ export class AcceptedSessions {
       return 'limit'
     const atGateway = new Map<string, number>()
     for (const each of all) atGateway.set(each.gateway, (atGateway.get(each.gateway) ?? 0) + own(each))
-    const lag = ({ session }: Accepted) => Math.floor(session.lagMs / reverseLimits.lagMs)
-    const best = this.#usable().toSorted(
+    const usable = this.#usable()
+    const rank = gatewayRanks(usable)
+    const lag = ({ session: { link, size } }: Accepted) => (size === 0 ? 0 : Math.floor((link.lagMs - link.rttMs) / reverseLimits.lagMs))
+    const best = usable.toSorted(
       (a, b) =>
-        lag(a) - lag(b) || atGateway.get(a.gateway)! - atGateway.get(b.gateway)! || own(b) - own(a) || a.streams.size - b.streams.size,
+        rank(a) - rank(b) ||
+        lag(a) - lag(b) ||
+        atGateway.get(a.gateway)! - atGateway.get(b.gateway)! ||
+        own(b) - own(a) ||
+        a.streams.size - b.streams.size,
     )
     for (const { session, streams } of best) {
       const stream = session.open()
@@ -79,7 +96,7 @@ export class AcceptedSessions {
   }
 
   #usable(): Accepted[] {
-    return [...this.#sessions].filter(({ session }) => !session.leaving && session.unansweredMs < reverseLimits.silentMs)
+    return [...this.#sessions].filter(({ session }) => !session.leaving && session.link.overdueMs < reverseLimits.silentMs)
   }
 
   #nextSession(): Promise<void> {
@@ -93,4 +110,15 @@ export class AcceptedSessions {
       this.#waiting.add(wake)
     })
   }
+}
+
+/** Near gateways come first, then those that are clearly farther, then those with a silent session. */
+function gatewayRanks(sessions: readonly Accepted[]): (accepted: Accepted) => number {
+  const silent = new Set(sessions.filter(({ session }) => session.link.isSilent).map(({ gateway }) => gateway))
+  const rtts = new Map<string, number>()
+  for (const { gateway, session } of sessions)
+    if (!silent.has(gateway) && session.link.rttMs > 0) rtts.set(gateway, Math.min(rtts.get(gateway) ?? Infinity, session.link.rttMs))
+  const nearestMs = Math.min(...rtts.values())
+  return ({ gateway, session }) =>
+    silent.has(gateway) ? 2 + Number(session.link.isSilent) : Number(isClearlyLonger(rtts.get(gateway) ?? 0, nearestMs))
 }

@@ -20,6 +20,7 @@ export interface DialledOptions {
   failures: FailureLog
   /** Of the present plan. */
   tls: () => PeerTls
+  outageToleranceMs: () => number | undefined
   onStream: (stream: MuxStream) => void
   /** Called once, when it is retired and its last session has ended. */
   onEnd: () => void
@@ -147,15 +148,17 @@ export class DialledSessions implements Watched {
   }
 
   #add(socket: TLSSocket, number: number, validUntilMs: number): void {
-    const { timers, onStream } = this.#options
+    const { timers, onStream, outageToleranceMs } = this.#options
     const session = new MuxSession(socket, {
       role: 'server',
       limits: dialledSession,
       timers,
       onStream,
+      outageToleranceMs,
       onGoAway: () => this.#fill(),
       onClose: () => this.#closed(dialled),
     })
+    session.link.ping()
     // Each side has renewed its certificate by 90 % of its life.
     const renewAtMs = Date.now() + Math.max(refusedWithinMs, (validUntilMs - Date.now()) * 0.8)
     const dialled: Dialled = { session, number, openedMs: performance.now(), renewAtMs, validUntilMs }
@@ -173,7 +176,7 @@ export class DialledSessions implements Watched {
     this.#lost = [...this.#lost, number].slice(-reverseLimits.sessionsPerPeer)
     if (session.fault !== '' && session.fault !== 'silent') return this.#trouble(`it violates the protocol: ${session.fault}`, true)
     // What has broken this session has probably broken the others.
-    for (const other of this.#sessions) other.session.ping()
+    for (const other of this.#sessions) other.session.link.ping()
     this.#isRefused = false
     this.#fill()
   }
@@ -196,5 +199,5 @@ export class DialledSessions implements Watched {
 }
 
 function isUsable(session: MuxSession): boolean {
-  return !session.leaving && session.unansweredMs < reverseLimits.silentMs
+  return !session.leaving && session.link.overdueMs < reverseLimits.silentMs
 }

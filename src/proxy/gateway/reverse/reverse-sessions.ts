@@ -58,6 +58,7 @@ export class ReverseSessions {
   /** By remote address and port. A TLS socket does not expose the raw one below it. */
   readonly #handshakes = new Map<string, () => void>()
   #trustDomain = ''
+  #outageToleranceMs: number | undefined
   #identity: ProxyIdentity | undefined
   #isDraining = false
 
@@ -93,6 +94,7 @@ export class ReverseSessions {
 
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     this.#trustDomain = plan.self.trustDomain
+    this.#outageToleranceMs = plan.self.outageToleranceMs
     this.#contexts.setLimits(plan.self.outgoingTls)
     this.#identity = identity ?? this.#identity
     for (const [name, peer] of this.#peers) {
@@ -152,9 +154,9 @@ export class ReverseSessions {
   #add(name: string, plan: ReversePlan): Peer {
     const peer: Peer = { plan, dialled: new Map(), accepted: undefined }
     if (plan.role === 'accept') {
-      const sessions = new AcceptedSessions(this.#timers)
+      const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs)
       const finder = new WayFinder({
-        facts: () => ({ tls: this.#tlsOf(peer), addresses: peer.plan.gateways, told: peer.plan.way }),
+        facts: () => ({ tls: this.#tlsOf(peer), addresses: peer.plan.gateways, told: peer.plan.way, rttMs: sessions.rttMs }),
         hasSession: () => sessions.usable > 0,
         report: way => this.#options.reportWay(name, way),
       })
@@ -187,6 +189,7 @@ export class ReverseSessions {
           timers: this.#timers,
           failures: this.#failures,
           tls: () => this.#tlsOf(peer),
+          outageToleranceMs: () => this.#outageToleranceMs,
           onStream: stream => this.#options.onStream(stream, name),
           onEnd: () => dialled.delete(address),
         })

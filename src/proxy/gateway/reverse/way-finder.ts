@@ -8,7 +8,7 @@ import { reverseLimits } from './limits.ts'
 
 export interface WayFinderOptions {
   /** Of the present plan. */
-  facts: () => { tls: PeerTls; addresses: readonly { address: string; port: number }[]; told: PeerWay }
+  facts: () => { tls: PeerTls; addresses: readonly { address: string; port: number }[]; told: PeerWay; rttMs: number }
   hasSession: () => boolean
   report: (way: PeerWay) => void
 }
@@ -45,9 +45,10 @@ export class WayFinder {
 
   async #probe(): Promise<void> {
     const { facts, hasSession, report } = this.#options
-    const { tls, addresses } = facts()
+    const { tls, addresses, rttMs } = facts()
+    const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * rttMs
     this.#isProbing = true
-    const results = await Promise.all(addresses.map(at => dialGateway(at, tls, { ...probe, timeoutMs: reverseLimits.probeMs })))
+    const results = await Promise.all(addresses.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
     this.#isProbing = false
     for (const each of results) if (each.ok) each.stream.destroySoon()
     if (this.#isClosed) return

@@ -1,7 +1,9 @@
 /**
  * The receive window of a connection, which all its streams share. It is reopened as data arrives, not as data is consumed: each stream
  * has a window of its own, so a slow one does not stop the others. Only while the connection buffers more than `heldBytes`, it stays shut.
+ * On a long link it covers all that the connection may still buffer, so that only the windows of the streams limit the rate.
  */
+import type { WindowTuner } from '../../link/window-tuner.ts'
 import type { WireLimits } from './limits.ts'
 
 export class ReceiveWindow {
@@ -10,13 +12,12 @@ export class ReceiveWindow {
   /** Received bytes that the owners of the streams have not consumed yet. */
   held = 0
   private readonly limits: WireLimits
-  private readonly announce: (increment: number) => void
+  private readonly tuner: WindowTuner
 
-  /** `announce` tells the other side that it may send more. */
-  constructor(limits: WireLimits, announce: (increment: number) => void) {
+  constructor(limits: WireLimits, tuner: WindowTuner) {
     this.limits = limits
     this.window = limits.connectionWindowBytes
-    this.announce = announce
+    this.tuner = tuner
   }
 
   /** Counts received bytes. False if they exceed the window. */
@@ -33,11 +34,13 @@ export class ReceiveWindow {
     this.reopen()
   }
 
-  private reopen(): void {
+  /** Sends an update if it would be for at least `minBytes`. */
+  reopen(minBytes = this.limits.connectionWindowBytes / 2): void {
     const { connectionWindowBytes, heldBytes } = this.limits
-    const used = connectionWindowBytes - this.window
-    if (used < connectionWindowBytes / 2 || this.held > heldBytes) return
+    const room = heldBytes + this.tuner.grownBytes - this.held
+    const used = Math.max(connectionWindowBytes, this.tuner.isLongLink ? room : 0) - this.window
+    if (used < minBytes || room < 0) return
     this.window += used
-    this.announce(used)
+    this.tuner.announce(0, used)
   }
 }

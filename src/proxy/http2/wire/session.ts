@@ -4,9 +4,12 @@
  * side can make this one buffer.
  */
 import type { Duplex } from 'node:stream'
+import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { TokenBucket } from '../../io/token-bucket.ts'
 import type { SharedBufferReader } from '../../io/read-buffer.ts'
 import { readUint32 } from '../../io/uint32.ts'
+import { LinkMonitor } from '../../link/link-monitor.ts'
+import { WindowTuner } from '../../link/window-tuner.ts'
 import { FrameReader, type FrameSink } from './frame-reader.ts'
 import { FrameWriter } from './frame-writer.ts'
 import { errorCode, flag, frame, initialWindow, max31, maxFrameSize, minFrameSize, readNumber31, setting } from './frames.ts'
@@ -56,6 +59,8 @@ export class Http2Session implements FrameSink {
   started = false
   readonly sending: SendScheduler
   readonly receiving: ReceiveWindow
+  readonly link: LinkMonitor
+  readonly tuner: WindowTuner
   private readonly role: 'client' | 'server'
   private readonly owner: SessionOwner
   private readonly limits: WireLimits
@@ -71,13 +76,13 @@ export class Http2Session implements FrameSink {
   private lastAcceptedId = 0
   private readonly resets = new Set<number>()
   private peerStreamWindow = initialWindow
-  /** Callbacks of unanswered pings. */
-  private readonly pings: (() => void)[] = []
+  /** The acknowledgement of the first SETTINGS is the first measurement of the link. */
+  private timesSettings = false
   /** The stream of the current DATA frame, unless it was closed, and whether its body ends with this frame. */
   private current: Http2Stream | undefined
   private endsCurrent = false
 
-  constructor(socket: Duplex, role: 'client' | 'server', limits: WireLimits, owner: SessionOwner) {
+  constructor(socket: Duplex, role: 'client' | 'server', limits: WireLimits, owner: SessionOwner, clock: Clock = systemClock) {
     this.socket = socket
     this.role = role
     this.owner = owner
@@ -87,7 +92,15 @@ export class Http2Session implements FrameSink {
     this.headerBlock = new HeaderBlock(limits)
     this.writer = new FrameWriter(socket, limits, () => this.sending.run())
     this.sending = new SendScheduler(this.writer)
-    this.receiving = new ReceiveWindow(limits, increment => this.sendWindowUpdate(0, increment))
+    const transport = {
+      writer: this.writer,
+      ping: () => this.control(frame.ping, 0, 0, 0, 0),
+      acknowledge: () => this.link.rttMs > 0 && this.receiving.reopen(1),
+      measured: () => this.tuner.measured(),
+    }
+    this.link = new LinkMonitor(transport, clock)
+    this.tuner = new WindowTuner(this.link, (id, increment) => this.sendWindowUpdate(id, increment))
+    this.receiving = new ReceiveWindow(limits, this.tuner)
     this.reader = new FrameReader(this, role === 'server')
     const reader: Duplex & SharedBufferReader = socket
     reader.acceptsSharedBuffer = true
@@ -150,10 +163,10 @@ export class Http2Session implements FrameSink {
     setTimeout(() => socket.destroy(), this.limits.lingerMs).unref()
   }
 
-  /** Sends a PING. `answered` is called with its answer. */
-  ping(answered: () => void): void {
-    this.pings.push(answered)
-    this.control(frame.ping, 0, 0, 0, 0)
+  /** Measures the link, and tunes the windows to it, which takes PINGs. Call it right after the constructor. */
+  measureLink(): void {
+    this.timesSettings = true
+    this.link.expectPong()
   }
 
   /** Bytes that were not sent yet. */
@@ -196,6 +209,7 @@ export class Http2Session implements FrameSink {
   /** Handles received bytes. They are valid until this returns. */
   read(chunk: Buffer): void {
     this.reader.read(chunk)
+    this.link.read(chunk.length)
   }
 
   // Called by the frame reader.
@@ -211,7 +225,7 @@ export class Http2Session implements FrameSink {
       this.control(frame.rstStream, 0, streamId, errorCode.streamClosed)
       this.allowIdleFrame()
     } else if (stream.remoteEnded) stream.fault(errorCode.streamClosed)
-    else if (!stream.reserveWindow(length)) stream.fault(errorCode.flowControlError)
+    else if (!stream.window.reserve(length)) stream.fault(errorCode.flowControlError)
     else {
       this.current = stream
       if (length > 0 && (flags & flag.padded) === 0) this.idleFrames.earn()
@@ -348,6 +362,8 @@ export class Http2Session implements FrameSink {
     if (!this.allowIdleFrame()) return
     if ((flags & flag.ack) !== 0) {
       if (!this.started) this.destroy(errorCode.protocolError)
+      else if (this.timesSettings) this.link.pong()
+      this.timesSettings = false
       return
     }
     if (length > 6 * this.limits.settingsParameters) return this.closeFlooded()
@@ -386,9 +402,7 @@ export class Http2Session implements FrameSink {
     if (streamId !== 0) return this.destroy(errorCode.protocolError)
     if (length !== 8) return this.destroy(errorCode.frameSizeError)
     if ((flags & flag.ack) !== 0) {
-      const answered = this.pings.shift()
-      if (answered === undefined) this.allowIdleFrame()
-      else answered()
+      if (!this.link.pong()) this.allowIdleFrame()
     } else if (this.allowIdleFrame()) this.control(frame.ping, flag.ack, 0, readUint32(bytes, start), readUint32(bytes, start + 4))
   }
 

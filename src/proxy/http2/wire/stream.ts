@@ -4,6 +4,7 @@
  * nothing after it.
  */
 import { ByteQueue } from '../../io/byte-queue.ts'
+import { StreamWindow } from '../../link/stream-window.ts'
 import { errorCode, max31, minFrameSize } from './frames.ts'
 import type { Head, Http2Session } from './session.ts'
 
@@ -14,6 +15,8 @@ import type { Head, Http2Session } from './session.ts'
 export type EndedBy = 'both' | 'peer' | 'us' | 'fault' | 'session'
 
 export interface StreamOwner {
+  /** The owner may keep unconsumed bytes after the stream has closed. They count against the memory budget until it closes the `window`. */
+  readonly closesWindow?: boolean
   /** Called for each header list after the one that opened the stream: a response or trailers. `end`: nothing follows it. */
   headers(head: Head, end: boolean): void
   /**
@@ -31,15 +34,13 @@ const nothing = Buffer.alloc(0)
 export class Http2Stream {
   readonly id: number
   readonly session: Http2Session
+  readonly window: StreamWindow
   owner: StreamOwner | undefined
   localEnded = false
   remoteEnded = false
   isClosed = false
-  /** Bytes that may be sent, and that may still be received. */
+  /** Bytes that may be sent. */
   private sendWindow: number
-  private receiveWindow: number
-  /** Consumed bytes for which no WINDOW_UPDATE was sent yet. */
-  private granted = 0
   /** Bytes that the owner has not consumed yet. */
   private held = 0
   /** The Content-Length of the received body, or -1, and how much of it has arrived. */
@@ -55,7 +56,7 @@ export class Http2Stream {
     this.session = session
     this.id = id
     this.sendWindow = sendWindow
-    this.receiveWindow = receiveWindow
+    this.window = new StreamWindow(session.tuner, id, receiveWindow)
   }
 
   /** Sends a header list: names and values in turn, pseudo-header fields first. */
@@ -136,21 +137,15 @@ export class Http2Stream {
     if (this.isClosed || length === 0) return
     this.held -= length
     this.session.receiving.consumed(length)
-    if (!this.remoteEnded) this.returnWindow(length)
+    if (!this.remoteEnded) this.window.consumed(length)
   }
 
   // Called by the session.
 
-  /** Called at the start of a DATA frame with its length including padding. False if it exceeds the window. */
-  reserveWindow(length: number): boolean {
-    this.receiveWindow -= length
-    return this.receiveWindow >= 0
-  }
-
   /** Counts padding as consumed at once. */
   skipped(length: number): void {
     this.session.receiving.consumed(length)
-    this.returnWindow(length)
+    this.window.consumed(length)
   }
 
   receiveData(bytes: Buffer, end: boolean): void {
@@ -208,6 +203,7 @@ export class Http2Stream {
     this.isClosed = true
     if (this.unsent !== undefined) this.session.sending.unsent -= this.unsent.length
     this.unsent = undefined
+    this.window.close(this.owner?.closesWindow === true ? this.held : 0)
     this.session.forget(this)
     if (this.held > 0) this.session.receiving.consumed(this.held)
     this.owner?.closed(code, by)
@@ -225,14 +221,6 @@ export class Http2Stream {
   private abort(code: number, by: EndedBy): void {
     this.session.sendReset(this, code)
     this.close(code, by)
-  }
-
-  private returnWindow(length: number): void {
-    this.granted += length
-    if (this.granted < this.session.streamWindow / 2) return
-    this.receiveWindow += this.granted
-    this.session.sendWindowUpdate(this.id, this.granted)
-    this.granted = 0
   }
 
   private closeIfEnded(): void {

@@ -148,7 +148,7 @@ async function hearAll(it: Hand & { all: Recorder[] }, reads: readonly Buffer[])
   }
   session.goaway()
   session.close()
-  session.ping(() => {})
+  session.link.ping()
   session.destroy(errorCode.cancel)
   socket.push(Buffer.concat([ping, settings(), frame(frames.headers, whole, 99, request()), ...reads.slice(0, 5)]))
   await settle()

@@ -610,11 +610,13 @@ t.test('frames that are sent earn pings, too', async t => {
 
 t.test('a ping of our own hears its answer; one that was not asked for does nothing', async t => {
   const it = await started('client')
-  let answers = 0
-  it.session.ping(() => (answers += 1))
+  const { link } = it.session
+  link.ping()
   t.strictSame(await it.said(), ['ping 0000000000000000'])
-  await it.hear(frame(frames.ping, 1, 0, bytes(8)), frame(frames.ping, 1, 0, bytes(8)))
-  t.strictSame([answers, await it.said()], [1, []])
+  await it.hear(frame(frames.ping, 1, 0, bytes(8)))
+  const { sampleMs } = link
+  await it.hear(frame(frames.ping, 1, 0, bytes(8)))
+  t.strictSame([sampleMs > 0, link.sampleMs, await it.said()], [true, sampleMs, []])
   it.socket.destroy()
 })
 

@@ -1,0 +1,173 @@
+/**
+ * Measures the round-trip time (RTT) of a multiplexed or HTTP/2 connection with pings, and detects that it has stopped making progress. Any
+ * received byte is progress, and so is a blocked write that completes. At most one ping is outstanding.
+ */
+import type { Clock } from '../../lib/clock.ts'
+
+export interface LinkTransport {
+  /** Bytes that the socket has accepted, and bytes that wait for it. */
+  readonly writer: { readonly written: number; readonly pending: number }
+  ping(): void
+  /** Sends any frame that needs no reply. A sender whose ping is queued behind its own data learns from it that the data arrives. */
+  acknowledge(): void
+  /** Called with each measurement. */
+  measured(): void
+}
+
+export const linkLimits = {
+  /** A ping is overdue after `overdueMs` plus `overdueRtts` round trips, which allows for one retransmission. */
+  overdueMs: 150,
+  overdueRtts: 3,
+  /** The RTT in that sum before the first measurement, and the most that queueing may raise it to. */
+  assumedRttMs: 300,
+  maxQueuedRttMs: 1000,
+  /** A connection is stalled when a ping has been overdue for this time. */
+  stalledAfterMs: 2500,
+  /** The default for the longest network outage that in-flight requests survive. */
+  outageToleranceMs: 30_000,
+  /** The RTT is measured this often while there is little traffic. */
+  measureEveryMs: 10_000,
+  /** A measurement that competed with more bytes may include the connection's own queue. */
+  busyBytes: 64 * 1024,
+  /** Received data is acknowledged after so many bytes, but not more often than this. */
+  acknowledgeBytes: 16 * 1024,
+  acknowledgeMs: 150,
+  /** After a longer gap between two checks this process was paused, and could not have received anything. */
+  maxCheckGapMs: 1000,
+}
+
+export class LinkMonitor {
+  readonly clock: Clock
+  /** The RTT without the connection's own queue, and the last measurement; 0 before the first one. */
+  rttMs = 0
+  sampleMs = 0
+  /** When `rttMs` was last measured without a queue. */
+  confirmedAtMs: number
+  received = 0
+  /** Bytes that were transferred during the last measurement. */
+  sampleBytes = 0
+  private readonly transport: LinkTransport
+  private previousSampleMs = 0
+  private unloadedSampleMs = Infinity
+  /** When the last ping was sent, and `transferred` then and at the ping before. */
+  private pingedAtMs: number
+  private bytesAtPing = 0
+  private bytesAtPreviousPing = 0
+  private isPinging = false
+  /** Progress was made since the last check. The times below are as of that check. */
+  private hasProgress = true
+  private silentMs = 0
+  private unansweredMs = 0
+  private checkedAtMs: number
+  /** `written` at the last check if the socket was blocked then. */
+  private blockedAt = Infinity
+  private acknowledged = 0
+  private acknowledgedAtMs: number
+
+  constructor(transport: LinkTransport, clock: Clock) {
+    this.transport = transport
+    this.clock = clock
+    this.checkedAtMs = this.pingedAtMs = this.confirmedAtMs = this.acknowledgedAtMs = clock.monotonicMs()
+  }
+
+  get transferred(): number {
+    return this.received + this.transport.writer.written
+  }
+
+  get silentForMs(): number {
+    return this.hasProgress ? 0 : this.silentMs
+  }
+
+  /** How long a ping has been overdue without any progress; negative if none is. */
+  get overdueMs(): number {
+    if (this.hasProgress || this.unansweredMs === 0) return -1
+    const { overdueMs, overdueRtts, assumedRttMs, maxQueuedRttMs } = linkLimits
+    const rttMs = this.rttMs === 0 ? assumedRttMs : Math.min(this.sampleMs, maxQueuedRttMs)
+    return this.unansweredMs - overdueMs - overdueRtts * rttMs
+  }
+
+  get isSilent(): boolean {
+    return this.overdueMs >= 0
+  }
+
+  get isStalled(): boolean {
+    return this.overdueMs >= linkLimits.stalledAfterMs
+  }
+
+  /** The RTT including a standing queue. A single slow measurement does not count. */
+  get lagMs(): number {
+    const pendingMs = this.isPinging ? this.checkedAtMs - this.pingedAtMs : 0
+    return Math.max(this.rttMs, Math.min(this.sampleMs, Math.max(this.previousSampleMs, pendingMs)))
+  }
+
+  /**
+   * The connection has been silent for longer than an outage of `toleranceMs` explains. TCP doubles the interval between its
+   * retransmissions, so it may resume only after twice the duration of the outage.
+   */
+  isDead(toleranceMs = linkLimits.outageToleranceMs): boolean {
+    return this.overdueMs >= 2 * toleranceMs + linkLimits.stalledAfterMs
+  }
+
+  read(bytes: number): void {
+    this.hasProgress = true
+    this.received += bytes
+    if (this.received - this.acknowledged < linkLimits.acknowledgeBytes) return
+    this.acknowledged = this.received
+    const nowMs = this.clock.monotonicMs()
+    if (nowMs - this.acknowledgedAtMs < linkLimits.acknowledgeMs) return
+    this.acknowledgedAtMs = nowMs
+    this.transport.acknowledge()
+  }
+
+  /** Does nothing while a ping is outstanding. */
+  ping(): void {
+    if (this.isPinging) return
+    this.expectPong()
+    this.transport.ping()
+  }
+
+  /** Times another frame that the other side answers at once. */
+  expectPong(): void {
+    this.isPinging = true
+    this.pingedAtMs = this.clock.monotonicMs()
+    this.bytesAtPreviousPing = this.bytesAtPing
+    this.bytesAtPing = this.transferred
+  }
+
+  /** Returns false if no ping was outstanding. */
+  pong(): boolean {
+    if (!this.isPinging) return false
+    this.isPinging = false
+    this.previousSampleMs = this.sampleMs
+    this.sampleMs = Math.max(0.001, this.clock.monotonicMs() - this.pingedAtMs)
+    this.sampleBytes = this.transferred - this.bytesAtPing
+    if (this.transferred - this.bytesAtPreviousPing < linkLimits.busyBytes) this.confirm(Math.min(this.sampleMs, this.unloadedSampleMs))
+    else if (this.rttMs === 0 || this.sampleMs < this.rttMs) this.rttMs = this.sampleMs
+    this.transport.measured()
+    return true
+  }
+
+  /** The last measurement met no queue, so it may also raise the RTT. */
+  confirm(rttMs = this.sampleMs): void {
+    this.rttMs = rttMs
+    this.unloadedSampleMs = this.sampleMs
+    this.confirmedAtMs = this.pingedAtMs
+  }
+
+  /** Called periodically. Pings after `pingAfterMs` of silence; with `measures` also to keep the measurements of an active connection current. */
+  check(nowMs: number, pingAfterMs: number, measures: boolean): void {
+    const { written, pending } = this.transport.writer
+    const hasProgress = this.hasProgress || written > this.blockedAt
+    const gapMs = Math.min(nowMs - this.checkedAtMs, linkLimits.maxCheckGapMs)
+    const sincePingMs = nowMs - this.pingedAtMs
+    this.silentMs = hasProgress ? 0 : this.silentMs + gapMs
+    this.unansweredMs = hasProgress || !this.isPinging ? 0 : this.unansweredMs + Math.min(gapMs, sincePingMs)
+    this.blockedAt = pending > linkLimits.busyBytes ? written : Infinity
+    this.checkedAtMs = nowMs
+    this.hasProgress = false
+    const isOutdated = sincePingMs >= linkLimits.measureEveryMs || this.transferred - this.bytesAtPing >= linkLimits.busyBytes
+    // The first measurement often includes the work of setting up the connection.
+    const isDue = isOutdated || this.previousSampleMs === 0
+    if (this.silentMs >= pingAfterMs || (measures && hasProgress && isDue)) this.ping()
+  }
+}

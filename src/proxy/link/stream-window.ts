@@ -1,0 +1,143 @@
+/**
+ * The receive window of one stream. It is reopened only for bytes that the reader has consumed, so it bounds what the stream can buffer. On a
+ * long link it follows the bandwidth-delay product (BDP): the rate at which the reader consumes, times the RTT. All growth beyond the initial
+ * size comes out of one budget for the process.
+ */
+import type { WindowTuner } from './window-tuner.ts'
+
+export const windowLimits = {
+  maxBytes: 32 * 1024 * 1024,
+  budgetBytes: 128 * 1024 * 1024,
+  /** One stream may take this share of what the others have left, so that readers which stall leave some for later streams. */
+  budgetShare: 1 / 4,
+  /** On a long link, an update is sent for each 32nd of the window, but for at least so many bytes. */
+  minUpdateBytes: 16 * 1024,
+  /** The part of a window that is not in flight: it waits for an update, or is too small for the sender's next read. */
+  slackBytes: 48 * 1024,
+}
+
+/** Bytes of the budget that are in use. */
+export const windowBudget = { used: 0 }
+
+/**
+ * The window is the BDP times a gain. A high gain keeps up with TCP's slow start and covers its loss recovery, but on a saturated link it only fills
+ * a queue, in which other requests wait. So the gain falls in a round that shows saturation, and rises in any other.
+ */
+const gain = { min: 1.15, max: 4, fall: 0.6, rise: 1.4 } as const
+/**
+ * A link is saturated if data queues (a ping takes `queued` RTTs), arrives without a gap (of `gap` RTTs, as after a loss), and at a rate within
+ * `steady` of the median of the last `rounds`. If the queue is that of other traffic, a smaller window lowers the rate, and the gain rises again.
+ */
+const saturation = { queued: 1.08, gap: 0.4, steady: 0.12, rounds: 5 } as const
+
+interface Measurement {
+  /** Of the current round: its start, the bytes consumed, and the longest time between two updates. */
+  sinceMs: number
+  bytes: number
+  gapMs: number
+  updatedAtMs: number
+  /** Bytes per millisecond in the last rounds. */
+  rates: number[]
+  gain: number
+}
+
+export class StreamWindow {
+  /** Bytes that the other side may still send. */
+  private available: number
+  /** `available`, plus the bytes that were received and for which no update was sent. */
+  private size: number
+  private target: number
+  /** Consumed bytes for which no update was sent. */
+  private pending = 0
+  private readonly initial: number
+  private readonly tuner: WindowTuner
+  private readonly streamId: number
+  private isOpen = true
+  /** Exists once the stream has been measured. */
+  private round: Measurement | undefined
+
+  constructor(tuner: WindowTuner, streamId: number, initial: number) {
+    this.tuner = tuner
+    this.streamId = streamId
+    this.initial = this.available = this.size = this.target = initial
+  }
+
+  /** Counts received bytes. False if they exceed the window. */
+  reserve(length: number): boolean {
+    this.available -= length
+    return this.available >= 0
+  }
+
+  consumed(length: number): void {
+    this.pending += length
+    if (this.round !== undefined) this.round.bytes += length
+    const { tuner, size, pending } = this
+    const isDue = pending >= size / 2 || (tuner.isLongLink && pending >= Math.max(size / 32, windowLimits.minUpdateBytes))
+    if (!isDue || !this.isOpen) return
+    const nowMs = tuner.link.clock.monotonicMs()
+    const { round } = this
+    if (tuner.watch(this)) {
+      if (round === undefined) this.target = Math.max(this.initial, tuner.recentTarget)
+      this.round = { sinceMs: nowMs, bytes: 0, gapMs: 0, updatedAtMs: nowMs, rates: round?.rates ?? [], gain: gain.max }
+    } else if (round !== undefined) {
+      round.gapMs = Math.max(round.gapMs, nowMs - round.updatedAtMs)
+      round.updatedAtMs = nowMs
+    }
+    if (!tuner.isDraining) this.update()
+  }
+
+  /** Ends a round trip and sets the size for the next one. Returns that size, or 0 if the stream has become idle. */
+  measure(nowMs: number): number {
+    const round = this.round!
+    const { rttMs, sampleMs } = this.tuner.link
+    if (nowMs - round.sinceMs < rttMs) return this.target
+    if (round.bytes === 0) return 0
+    const rate = round.bytes / (nowMs - round.sinceMs)
+    const usual = round.rates.toSorted((a, b) => a - b)[round.rates.length >> 1] ?? 0
+    const isSteady = Math.abs(rate - usual) <= usual * saturation.steady && round.gapMs < rttMs * saturation.gap
+    const isSaturated = isSteady && sampleMs > rttMs * saturation.queued
+    round.gain = isSaturated ? Math.max(gain.min, round.gain * gain.fall) : Math.min(gain.max, round.gain * gain.rise)
+    round.rates = [...round.rates, rate].slice(-saturation.rounds)
+    round.sinceMs = nowMs
+    round.bytes = round.gapMs = 0
+    const wanted = Math.round(Math.max(rate, usual) * rttMs * round.gain) + windowLimits.slackBytes
+    return (this.target = Math.min(Math.max(wanted, this.initial), windowLimits.maxBytes))
+  }
+
+  /** Reopens the window for the consumed bytes, and moves its size towards the target. A grant cannot be revoked, so it shrinks by withholding. */
+  update(): void {
+    if (!this.isOpen) return
+    const left = windowLimits.budgetBytes - windowBudget.used + this.size - this.initial
+    const allowed = this.initial + Math.max(0, Math.floor(left * windowLimits.budgetShare))
+    const change = Math.max(Math.min(this.target, allowed) - this.size, -this.pending)
+    const increment = this.pending + change
+    this.resize(change)
+    this.pending = 0
+    this.available += increment
+    if (increment > 0) this.tuner.announce(this.streamId, increment)
+  }
+
+  /** The sender is idle and gives up so much of the window. False if it does not have that much to give. */
+  giveBack(length: number): boolean {
+    if (length > this.available || length > this.size - this.initial) return false
+    this.available -= length
+    this.resize(-length)
+    this.target = this.initial
+    this.update()
+    return true
+  }
+
+  /** Sends no more updates. The budget gets back all but the part of `buffered` bytes that the initial size does not cover. May be called again. */
+  close(buffered = 0): void {
+    this.isOpen = false
+    if (this.round === undefined) return
+    this.tuner.unwatch(this)
+    this.resize(Math.min(0, Math.max(buffered, this.initial) - this.size))
+  }
+
+  private resize(change: number): void {
+    this.size += change
+    this.tuner.grownBytes += change
+    windowBudget.used += change
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * Resizes the receive windows of a connection's streams once per round trip. It keeps a ping outstanding for as long as any of them is being
+ * read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing.
+ */
+import { linkLimits, type LinkMonitor } from './link-monitor.ts'
+import type { StreamWindow } from './stream-window.ts'
+
+/** The RTT from which windows are tuned. Below it, an initial window carries about 1 Gbit/s. */
+const longLinkMs = 2
+/** A new stream starts with the size that another one had within this time. */
+const recentMs = 5000
+/**
+ * During a transfer, a longer path looks like a queue. If measurements exceed the known RTT by `marginMs` and a factor, window updates pause for one
+ * round trip: that empties the queue, and the next measurement shows the path alone. `staleFactor` applies once the RTT is `everyMs` old.
+ */
+const drain = { everyMs: 60_000, marginMs: 20, factor: 16, staleFactor: 2 } as const
+
+export class WindowTuner {
+  readonly link: LinkMonitor
+  readonly announce: (streamId: number, increment: number) => void
+  /** The part of the budget that the windows of this connection have. */
+  grownBytes = 0
+  isLongLink = false
+  isDraining = false
+  private wasDrained = false
+  private drainedAtMs = -Infinity
+  private readonly windows = new Set<StreamWindow>()
+  private lastTarget = 0
+  private lastTargetAtMs = 0
+
+  /** `announce` sends a window update. */
+  constructor(link: LinkMonitor, announce: (streamId: number, increment: number) => void) {
+    this.link = link
+    this.announce = announce
+  }
+
+  get recentTarget(): number {
+    return this.link.clock.monotonicMs() - this.lastTargetAtMs < recentMs ? this.lastTarget : 0
+  }
+
+  /** Returns true if this starts to measure the window. */
+  watch(window: StreamWindow): boolean {
+    if (!(this.isLongLink || this.isDraining) || this.windows.has(window)) return false
+    this.windows.add(window)
+    this.link.ping()
+    return true
+  }
+
+  unwatch(window: StreamWindow): void {
+    this.windows.delete(window)
+  }
+
+  /** Called with each measurement of the link. */
+  measured(): void {
+    const { link } = this
+    const nowMs = link.clock.monotonicMs()
+    if (this.wasDrained && link.sampleBytes < linkLimits.busyBytes) link.confirm()
+    this.wasDrained = this.isDraining
+    this.isDraining = this.needsDrain(nowMs)
+    if (this.isDraining) this.drainedAtMs = nowMs
+    this.isLongLink = link.rttMs >= longLinkMs
+    // Before the updates, so that the pong is not queued behind the data that they release.
+    if (this.windows.size > 0 || this.isDraining) link.ping()
+    if (this.isDraining) return
+    for (const window of this.windows) {
+      const target = window.measure(nowMs)
+      window.update()
+      if (target === 0 || !this.isLongLink) this.windows.delete(window)
+      else [this.lastTarget, this.lastTargetAtMs] = [target, nowMs]
+    }
+  }
+
+  private needsDrain(nowMs: number): boolean {
+    const { rttMs, lagMs, sampleBytes, confirmedAtMs } = this.link
+    if (sampleBytes < linkLimits.busyBytes || nowMs - this.drainedAtMs < drain.everyMs) return false
+    return lagMs > rttMs * (nowMs - confirmedAtMs < drain.everyMs ? drain.factor : drain.staleFactor) + drain.marginMs
+  }
+}

@@ -1,0 +1,55 @@
+/**
+ * Keeps consecutive large requests to a distant gateway on one connection. TCP shrinks the congestion window of a connection that pauses, so
+ * connections that take turns request by request each start slowly, which costs round trips. They take turns run by run instead, which still
+ * loads the instances behind them evenly.
+ */
+import type { Clock } from '../../lib/clock.ts'
+import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
+
+export const runLimits = {
+  /** Requests in a run, unless all connections lead to the same instance. */
+  requests: 32,
+  /** A run ends at so many concurrent requests: they can keep another connection warm. */
+  concurrent: 4,
+  /** A smaller exchange fits into TCP's initial congestion window. */
+  minBytes: 14 * 1024,
+  minRttMs: 10,
+  /** After a pause of this time plus two round trips, the congestion window is gone anyway. */
+  pauseMs: 500,
+} as const
+
+export class StickyRun<Lease> {
+  readonly #clock: Clock
+  #connection: PooledConnection<Lease> | undefined
+  #length = 0
+  /** Until when the last large exchange keeps a run going; 0 if none does. */
+  #untilMs = 0
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  /** The connection that the next request should stay on, if any. */
+  next(maxLength: number): PooledConnection<Lease> | undefined {
+    const connection = this.#connection
+    if (this.#untilMs === 0 || connection === undefined || this.#length >= maxLength) return undefined
+    if (connection.state !== 'READY' || connection.rank > 0 || connection.failures > 0) return undefined
+    if (this.#clock.monotonicMs() >= this.#untilMs) return void (this.#untilMs = 0)
+    return connection.requests < runLimits.concurrent ? connection : undefined
+  }
+
+  used(connection: PooledConnection<Lease>, continuesRun: boolean): void {
+    this.#connection = connection
+    this.#length = continuesRun ? this.#length + 1 : 1
+  }
+
+  completed({ link }: PooledConnection<Lease>, bytes: number): void {
+    const { rttMs } = link!
+    if (bytes >= runLimits.minBytes && rttMs >= runLimits.minRttMs)
+      this.#untilMs = this.#clock.monotonicMs() + runLimits.pauseMs + 2 * rttMs
+  }
+
+  end(): void {
+    this.#connection = undefined
+  }
+}

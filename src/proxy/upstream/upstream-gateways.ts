@@ -1,0 +1,62 @@
+/** The gateways through which an upstream is reached: which of them are near, how many connections each gets, and which are kept warm. */
+import { Distances } from '../../mesh/balance/distances.ts'
+import { pickable, type Picker } from '../../mesh/balance/picker.ts'
+import type { UpstreamPlan } from '../../mesh/plan.ts'
+import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
+import type { PoolGateways } from './connection-pool.ts'
+import { dialPlain } from './dial.ts'
+import { runLimits } from './sticky-run.ts'
+import { minGatewayConnections } from './upstream-limits.ts'
+
+/** Most gateways of an upstream to which a connection is kept without requests. */
+const maxWarm = 16
+
+export class UpstreamGateways implements PoolGateways {
+  readonly distances: Distances
+  /** Prefers near gateways, unless load balancing is configured. */
+  readonly picker: Picker
+  readonly warm: readonly Endpoint[]
+  readonly maxRun: number
+  readonly #healthy: readonly Endpoint[]
+  readonly #instances: number
+  readonly #hasPolicy: boolean
+
+  /** `before`: those of the previous plan, whose measurements are kept. */
+  constructor({ endpoints, picker, instances, resource }: UpstreamPlan, before: UpstreamGateways | undefined) {
+    this.distances = before?.distances ?? new Distances()
+    this.distances.keep(new Set(endpoints.map(addressOf)))
+    this.#healthy = pickable(endpoints)
+    this.#instances = instances || 1
+    this.#hasPolicy = resource.balance !== undefined
+    this.picker = this.#hasPolicy ? picker : this.distances.nearest(picker, endpoints)
+    this.warm = this.#healthy.slice(0, maxWarm)
+    this.maxRun = instances === 1 && this.#healthy.length === 1 ? Infinity : runLimits.requests
+  }
+
+  /** A gateway leads each connection to one instance, so the gateways in use need one for each, and a few instances an equal number each. */
+  get minConnections(): number {
+    const instances = this.#instances
+    if (instances < minGatewayConnections) return instances * Math.ceil(minGatewayConnections / instances)
+    const inUse = this.#healthy.filter(endpoint => this.#hasPolicy || !this.distances.isFar(endpoint, this.#healthy))
+    return Math.max(minGatewayConnections, Math.ceil(instances / Math.max(1, inUse.length)))
+  }
+
+  isAsGood(kept: Endpoint, picked: Endpoint): boolean {
+    return this.#hasPolicy ? addressOf(kept) === addressOf(picked) : !this.distances.isFar(kept, [picked])
+  }
+
+  measured(endpoint: Endpoint, rttMs: number): void {
+    this.distances.measured(endpoint, rttMs)
+  }
+}
+
+/** Times a TCP handshake with each gateway whose distance is not known from recent connections. A gateway takes that for a health check. */
+export function measureGateways(distances: Distances, endpoints: readonly Endpoint[], leavesCluster: boolean, timeoutMs: number): void {
+  for (const endpoint of distances.takeStale(endpoints)) {
+    void dialPlain({ ...endpoint, leavesCluster }, timeoutMs).then(dialed => {
+      if (!dialed.ok) return
+      dialed.stream.destroy()
+      distances.measured(endpoint, dialed.connectMs ?? 0)
+    })
+  }
+}

@@ -1,0 +1,114 @@
+/** TCP connections to a peer as streams of a session: each is authorized and counted by itself, and other servers still get plain connections. */
+import { once } from 'node:events'
+import { connect, type AddressInfo } from 'node:net'
+import { createServer } from 'node:tls'
+import t, { type Test } from 'tap'
+import { defaultCircuitLimits } from '../../../src/mesh/balance/config.ts'
+import type { UpstreamResource } from '../../../src/mesh/snapshot.ts'
+import {
+  converse,
+  dbId,
+  dbSni,
+  endpointAt,
+  hasEndpoint,
+  metricOf,
+  sidecarSelf,
+  source,
+  startScene,
+  until,
+  upstreamOf,
+} from '../../support/proxy-scene.ts'
+import { startRelay } from '../../support/relay.ts'
+
+t.setTimeout(120_000)
+
+const greeting = 'hello from db\n'
+
+async function start(t: Test, more: Partial<UpstreamResource> = {}) {
+  const scene = await startScene()
+  t.teardown(() => scene.close())
+  const way = await startRelay(t, scene.gateway.port('wan')!)
+  const leadTo = (port: number) => {
+    scene.east.tell('web-sidecar-proxy', [
+      ['upstream', 'db?peer=west', { ...upstreamOf('db', 'tcp', dbSni, dbId), ...more }],
+      ['endpoints', 'db-endpoints', { endpoints: [endpointAt(port)] }],
+    ])
+    return hasEndpoint(scene.web, port)
+  }
+  await leadTo(way.port)
+  const port = scene.web.port('db?peer=west')!
+  const echo = async () => (await converse(port, 'hi')).heard
+  /** Resolves when the server has spoken first. */
+  const hold = async () => {
+    const socket = connect(port, '127.0.0.1').on('error', () => {})
+    t.teardown(() => void socket.destroy())
+    await once(socket, 'data')
+    return socket
+  }
+  const warmUp = () => until(async () => (await echo()) !== '' && (await metricOf(scene.db, 'isthmus_proxy_mux_sessions')) >= 4)
+  return { scene, way, echo, hold, warmUp, leadTo }
+}
+
+t.test('a burst of new connections needs no handshake, and the app sees no others', async t => {
+  const { scene, way, echo, warmUp } = await start(t)
+  await warmUp()
+  await until(() => scene.dbApp.sockets.size === 0)
+  way.server.close()
+  t.strictSame(new Set(await Promise.all(Array.from({ length: 100 }, echo))), new Set([`${greeting}hi`]))
+})
+
+t.test('a new intention closes the open streams of a warm session, and denies new ones before the app is dialed', async t => {
+  const { scene, echo, hold, warmUp } = await start(t)
+  await warmUp()
+  const open = await hold()
+  let dialed = 0
+  scene.dbApp.server.on('connection', () => (dialed += 1))
+  scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [source('web', 'deny', 'partner-east', 'db')] }]])
+  await until(() => open.destroyed)
+  t.strictSame([await echo(), dialed], ['', 0])
+})
+
+for (const side of ['caller', 'server']) {
+  t.test(`the connection limit of the ${side} counts streams, not sessions`, async t => {
+    const { scene, echo, hold, warmUp } = await start(
+      t,
+      side === 'caller' ? { limits: { ...defaultCircuitLimits, maxConnections: 2 } } : {},
+    )
+    await warmUp()
+    const self = sidecarSelf('west', 'db', 'tcp', scene.dbApp.port, { maxInboundConnections: side === 'server' ? 2 : 0 })
+    scene.west.tell(self.proxyId, [['self', self.proxyId, self]])
+    await until(() => scene.dbApp.sockets.size === 0)
+    const [first] = [await hold(), await hold()]
+    await until(async () => (await echo()) === '')
+    first.end()
+    await until(async () => (await echo()) === `${greeting}hi`)
+    t.pass()
+  })
+}
+
+t.test('with tcp_multiplexing off, each connection has its own', async t => {
+  const { way, echo } = await start(t, { tcpMultiplexing: false })
+  for (let i = 0; i < 8; i += 1) t.equal(await echo(), `${greeting}hi`)
+  t.equal(way.answered.length, 8)
+})
+
+const otherServers = {
+  'an Envoy': {},
+  'a native app': { ALPNProtocols: ['h2'] },
+  'an earlier release': { ALPNCallback: ({ protocols }: { protocols: string[] }) => protocols[0] },
+}
+for (const [name, alpn] of Object.entries(otherServers)) {
+  t.test(`a server that selects its protocol like ${name} gets plain connections, and no spare ones`, async t => {
+    const { scene, echo, leadTo } = await start(t)
+    const leaf = await scene.mint.leaf(scene.westRoot, { san: `URI:${dbId}` })
+    let accepted = 0
+    const server = createServer({ cert: leaf.certPem, key: leaf.keyPem, ...alpn }, socket => {
+      accepted += 1
+      socket.on('error', () => {}).once('data', bytes => socket.end(`got ${String(bytes)}`))
+    })
+    await once(server.listen(0, '127.0.0.1'), 'listening')
+    t.teardown(() => void server.close())
+    await leadTo((server.address() as AddressInfo).port)
+    t.strictSame([await echo(), await echo(), await echo(), accepted], ['got hi', 'got hi', 'got hi', 3])
+  })
+}

@@ -1,0 +1,153 @@
+/** Calls to a peer through relays with delays and outages: what survives, which gateway and connection is used, and when no handshake is needed. */
+import { once } from 'node:events'
+import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
+import { createServer as createHttp2Server } from 'node:http2'
+import type { AddressInfo, Server, Socket } from 'node:net'
+import t, { type Test } from 'tap'
+import { defaultBalance } from '../../../src/mesh/balance/config.ts'
+import type { UpstreamResource } from '../../../src/mesh/snapshot.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { setLimits } from '../../support/limits.ts'
+import {
+  apiId,
+  apiSni,
+  call,
+  endpointAt,
+  hasEndpoint,
+  metricOf,
+  sidecarSelf,
+  startScene,
+  until,
+  upstreamOf,
+} from '../../support/proxy-scene.ts'
+import { startRelay, type Relay } from '../../support/relay.ts'
+import { ask, openSession } from '../http2/scene.ts'
+
+t.setTimeout(400_000)
+
+const sum = (numbers: number[]) => numbers.reduce((a, b) => a + b, 0)
+
+/** One gateway address for each delay. The first request to `/held` waits in `held`; `/N` is answered with N bytes. */
+async function start(t: Test, protocol: string, delaysMs: number[], more: Partial<UpstreamResource> = {}) {
+  const scene = await startScene()
+  t.teardown(() => scene.close())
+  const held: ServerResponse[] = []
+  const serve = (request: IncomingMessage, response: ServerResponse) => {
+    if (request.resume().url !== '/held') response.end('x'.repeat(Number(request.url!.slice(1))))
+    else if (held.push(response) > 1) response.end('repeated')
+  }
+  const app: Server = protocol === 'http2' ? createHttp2Server(serve as never) : createServer(serve)
+  app.on('connection', (socket: Socket) => socket.unref())
+  await once(app.listen(0, '127.0.0.1'), 'listening')
+  t.teardown(() => void app.close())
+  const appPort = (app.address() as AddressInfo).port
+  scene.west.tell('api-sidecar-proxy', [['self', 'api-sidecar-proxy', sidecarSelf('west', 'api', protocol, appPort)]])
+  await until(() => JSON.stringify(scene.api.status.plan()).includes(String(appPort)))
+  const ways = await Promise.all(delaysMs.map(ms => startRelay(t, scene.gateway.port('wan')!, ms)))
+  const tellWays = (listed: Relay[]) =>
+    scene.east.tell('web-sidecar-proxy', [
+      [
+        'upstream',
+        'api?peer=west',
+        { ...upstreamOf('api', protocol, apiSni, apiId), connectTimeoutMs: 600_000, requestTimeoutMs: 0, ...more },
+      ],
+      ['endpoints', 'api-endpoints', { endpoints: listed.map(({ port }) => endpointAt(port)) }],
+    ])
+  tellWays(ways)
+  await hasEndpoint(scene.web, ways[0]!.port)
+  await until(() => scene.web.port('api?peer=west') !== undefined)
+  const port = scene.web.port('api?peer=west')!
+  const session = protocol === 'http2' ? openSession(port) : undefined
+  t.teardown(() => session?.destroy())
+  const send = (path: string, method = 'GET') =>
+    (session ? ask(session, { ':path': path, ':method': method }) : call(port, path, { method })).then(
+      ({ status, body }) => (status === 200 ? body : 'failed'),
+      () => 'failed',
+    )
+  /** How many of so many responses came through the last gateway. */
+  const viaLast = async (count: number) => {
+    const before = sum(ways.at(-1)!.answered)
+    await Promise.all(Array.from({ length: count }, () => send('/12000')))
+    return Math.floor((sum(ways.at(-1)!.answered) - before) / 12_000)
+  }
+  const stalled = () => until(async () => (await metricOf(scene.web, 'isthmus_proxy_ejected_endpoints\\{upstream="api[^}]*\\}')) > 0)
+  return { scene, ways, held, send, viaLast, stalled, tellWays }
+}
+
+for (const protocol of ['http', 'http2', 'tcp']) {
+  t.test(`${protocol}: an in-flight request outlasts a black-out, and reaches the app once`, async t => {
+    const { ways, held, send, stalled } = await start(t, protocol, [0])
+    const response = send('/held', 'POST')
+    await until(() => held.length === 1)
+    const restore = ways[0]!.blackOut()
+    held[0]!.end('late')
+    await stalled()
+    restore()
+    t.strictSame([await response, held.length, await send('/1')], ['late', 1, 'x'])
+  })
+
+  t.test(`${protocol}: it fails after the configured tolerance, or once its gateway has left the catalog`, async t => {
+    setLimits(t, linkLimits, { stalledAfterMs: 500, outageToleranceMs: Infinity })
+    for (const cause of ['tolerance', 'catalog']) {
+      const { scene, ways, held, send, tellWays } = await start(t, protocol, [0])
+      const response = send('/held', 'POST')
+      await until(() => held.length === 1)
+      ways[0]!.blackOut()
+      const self = sidecarSelf('east', 'web', 'tcp', 1, { outageToleranceMs: 100 })
+      if (cause === 'catalog') tellWays([])
+      else scene.east.tell(self.proxyId, [['self', self.proxyId, self]])
+      t.equal(await response, 'failed', cause)
+    }
+  })
+
+  t.test(`${protocol}: the near gateway gets the requests, and the far one takes over when it goes silent`, async t => {
+    const { ways, held, send, viaLast, stalled } = await start(t, protocol, [0, 200])
+    await until(async () => (await viaLast(4)) === 0 && sum(ways[1]!.answered) > 0)
+    await until(async () => (await viaLast(20)) === 0)
+    const response = send('/held')
+    await until(() => held.length === 1)
+    ways[0]!.blackOut()
+    await stalled()
+    if (protocol !== 'tcp') t.equal(await response, 'repeated', 'a GET does not wait for the outage to end')
+    t.ok((await viaLast(10)) >= 10)
+  })
+
+  t.test(`${protocol}: a configured policy also uses the far gateway`, async t => {
+    const { viaLast } = await start(t, protocol, [0, 100], { balance: defaultBalance })
+    for (let i = 0; i < 4; i += 1) await viaLast(4)
+    t.ok((await viaLast(20)) >= 10)
+  })
+
+  t.test(`${protocol}: a dial to a dead gateway is raced, not waited for`, async t => {
+    const { ways, send } = await start(t, protocol, [0, 0, 0])
+    for (const way of ways.slice(0, 2)) way.silence()
+    t.strictSame(await Promise.all([1, 2, 3].map(() => send('/1', 'POST'))), ['x', 'x', 'x'])
+  })
+
+  t.test(`${protocol}: large responses stay on one connection for a run, and the connections share the runs`, async t => {
+    const { ways, send } = await start(t, protocol, [6])
+    const { answered } = ways[0]!
+    await until(async () => (await send('/1')) === 'x' && answered.filter(Boolean).length >= 4)
+    const used: number[] = []
+    for (let i = 0; i < 128; i += 1) {
+      const before = [...answered]
+      await send('/100000')
+      used.push(answered.findIndex((bytes, at) => bytes - (before[at] ?? 0) >= 100_000))
+    }
+    const switches = used.filter((each, i) => each !== used[i - 1]).length
+    t.ok(switches <= 24 && new Set(used).size >= 3, used.join(''))
+  })
+
+  t.test(`${protocol}: one connection stays warm without requests, also beyond its maximum age`, async t => {
+    setLimits(t, poolLimits, { idleMultiplexedMs: 0, maxAgeMs: 3000, rewarmMs: 0 })
+    const { ways, send } = await start(t, protocol, [0])
+    const [way] = ways as [Relay]
+    await send('/1')
+    const opened = way.answered.length
+    await until(() => way.answered.length > opened + 1 && way.answered.at(-1)! > 0)
+    way.server.close()
+    await until(async () => (await send('/1')) === 'x', 2000)
+    t.pass('it is answered although no connection can be opened')
+  })
+}

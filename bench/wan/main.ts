@@ -13,7 +13,7 @@ import { ways } from './paths.ts'
 import { beside, latency, throughput } from './speed.ts'
 
 /** The parts of one stage mostly wait, and run side by side. `stalled` is last because it shrinks the socket buffers. */
-const stages: Record<string, Part>[] = [{ throughput }, { latency, blackout, failover }, { beside }, { job }, { stalled }]
+const stages: Record<string, Part>[] = [{ throughput }, { latency }, { blackout, failover }, { beside }, { job }, { stalled }]
 const partNames = stages.flatMap(stage => Object.keys(stage))
 
 function invalid(advice: string): never {

@@ -23,7 +23,8 @@ class Capacity {
   #free = 240
 
   async use<T>(rate: number, run: () => Promise<T>): Promise<T> {
-    const share = Math.min(rate, 240)
+    // A slow link also wakes its processes for nearly every packet.
+    const share = Math.min(Math.max(rate, Math.min(6 * rate, 120)), 240)
     while (this.#free < share) await sleep(0.05)
     this.#free -= share
     return run().finally(() => (this.#free += share))
@@ -79,22 +80,25 @@ export const throughput: Part = {
 export const latency: Part = {
   start: settings => contenders(settings, settings.shapes ?? [usualShape, { ...usualShape, rtt: 250 }]),
   async measure(paths, { idleSeconds }) {
-    const measure = async ({ client, options: { shape } }: Path, index: number) => {
+    const capacity = new Capacity()
+    const measure = async ({ client, options: { shape } }: Path) => {
       const roundTrips = async (count: number, url: string, options?: CallOptions) => {
         const results: Result[] = []
         while (results.length < count) results.push(await client.call(url, options))
         return results.find(({ error }) => error)?.error ?? (quantileMs(results, 0.5) / shape.rtt).toFixed(2)
       }
-      // Paths that run in step would wait for each other's CPU time.
-      await sleep(index * 0.13)
-      await roundTrips(8, '/down/100000')
       const link = describe(shape)
-      return {
-        [`${link}: 100 kB response`]: await roundTrips(9, '/down/100000'),
-        [`${link}: small request`]: await roundTrips(9, '/'),
-        [`${link}: new connection`]: await roundTrips(7, '/', { fresh: true }),
-        [`${link}: after ${idleSeconds} s idle`]: await sleep(idleSeconds).then(() => roundTrips(1, '/')),
-      }
+      // Two at a time, because paths would wait for each other's CPU time.
+      const warm = await capacity.use(120, async () => {
+        await roundTrips(8, '/down/100000')
+        return {
+          [`${link}: 100 kB response`]: await roundTrips(9, '/down/100000'),
+          [`${link}: small request`]: await roundTrips(9, '/'),
+          [`${link}: new connection`]: await roundTrips(7, '/', { fresh: true }),
+        }
+      })
+      await sleep(idleSeconds)
+      return { ...warm, [`${link}: after ${idleSeconds} s idle`]: await roundTrips(1, '/') }
     }
     return table('Time to the complete response, in round trips:', paths, await Promise.all(paths.map(measure)))
   },
@@ -117,7 +121,7 @@ export const beside: Part = {
         [`${link}: download, Mbit/s`]: typeof rate === 'string' ? rate : rate.toFixed(1),
       }
     }
-    const columns = paths.map(path => capacity.use(expectedRate(path.options.shape, settings), () => measure(path)))
+    const columns = paths.map(path => capacity.use(Infinity, () => measure(path)))
     return table('20 small requests a second beside a download:', paths, await Promise.all(columns))
   },
 }

@@ -220,7 +220,6 @@ export class Inbound {
     socket.once('close', () => (this.#tcpSessions -= 1))
     return this.#serveMux(socket, tlsPeer, stream => {
       this.#accepted.count += 1
-      stream.lingers = true
       return this.#serveTcp(stream, tlsPeer, link)
     })
   }
@@ -260,6 +259,7 @@ export class Inbound {
         stream.once('close', () => (this.#muxStreams -= 1))
         return serve(stream)
       },
+      carriesTcp: socket.alpnProtocol === tcpMuxProtocol,
       outageToleranceMs: () => this.#binding?.plan.self.outageToleranceMs,
       closed: fault => {
         this.#muxSessions -= 1

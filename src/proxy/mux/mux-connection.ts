@@ -1,6 +1,7 @@
 /** Serves a multiplexed connection of a client: each of its streams as a connection of its own. */
 import type { TLSSocket } from 'node:tls'
 import type { ServedConnection } from '../io/served-connection.ts'
+import { allowFencing, answerFence } from './fence.ts'
 import { MuxSession } from './session.ts'
 import type { MuxStream } from './stream.ts'
 
@@ -10,6 +11,8 @@ export interface MuxHandler {
   /** `fault` says how the client violated the protocol or a limit; empty after an ordinary end. */
   closed(fault: string): void
   outageToleranceMs: () => number | undefined
+  /** Each stream is a TCP connection. */
+  carriesTcp?: boolean
 }
 
 export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnection {
@@ -17,6 +20,7 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
   const session = new MuxSession(socket, {
     role: 'server',
     onStream: stream => {
+      stream.lingers = handler.carriesTcp === true
       const served = handler.serve(stream)
       if (served === undefined) return void stream.destroy()
       streams.set(stream, served)
@@ -26,6 +30,10 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
     outageToleranceMs: handler.outageToleranceMs,
   })
   session.link.ping()
+  if (handler.carriesTcp) {
+    allowFencing(session, socket)
+    session.onFence = (...key) => answerFence(session, key)
+  }
   return {
     reauthorize: () => {
       for (const served of streams.values()) served.reauthorize()

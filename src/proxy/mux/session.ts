@@ -49,6 +49,11 @@ export class MuxSession implements Watched {
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
+  /** Gets the two numbers of a fence frame. Without it, such a frame violates the protocol. */
+  onFence: ((first: number, second: number) => void) | undefined
+  /** Server only: the highest id of an accepted stream. Once the session is fenced, further streams are ignored. */
+  lastAcceptedId = 0
+  isFenced = false
   /** Both sides know of the go-away: no further streams are opened. */
   private goAwayConfirmed = false
   /** Our half of the connection is closed: nothing more is sent. */
@@ -132,11 +137,29 @@ export class MuxSession implements Watched {
 
   /** Opens a stream. Undefined if the session accepts no more. The other side learns of it with its first frame. */
   open(): MuxStream | undefined {
-    if (this.closed || this.leaving || this.nextId > maxStreamId || this.streams.size >= this.limits.maxStreams) return undefined
+    if (!this.canOpen) return undefined
     const stream = new MuxStream(this, this.nextId, flag.syn)
     this.nextId += 2
     this.streams.set(stream.id, stream)
     return stream
+  }
+
+  /** Opens a movable stream of another session again on this one. False if this session accepts no more. */
+  adopt(stream: MuxStream): boolean {
+    if (!this.canOpen) return false
+    const id = this.nextId
+    this.nextId += 2
+    this.streams.set(id, stream)
+    stream.moveTo(this, id)
+    return true
+  }
+
+  private get canOpen(): boolean {
+    return !this.closed && !this.leaving && this.nextId <= maxStreamId && this.streams.size < this.limits.maxStreams
+  }
+
+  sendFence(first: number, second: number): void {
+    this.control(frame.fence, 0, first, second)
   }
 
   /**
@@ -286,6 +309,9 @@ export class MuxSession implements Watched {
         return this.pingFrame(flags, streamId, length)
       case frame.goAway:
         return this.goAwayFrame(length)
+      case frame.fence:
+        if (this.onFence === undefined) return this.fail('protocol')
+        return this.allowIdleFrame() ? this.onFence(streamId, length) : undefined
       default:
         return this.fail('protocol')
     }
@@ -341,16 +367,19 @@ export class MuxSession implements Watched {
    */
   private streamOf(flags: number, streamId: number): MuxStream | undefined {
     const known = this.streams.get(streamId)
+    known?.accepted()
     if ((flags & flag.syn) === 0) return known
     const theirs = this.options.role === 'server' && streamId % 2 === 1
     if (!theirs || known !== undefined) {
       this.fail('protocol')
       return undefined
     }
+    if (this.isFenced) return undefined
     if (this.goAwayConfirmed || this.streams.size >= this.limits.maxStreams) {
       if (this.allowIdleFrame()) this.control(frame.window, flag.rst, streamId, 0)
       return undefined
     }
+    this.lastAcceptedId = Math.max(this.lastAcceptedId, streamId)
     const stream = new MuxStream(this, streamId, flag.ack)
     this.streams.set(streamId, stream)
     this.options.onStream!(stream)

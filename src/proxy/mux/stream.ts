@@ -7,14 +7,14 @@ import { ByteQueue } from '../io/byte-queue.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { readBuffer } from '../io/read-buffer.ts'
 import { StreamWindow } from '../link/stream-window.ts'
-import { initialWindow } from './frames.ts'
+import { flag, initialWindow } from './frames.ts'
 import type { MuxSession } from './session.ts'
 
 export class MuxStream extends EventEmitter implements ByteStream {
-  readonly id: number
-  readonly session: MuxSession
+  id: number
+  session: MuxSession
   readonly copies = true
-  readonly window: StreamWindow
+  window: StreamWindow
   /** It stands for a TCP connection: the bytes that arrived before a reset are still delivered. */
   lingers = false
   wasReset = false
@@ -31,6 +31,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
   /** Bytes that wait for a window: at most what was written before the writer learned that it has to wait. */
   private readonly unsent = new ByteQueue()
   private readonly received = new ByteQueue(queuedBlockBytes)
+  /** A copy of all that was written, while the stream is movable. No window update arrives in that time, which bounds it. */
+  private replay: ByteQueue | undefined
   private paused = false
   private resuming = false
   /** The other side has ended its half. `end` is emitted after the queued bytes. */
@@ -89,6 +91,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
   write(data: string | Buffer, _more?: unknown): boolean {
     if (!this.writable) return this.lingers && this.wasReset
     this.bytesWritten += data.length
+    this.replay?.push(bytesOf(data))
     if (this.unsent.length > 0) this.unsent.push(bytesOf(data))
     else {
       const sent = this.sendWindow < data.length ? this.sendWindow : data.length
@@ -121,6 +124,34 @@ export class MuxStream extends EventEmitter implements ByteStream {
     if (!this.wasReset && (!this.finSent || !this.remoteEnded)) this.session.reset(this)
     this.discard()
     return this
+  }
+
+  /** Keeps the stream movable to another session until the other side has responded to it. */
+  keepUntilAccepted(): void {
+    this.replay = new ByteQueue()
+  }
+
+  accepted(): void {
+    this.replay = undefined
+  }
+
+  get isMovable(): boolean {
+    return this.replay !== undefined && !this.destroyed
+  }
+
+  /** Sends everything again on another session. */
+  moveTo(session: MuxSession, id: number): void {
+    this.session.forget(this)
+    this.session = session
+    this.id = id
+    this.window = new StreamWindow(session.tuner, id, initialWindow)
+    this.firstFlags = flag.syn
+    this.finSent = false
+    this.sendWindow = 0
+    this.unsent.clear()
+    for (const piece of this.replay!.pieces()) this.unsent.push(piece)
+    session.announce(this)
+    this.extendSendWindow(initialWindow)
   }
 
   /** Handles received bytes. */

@@ -36,14 +36,16 @@ export function serveOutboundTcp(
       unreachable(record)
       return resetWhenHeard(socket)
     }
-    const { upstream, stream, endpoint } = found
-    record.endpoint = endpoint
+    const { upstream, dialled } = found
+    const { stream } = dialled
+    // A stream may move to another endpoint.
+    socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
     countIfUnanswered(socket, stream, unanswered)
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     reauthorize = () => {
       if (!upstream.accepts(stream)) tunnel.destroy()
-      else if (!upstream.hasEndpoint(endpoint)) tunnel.drain(Infinity, drainMs)
+      else if (!upstream.hasEndpoint(dialled.endpoint)) tunnel.drain(Infinity, drainMs)
     }
   })
   return { drain: () => {}, reauthorize: () => reauthorize?.() }
@@ -69,7 +71,10 @@ function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: Tally)
   server.on('data', stop).on('end', ended).on('error', ended).on('close', ended)
 }
 
-type Connected = Extract<Awaited<ReturnType<Upstream['connectTcp']>>, { ok: true }> & { upstream: Upstream }
+interface Connected {
+  dialled: Extract<Awaited<ReturnType<Upstream['connectTcp']>>, { ok: true }>
+  upstream: Upstream
+}
 
 async function dialFirstTarget(socket: Socket, router: Router, record: RequestRecord): Promise<Connected | undefined> {
   const routed = router.route(noRequest)
@@ -86,7 +91,7 @@ async function dialFirstTarget(socket: Socket, router: Router, record: RequestRe
     const dialled = await upstream.connectTcp(affinity.hash)
     record.upstream = upstream.plan
     record.cause = undefined
-    if (dialled.ok) return { ...dialled, upstream }
+    if (dialled.ok) return { dialled, upstream }
     record.cause = dialled.failure === overflow ? { reason: 'overflow', detail: '' } : upstream.unreachedCause
     upstream = undefined
   }

@@ -161,7 +161,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#drainReplaced()
     if (replaceBeforeMs > 0) this.#replaceOne(replaceBeforeMs)
     const multiplexed = this.#multiplexed
-    this.isSuspect = multiplexed.some(({ isSilent }) => isSilent)
+    this.isSuspect = [...this.all].some(({ link }) => link?.isSilent === true && !link.isStalled)
     this.#setSilent(this.isSuspect && multiplexed.every(({ isSilent }) => isSilent))
     if (this.isWarm) markLagging(multiplexed)
     this.recount()

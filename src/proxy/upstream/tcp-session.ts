@@ -1,30 +1,99 @@
-/** A multiplexed session whose streams each carry one TCP connection, so that a new connection needs no handshake across the WAN. */
+/**
+ * A multiplexed session whose streams each carry one TCP connection, so that a new connection needs no handshake across the WAN. Streams that
+ * were opened into an outage move to another session once the server confirms that it never got them (mux/fence.ts).
+ */
+import type { TLSSocket } from 'node:tls'
+import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { Endpoint } from '../../mesh/snapshot.ts'
+import type { TimerWheel } from '../io/timer-wheel.ts'
+import { sessionKeyOf, type SessionKey } from '../mux/fence.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { PooledSession } from './mux-connection.ts'
 
 export interface TcpLease {
-  stream: MuxStream
+  readonly ok: true
+  readonly stream: MuxStream
+  /** Both change when the stream moves. */
   endpoint: Endpoint
+  connection: TcpSession
 }
 
 export class TcpSession extends PooledSession<TcpLease> {
+  private readonly sessionKey: SessionKey
+  private readonly siblings: Set<TcpSession>
+  private readonly leases = new Set<TcpLease>()
+  /** The sessions over which a fence for this one was requested. */
+  private readonly asked = new WeakSet<TcpSession>()
   private openedStreamAtMs = -Infinity
+
+  /** `siblings` is shared by all sessions of the upstream. */
+  constructor(socket: TLSSocket, facts: ConnectionFacts, timers: TimerWheel, siblings: Set<TcpSession>) {
+    super(socket, facts, timers)
+    this.sessionKey = sessionKeyOf(socket)
+    this.siblings = siblings.add(this)
+    socket.once('close', () => siblings.delete(this))
+    this.session.onFence = (key, lastAcceptedId) => {
+      for (const each of siblings) if (each.sessionKey[0] === key) each.fenced(lastAcceptedId, this)
+    }
+  }
 
   /** Only new connections count: established ones may be idle for days, and cannot be moved anyway. */
   protected get isAwaited(): boolean {
     return this.facts.group.nowMs() - this.openedStreamAtMs < this.facts.limits.idlePingMs
   }
 
+  private get isUsable(): boolean {
+    return this.state === 'READY' && !this.isSilent
+  }
+
   open(): TcpLease | undefined {
     const stream = this.session.open()
     if (stream === undefined) return undefined
     stream.lingers = true
+    stream.keepUntilAccepted()
     // The server may be the first to speak.
     this.session.announce(stream)
+    const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this }
+    this.add(lease)
+    stream.pause().once('close', () => lease.connection.remove(lease))
+    return lease
+  }
+
+  override check(nowMs: number): void {
+    super.check(nowMs)
+    if (!this.isSilent || ![...this.leases].some(({ stream }) => stream.isMovable)) return
+    // It is not known which of them lead to the same instance.
+    for (const other of this.siblings) {
+      if (!other.isUsable || this.asked.has(other)) continue
+      this.asked.add(other)
+      other.session.sendFence(...this.sessionKey)
+    }
+  }
+
+  private fenced(lastAcceptedId: number, via: TcpSession): void {
+    this.drain()
+    for (const lease of this.leases) {
+      const { stream } = lease
+      if (stream.id <= lastAcceptedId || !stream.isMovable) continue
+      const target = [via, ...this.siblings].find(each => each.isUsable && each.session.adopt(stream))
+      if (target === undefined) stream.destroy()
+      else {
+        this.remove(lease)
+        target.add(lease)
+      }
+    }
+  }
+
+  private add(lease: TcpLease): void {
+    lease.connection = this
+    lease.endpoint = this.endpoint
+    this.leases.add(lease)
     this.openedStreamAtMs = this.facts.group.nowMs()
     this.begin()
-    stream.pause().once('close', () => this.end())
-    return { stream, endpoint: this.endpoint }
+  }
+
+  private remove(lease: TcpLease): void {
+    this.leases.delete(lease)
+    this.end()
   }
 }

@@ -125,7 +125,10 @@ export class Upstream {
       this.#http1 = poolOf((socket, facts) =>
         alpnOf(socket) === muxProtocol ? new MuxConnection(socket, facts, timers) : new Http1Connection(socket, facts),
       )
-    } else this.#tcp = poolOf((socket, facts) => new TcpSession(socket, facts, timers), tcpPoolLimits)
+    } else {
+      const siblings = new Set<TcpSession>()
+      this.#tcp = poolOf((socket, facts) => new TcpSession(socket as TLSSocket, facts, timers, siblings), tcpPoolLimits)
+    }
     this.#pool.setKey(key)
     this.#updateGateways()
     this.#redeal.update(plan.instances)
@@ -233,7 +236,7 @@ export class Upstream {
       if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
       lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
     }
-    return this.#count<Opened<MuxStream>>(lease ? { ok: true, ...lease } : { ok: false, failure: unusable })
+    return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
   }
 
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */

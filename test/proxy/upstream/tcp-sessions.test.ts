@@ -18,6 +18,8 @@ import {
   until,
   upstreamOf,
 } from '../../support/proxy-scene.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 
 t.setTimeout(120_000)
@@ -28,12 +30,12 @@ async function start(t: Test, more: Partial<UpstreamResource> = {}) {
   const scene = await startScene()
   t.teardown(() => scene.close())
   const way = await startRelay(t, scene.gateway.port('wan')!)
-  const leadTo = (port: number) => {
+  const leadTo = (...ports: number[]) => {
     scene.east.tell('web-sidecar-proxy', [
       ['upstream', 'db?peer=west', { ...upstreamOf('db', 'tcp', dbSni, dbId), ...more }],
-      ['endpoints', 'db-endpoints', { endpoints: [endpointAt(port)] }],
+      ['endpoints', 'db-endpoints', { endpoints: ports.map(port => endpointAt(port)) }],
     ])
-    return hasEndpoint(scene.web, port)
+    return hasEndpoint(scene.web, ports.at(-1)!)
   }
   await leadTo(way.port)
   const port = scene.web.port('db?peer=west')!
@@ -46,7 +48,7 @@ async function start(t: Test, more: Partial<UpstreamResource> = {}) {
     return socket
   }
   const warmUp = () => until(async () => (await echo()) !== '' && (await metricOf(scene.db, 'isthmus_proxy_mux_sessions')) >= 4)
-  return { scene, way, echo, hold, warmUp, leadTo }
+  return { scene, way, echo, hold, warmUp, leadTo, port }
 }
 
 t.test('a burst of new connections needs no handshake, and the app sees no others', async t => {
@@ -66,6 +68,45 @@ t.test('a new intention closes the open streams of a warm session, and denies ne
   scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [source('web', 'deny', 'partner-east', 'db')] }]])
   await until(() => open.destroyed)
   t.strictSame([await echo(), dialed], ['', 0])
+})
+
+/** Adds a distant gateway, and counts the connections of the app from when new ones take the near gateway. */
+async function startWithStandby(t: Test) {
+  const started = await start(t)
+  const { scene, way, echo, warmUp, leadTo } = started
+  await warmUp()
+  const far = await startRelay(t, scene.gateway.port('wan')!, 100)
+  await leadTo(way.port, far.port)
+  await until(() => far.answered[0]! > 0)
+  await until(async () => {
+    const before = far.answered.join()
+    await Promise.all([echo(), echo()])
+    return far.answered.join() === before
+  })
+  const app = { connections: 0 }
+  scene.dbApp.server.on('connection', () => (app.connections += 1))
+  return { ...started, app }
+}
+
+t.test('connections that were opened into an outage move to another gateway, and reach the app once', async t => {
+  const { scene, way, port, hold, app } = await startWithStandby(t)
+  const restore = way.blackOut()
+  const texts = ['', 'short', 'long'.repeat(200_000)]
+  const [heard] = await Promise.all([Promise.all(texts.map(text => converse(port, text))), hold()])
+  t.ok(heard.every((each, i) => each.heard === greeting + texts[i]! && each.error === ''))
+  const closed = new Promise(resolve => way.server.close(resolve))
+  restore()
+  // The sessions end only after the server has read all that was held back.
+  scene.east.tell('web-sidecar-proxy', [['endpoints', 'db-endpoints', { endpoints: [] }]])
+  await closed
+  t.equal(app.connections, 4)
+})
+
+t.test('a connection that has reached the app is not repeated when only its responses are lost', async t => {
+  setLimits(t, linkLimits, { outageToleranceMs: 0 })
+  const { way, port, app } = await startWithStandby(t)
+  way.loseAnswers()
+  t.strictSame([(await converse(port, 'once', false)).error, app.connections], ['ECONNRESET', 1])
 })
 
 for (const side of ['caller', 'server']) {

@@ -1,0 +1,43 @@
+/**
+ * Fencing lets a client move new streams off a session that has gone silent, without the risk that the app gets them twice. Over another session
+ * to the same server process, the client names the silent one. The server accepts no further streams on that, and replies with the id of the last one
+ * that it did accept. It is HTTP/2's GOAWAY, fetched over a second path.
+ */
+import type { TLSSocket } from 'node:tls'
+import type { MuxSession } from './session.ts'
+
+/** Two 32-bit numbers that only the ends of the session know. A request carries both, and its reply the first. */
+export type SessionKey = readonly [number, number]
+
+/** A client may not have noticed that a session has closed, so the server replies for this much longer. */
+const closedMs = 60_000
+/** Each fences one session of this process, and returns the id of its last stream. */
+const fences = new Map<string, () => number>()
+
+export function sessionKeyOf(socket: TLSSocket): SessionKey {
+  const bytes = socket.exportKeyingMaterial(8, 'EXPORTER-isthmus-session', Buffer.alloc(0))
+  return [bytes.readUInt32BE(0), bytes.readUInt32BE(4)]
+}
+
+/** Makes a server's session known by its key. */
+export function allowFencing(session: MuxSession, socket: TLSSocket): void {
+  const key = sessionKeyOf(socket)
+  fences.set(key.join(), () => {
+    // Also on the session itself, in case it recovers and the other one fails.
+    if (!session.isFenced) session.sendFence(key[0], session.lastAcceptedId)
+    session.isFenced = true
+    return session.lastAcceptedId
+  })
+  socket.once('close', () => rememberClosed(key.join(), session.lastAcceptedId))
+}
+
+function rememberClosed(name: string, lastAcceptedId: number): void {
+  fences.set(name, () => lastAcceptedId)
+  setTimeout(() => fences.delete(name), closedMs).unref()
+}
+
+/** Handles a client's request. A session of another process gets no reply. */
+export function answerFence(via: MuxSession, key: SessionKey): void {
+  const lastAcceptedId = fences.get(key.join())?.()
+  if (lastAcceptedId !== undefined) via.sendFence(key[0], lastAcceptedId)
+}

@@ -12,7 +12,7 @@ import { messageOf } from '../../lib/errors.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import type { Endpoint, LinkedService } from '../../mesh/snapshot.ts'
 import { dialPlain, dialPublicTls, type Dialed } from '../upstream/dial.ts'
-import type { OutsideDialer } from '../upstream/upstream.ts'
+import type { OutsideDialer } from '../upstream/upstream-dialer.ts'
 
 type Tls = NonNullable<LinkedService['tls']>
 

@@ -70,6 +70,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.all.size === 0 && this.dials.length === 0
   }
 
+  get isConnected(): boolean {
+    return this.#multiplexed.length > 0
+  }
+
   /** Another connection may be opened for a request that waits. */
   get mayDial(): boolean {
     return this.expectedRequests === 1 || this.#multiplexed.length + this.dials.length < this.#limits.maxConnections

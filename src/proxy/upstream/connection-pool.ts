@@ -181,7 +181,9 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   /** Opens a connection for a waiting request, unless one that is being opened will carry it too. If none may be opened, any that is ready will do. */
   #dialFor(waiter: Waiter<Lease>): void {
     const address = this.#addressOf(waiter.endpoint)
-    let dial: Dial | 'later' | ConnectFailure = address.dials.find(({ waiting }) => waiting < address.expectedRequests) ?? 'later'
+    // An extra dial tries no other endpoint, so a request does not wait for one to an address that may be dead.
+    const hasRoom = ({ waiting, isExtra }: Dial) => waiting < address.expectedRequests && (!isExtra || address.isConnected)
+    let dial: Dial | 'later' | ConnectFailure = address.dials.find(hasRoom) ?? 'later'
     if (dial === 'later' && address.mayDial) dial = this.#dial(waiter.endpoint, false, waiter.attempts.hash)
     if (dial === 'later') {
       waiter.dial = undefined

@@ -125,6 +125,13 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     t.strictSame(await Promise.all([1, 2, 3].map(() => send('/1', 'POST'))), ['x', 'x', 'x'])
   })
 
+  t.test(`${protocol}: no request waits for the warm connection to a dead gateway`, async t => {
+    const { ways, send } = await start(t, protocol, [0, 0])
+    ways[1]!.silence()
+    await Promise.all([send('/1'), once(ways[1]!.server, 'connection')])
+    t.strictSame([await send('/1'), await send('/1')], ['x', 'x'])
+  })
+
   t.test(`${protocol}: large responses stay on one connection for a run, and the connections share the runs`, async t => {
     const { ways, send } = await start(t, protocol, [6])
     const { answered } = ways[0]!

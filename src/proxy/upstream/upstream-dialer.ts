@@ -1,0 +1,214 @@
+/**
+ * Chooses the endpoints of one upstream and opens connections to them. If an endpoint cannot be reached, the next one is tried; nothing was sent by
+ * then, so that is always safe.
+ */
+import type { Logger } from '../../lib/log.ts'
+import { DateWarning } from './date-warning.ts'
+import type { Socket } from 'node:net'
+import { TLSSocket } from 'node:tls'
+import type { ByteStream } from '../io/byte-stream.ts'
+import { isHttp2 } from '../../mesh/protocol.ts'
+import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
+import type { UpstreamPlan } from '../../mesh/plan.ts'
+import { dialTls, serverIdentity, type Dialed, type DialFailure, type TlsTarget } from './dial.ts'
+import type { ConnectFailure } from '../http1/request-handler.ts'
+import type { ProxyMetrics } from '../metrics.ts'
+import { MuxStream } from '../mux/stream.ts'
+import { readBundle } from '../identity/peer-identity.ts'
+import type { Opened } from './connection-pool.ts'
+import { isthmusHttp2 } from '../http2/alpn.ts'
+import { muxProtocol, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
+import { headStartMs, raceDials } from './dial-race.ts'
+import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
+import { unreachedCause, type FailedDial } from './unreached-cause.ts'
+import type { Cause } from '../records/request-record.ts'
+import type { Outlier } from '../../mesh/balance/outlier.ts'
+
+/** Endpoints tried for one connection, and how many of them may use up the connect timeout. */
+const maxAttempts = 8
+const maxTimeouts = 3
+
+const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
+/** Connecting to each of the endpoints timed out repeatedly. */
+const allTimedOut: ConnectFailure = { reset: 'connection timeout' }
+/** After meeting a server without sessions, TCP connections are not multiplexed for this time. Otherwise the others would get them all. */
+const plainTcpMs = 60_000
+/** A server that speaks mTLS by itself may refuse an offer of protocols that it does not know. */
+const noCommonProtocol = 'ERR_SSL_TLSV1_ALERT_NO_APPLICATION_PROTOCOL'
+
+/** Opens the connections to a service outside the mesh, in place of mTLS. */
+export interface OutsideDialer {
+  /** Connections that were opened with another key are replaced at the next update. */
+  readonly key: string
+  dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>>
+}
+
+export interface DialerParts {
+  outside?: OutsideDialer
+  contexts: ClientContexts
+  metrics: ProxyMetrics
+  logger: Logger | undefined
+}
+
+interface DialerOwner {
+  outlier: Outlier
+  failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
+  /** Takes over a connection that lost a race. */
+  surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
+}
+
+export class UpstreamDialer {
+  target!: TlsTarget
+  /** Connections that were opened with another key have to be replaced. */
+  key!: string
+  gateways: UpstreamGateways | undefined
+  readonly #owner: DialerOwner
+  readonly #contexts: ClientContexts
+  readonly #outside: OutsideDialer | undefined
+  readonly #dateWarning: DateWarning
+  readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
+  #plan!: UpstreamPlan
+  #plainTcpUntilMs = 0
+  #failedDial: FailedDial | undefined
+  #cause: Cause | undefined
+
+  constructor(plan: UpstreamPlan, identity: ProxyIdentity, { contexts, metrics, logger, outside }: DialerParts, owner: DialerOwner) {
+    const { name } = plan
+    this.#owner = owner
+    this.#outside = outside
+    this.#contexts = contexts
+    this.#dateWarning = new DateWarning(logger)
+    this.#dials = {
+      ok: metrics.dials(name, 'ok'),
+      failed: metrics.dials(name, 'failed'),
+      identity: metrics.dials(name, 'refused-identity'),
+    }
+    this.update(plan, identity)
+  }
+
+  update(plan: UpstreamPlan, identity: ProxyIdentity): void {
+    const { key, context } = this.#contexts.get(identity, plan.rootPems)
+    const { sni } = plan.resource
+    this.target = {
+      sni,
+      trustDomain: plan.trustDomain,
+      spiffeIds: plan.spiffeIds,
+      roots: readBundle(plan.rootPems),
+      context,
+      isOfPeer: isBehindGateways(plan.resource),
+      leavesCluster: plan.resource.peer !== '' && plan.behind === undefined,
+    }
+    this.key = this.#outside?.key ?? `${key}/${sni}`
+    if (plan === this.#plan) return
+    this.#plan = plan
+    this.#cause = undefined
+    this.gateways = isBehindGateways(plan.resource) ? new UpstreamGateways(plan, this.gateways) : undefined
+  }
+
+  /** Why a request got no connection, by the plan and the last dial that failed. */
+  get unreachedCause(): Cause {
+    return (this.#cause ??= unreachedCause(this.#plan, this.#failedDial))
+  }
+
+  /** True if the present plan accepts the server of this stream. */
+  accepts(stream: ByteStream | Socket): boolean {
+    const socket = stream instanceof MuxStream ? stream.session.socket : stream
+    return this.#outside !== undefined || !(socket instanceof TLSSocket) || serverIdentity(socket, this.target) !== undefined
+  }
+
+  get multiplexesTcp(): boolean {
+    const isAllowed = this.#plan.resource.protocol === 'tcp' && this.gateways !== undefined && this.#plan.resource.tcpMultiplexing !== false
+    return isAllowed && performance.now() >= this.#plainTcpUntilMs
+  }
+
+  /** The protocols that connections offer. HTTP/1.1 requests share multiplexed sessions if the server is a proxy of this program. */
+  get #alpn(): readonly string[] {
+    const { protocol } = this.#plan.resource
+    if (this.multiplexesTcp) return tcpProtocols
+    return protocol === 'http' ? [muxProtocol, 'http/1.1'] : isHttp2(protocol) ? [isthmusHttp2, 'h2'] : []
+  }
+
+  pick(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
+    return this.#owner.outlier.pick((this.gateways ?? this.#plan).picker, tried, this.#plan.resource.connectTimeoutMs, hash)
+  }
+
+  /** Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. */
+  async dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<Socket>> {
+    const tried = new Set<string>()
+    const distances = hash === undefined ? this.gateways?.distances : undefined
+    let [attempts, timeouts] = [0, 0]
+    let failure: DialFailure | undefined
+    const won = await raceDials({
+      next: () => {
+        if (++attempts > maxAttempts || timeouts >= maxTimeouts) return undefined
+        return attempts === 1 && first ? first : this.pick(tried, hash)
+      },
+      dial: async endpoint => {
+        tried.add(addressOf(endpoint))
+        const target = this.target
+        const dialled = await this.reach(endpoint, target)
+        if (!dialled.ok) {
+          failure = dialled
+          if (dialled.reason === 'timeout') timeouts += 1
+          return undefined
+        }
+        // If the plan has changed meanwhile, the server may no longer be accepted.
+        if (target === this.target || this.accepts(dialled.stream)) return { ...dialled, endpoint, target }
+        dialled.stream.destroy()
+        // A gateway may lead the next connection to another server.
+        tried.delete(addressOf(endpoint))
+        return undefined
+      },
+      headStartMs: endpoint => distances && headStartMs(distances.rttOf(endpoint), 3),
+      overtaken: endpoint => distances?.overtaken(endpoint),
+      surplus: late => this.#owner.surplus(late),
+    })
+    return won ?? { ok: false, failure: failure ? { reset: failure.reset } : this.noEndpoint }
+  }
+
+  async connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
+    if (this.#outside) return this.#outside.dial(endpoint, this.#plan.resource.connectTimeoutMs)
+    const alpn = this.#alpn
+    const { connectTimeoutMs } = this.#plan.resource
+    const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
+    if (!dialled.ok && dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
+    if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
+      this.#plainTcpUntilMs = performance.now() + plainTcpMs
+      if (!dialled.ok) return this.connect(endpoint, target)
+    }
+    if (!dialled.ok || this.gateways === undefined) return dialled
+    // Pings measure multiplexed connections.
+    if (isHttp2(this.#plan.resource.protocol) || [muxProtocol, tcpMuxProtocol].includes(alpnOf(dialled.stream))) return dialled
+    this.gateways.measured(endpoint, dialled.connectMs ?? 0)
+    measureGateways(this.gateways.distances, this.#plan.endpoints, target.leavesCluster === true, connectTimeoutMs)
+    return dialled
+  }
+
+  /** Tries one endpoint, and records whether it could be reached. */
+  async reach(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
+    const dialled = await this.connect(endpoint, target)
+    if (dialled.ok) {
+      this.reached(endpoint)
+      return dialled
+    }
+    this.#failedDial = { endpoint, failure: dialled }
+    this.#cause = undefined
+    if (dialled.reason === 'identity') this.#dials.identity.count += 1
+    else this.#dials.failed.count += 1
+    this.#owner.failed(endpoint, dialled.reason === 'timeout', dialled.cause ?? dialled.reason)
+    return dialled
+  }
+
+  get noEndpoint(): ConnectFailure {
+    return this.#plan.picker.size > 0 ? allTimedOut : noEndpoint
+  }
+
+  reached(endpoint: Endpoint): void {
+    this.#dials.ok.count += 1
+    this.#owner.outlier.reached(addressOf(endpoint))
+  }
+}
+
+export function alpnOf(socket: Socket): string {
+  return (socket instanceof TLSSocket && socket.alpnProtocol) || ''
+}

@@ -1,9 +1,10 @@
 // The emulated WAN of bench/wan: its link drops packets, and two clusters peer across it.
 import t from 'tap'
-import { pump } from '../../bench/wan/client.ts'
+import { pump, trickle, type Protocol } from '../../bench/wan/client.ts'
 import { enterNetwork, networkUnavailable } from '../../bench/wan/network.ts'
-import { isthmusPath, plainPath } from '../../bench/wan/paths.ts'
+import { addGateway, isthmusPath, plainPath, type PathOptions } from '../../bench/wan/paths.ts'
 import { loudly } from '../support/go-program.ts'
+import { until } from '../support/processes.ts'
 
 const skip = loudly(networkUnavailable())
 if (!skip) enterNetwork()
@@ -26,3 +27,36 @@ t.test('calls to an exporter behind NAT cross the link', { skip }, async t => {
   t.equal(await path.uploaded(), 1e6)
   t.ok(path.link.bytes > 2e6)
 })
+
+// Longer than any timer that detects silence, in sidecars and in reverse sessions.
+t.test('in-flight calls survive a black-out of 12 s on every way', { skip }, async t => {
+  const through = async (protocol: Protocol, way: PathOptions['way']) => {
+    const path = await isthmusPath(protocol, { shape, way })
+    t.teardown(() => path.stop())
+    const { received } = path.client
+    const stream = path.client.call('/events/8', { seconds: 120 })
+    const upload = path.client.call('/', { send: to => trickle(to, 8, 1000), seconds: 120 })
+    await until('both have begun', async () => path.client.received > received && (await path.uploaded()) > 0)
+    await path.link.blackout(12)
+    t.match([await stream, await upload], [{ bytes: 32 }, { text: '32000' }], `${protocol}, ${way}`)
+  }
+  await Promise.all([through('grpc', 'direct'), through('http', 'local'), through('tcp', 'reverse')])
+})
+
+for (const way of ['local', 'reverse'] as const) {
+  t.test(`${way}: the caller's gateway prefers the near gateway of the peer, and fails over to the far one`, { skip }, async t => {
+    const path = await isthmusPath('tcp', { shape, way })
+    t.teardown(() => path.stop())
+    const far = (await addGateway(path, { ...shape, rtt: 400 })).wan
+    const download = () => path.client.call('/down/200000', { fresh: true })
+    const farBytes = async () => {
+      const before = far.bytes
+      t.same(new Set((await Promise.all(Array.from({ length: 10 }, download))).map(({ bytes }) => bytes)), new Set([200_000]))
+      return far.bytes - before
+    }
+    for (let i = 0; i < 8; i += 1) await farBytes()
+    t.ok((await farBytes()) < 400_000)
+    path.link.set({ down: 1 })
+    t.ok((await farBytes()) >= 2_000_000)
+  })
+}

@@ -145,3 +145,16 @@ t.test('a plan has the defaults, and a peer is not judged by what its apps answe
   const ports = Array.from({ length: 20 }, () => balanced.picker.pick(undefined, 7)?.address)
   t.equal(new Set(ports).size, 1)
 })
+
+t.test('the outage tolerance and tcp_multiplexing reach the proxy', async t => {
+  await peeredWeb({ tcp_multiplexing: false })
+  t.same([told('api')?.tcpMultiplexing, told('api?peer=east')?.tcpMultiplexing], [undefined, false])
+  for (const [given, expected] of [
+    [120_000, 120_000],
+    [0, 0],
+    ['soon', undefined],
+  ]) {
+    await write({ Kind: 'proxy-defaults', Name: 'global', Config: { isthmus_outage_tolerance_ms: given } })
+    t.equal(Object.values(valuesOf(resources(), 'self'))[0]!.outageToleranceMs, expected)
+  }
+})

@@ -7,6 +7,7 @@ import t, { type Test } from 'tap'
 import { defaultBalance } from '../../../src/mesh/balance/config.ts'
 import type { UpstreamResource } from '../../../src/mesh/snapshot.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { windowBudget } from '../../../src/proxy/link/stream-window.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { setLimits } from '../../support/limits.ts'
 import {
@@ -37,7 +38,7 @@ async function start(t: Test, protocol: string, delaysMs: number[], more: Partia
     if (request.resume().url !== '/held') response.end('x'.repeat(Number(request.url!.slice(1))))
     else if (held.push(response) > 1) response.end('repeated')
   }
-  const app: Server = protocol === 'http2' ? createHttp2Server(serve as never) : createServer(serve)
+  const app: Server = protocol === 'http2' ? createHttp2Server({ maxSessionMemory: 100 }, serve as never) : createServer(serve)
   app.on('connection', (socket: Socket) => socket.unref())
   await once(app.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => void app.close())
@@ -144,6 +145,15 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     }
     const switches = used.filter((each, i) => each !== used[i - 1]).length
     t.ok(switches <= 24 && new Set(used).size >= 3, used.join(''))
+  })
+
+  t.test(`${protocol}: a download takes from the memory budget, and returns it`, async t => {
+    const { send } = await start(t, protocol, [40])
+    await until(() => windowBudget.used === 0)
+    const response = send('/20000000')
+    await until(() => windowBudget.used > 0)
+    t.equal((await response).length, 20_000_000)
+    await until(() => windowBudget.used === 0)
   })
 
   t.test(`${protocol}: one connection stays warm without requests, also beyond its maximum age`, async t => {

@@ -78,7 +78,7 @@ t.test('in a scene', async t => {
       all.filter(each => each.heard !== 'hello from db\nx'),
       [],
     )
-    t.equal(sockets.size, before, 'nobody else waited for it')
+    t.ok(sockets.size <= before + 1, 'nobody else waited for it; one dial in the background tries to keep it warm')
     scene.east.tell('web-sidecar-proxy', [['endpoints', 'db-endpoints', { endpoints: [live] }]])
   })
 

@@ -81,14 +81,16 @@ t.test('endings', async t => {
     const addresses = [scene.gateway.port('wan')!, scene.db.port('public')!].map(
       each => `0100007F:${each.toString(16).toUpperCase().padStart(4, '0')}`,
     )
-    // The columns are described in proc(5). State 01 is ESTABLISHED, timer 02 is keep-alive.
+    // The columns are described in proc(5). State 01 is ESTABLISHED, timer 02 is keep-alive, which sockets have in turns.
+    const probed = new Set<string>()
     await eventually(() => {
       const rows = readFileSync('/proc/net/tcp', 'latin1')
         .split('\n')
         .map(line => line.trim().split(/ +/))
       const ours = rows.filter(row => row[3] === '01' && addresses.some(address => row.includes(address)))
-      return ours.length >= 4 && ours.every(row => row[5]!.startsWith('02'))
-    }, 10_000)
+      for (const row of ours) if (row[5]!.startsWith('02')) probed.add(row[1]! + row[2]!)
+      return ours.length >= 4 && ours.every(row => probed.has(row[1]! + row[2]!))
+    })
     t.pass()
   })
 })

@@ -246,8 +246,13 @@ export class Outbound {
       }
     }
     // A warning, because the app sees only a reset.
-    const unreachable = (record: RequestRecord) =>
-      failures.report('warn', name, `a connection to ${name} failed: no endpoint was reached; "isthmus why" tells the cause`, record)
+    const unreachable = (record: RequestRecord) => {
+      const isOverflow = record.cause?.reason === 'overflow'
+      const why = isOverflow
+        ? 'its connection limit is reached; raise MaxConnections'
+        : 'no endpoint was reached; "isthmus why" tells the cause'
+      failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
+    }
     const unanswered = metrics.unanswered(name)
     return socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered)
   }

@@ -91,6 +91,8 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
         broke()
       })
     } else side.on('end', () => other.end())
+    // A paused socket without unread bytes still emits its end, possibly while the other side was being dialed.
+    if (side.readableEnded) other.end()
     side.on('error', broke)
     side.on('close', () => {
       // After an ordinary end, the other side closes by itself once its last bytes are written.

@@ -70,6 +70,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.all.size === 0 && this.dials.length === 0
   }
 
+  get hasMinConnections(): boolean {
+    return this.#multiplexed.length >= this.#minConnections
+  }
+
   get isConnected(): boolean {
     return this.#multiplexed.length > 0
   }
@@ -81,7 +85,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
 
   /** Another connection is being opened, or may be opened beside those that there are. */
   get mayGrow(): boolean {
-    return this.dials.length > 0 || (this.#multiplexed.length < this.#minConnections && this.nowMs() >= this.#retryAtMs)
+    return this.dials.length > 0 || (!this.hasMinConnections && this.nowMs() >= this.#retryAtMs)
   }
 
   /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */

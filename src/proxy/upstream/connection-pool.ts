@@ -126,11 +126,23 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   acquire(attempts: RequestAttempts, fresh = false): Lease | ConnectFailure | Promise<Lease | ConnectFailure> {
     const endpoint = this.#dialer.pick(attempts, fresh)
     if ('reset' in endpoint) return endpoint
-    return this.take(endpoint, attempts, fresh) ?? this.#wait(endpoint, attempts)
+    return this.#take(endpoint, attempts, fresh) ?? this.#wait(endpoint, attempts)
+  }
+
+  /**
+   * A stream for a TCP tunnel; undefined if the caller should open another session. A tunnel may stay with its instance for days, so tunnels share
+   * sessions only once there are enough to reach all `instances`.
+   */
+  takeForTunnel(endpoint: Endpoint, instances: number): Lease | undefined {
+    const address = this.#addressOf(endpoint)
+    this.#wasUsed = true
+    return instances > 1 && !address.hasMinConnections && address.choose(false)?.requests !== 0
+      ? undefined
+      : this.#take(endpoint, undefined)
   }
 
   /** A connection, or a stream of one, that is ready now for a request to this endpoint. */
-  take(picked: Endpoint, attempts: RequestAttempts | undefined, fresh = false): Lease | undefined {
+  #take(picked: Endpoint, attempts: RequestAttempts | undefined, fresh = false): Lease | undefined {
     const dialer = this.#dialer
     const gateways = dialer.gateways?.()
     this.#wasUsed = true

@@ -188,7 +188,7 @@ export class UpstreamDialer {
   async reach(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
     const dialled = await this.connect(endpoint, target)
     if (dialled.ok) {
-      this.reached(endpoint)
+      this.reached(endpoint, dialled.stream)
       return dialled
     }
     this.#failedDial = { endpoint, failure: dialled }
@@ -203,8 +203,13 @@ export class UpstreamDialer {
     return this.#plan.picker.size > 0 ? allTimedOut : noEndpoint
   }
 
-  reached(endpoint: Endpoint): void {
+  /** In the metrics, each stream of a TCP session counts as a connection, and the session does not. */
+  countStream(): void {
     this.#dials.ok.count += 1
+  }
+
+  reached(endpoint: Endpoint, socket: Socket): void {
+    if (alpnOf(socket) !== tcpMuxProtocol) this.#dials.ok.count += 1
     this.#owner.outlier.reached(addressOf(endpoint))
   }
 }

@@ -173,12 +173,13 @@ export class Upstream {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
     const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
-    let lease = first && this.#tcp!.take(first, undefined)
+    let lease = first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1)
     if (lease === undefined) {
       const opened = await this.#dialer.dial(first, hash)
       if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
       lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
     }
+    if (lease !== undefined) this.#dialer.countStream()
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
   }
 
@@ -240,7 +241,7 @@ export class Upstream {
       stream.destroy()
       return { ok: false, failure: unusable }
     }
-    this.#dialer.reached(endpoint)
+    this.#dialer.reached(endpoint, stream)
     return { ok: true, stream, endpoint }
   }
 

@@ -55,9 +55,32 @@ t.test('a burst of new connections needs no handshake, and the app sees no other
   const { scene, way, echo, warmUp } = await start(t)
   await warmUp()
   await until(() => scene.dbApp.sockets.size === 0)
+  const dials = () => metricOf(scene.web, 'isthmus_proxy_dials_total\\{upstream="db[^}]*"ok"[^}]*\\}')
+  const before = await dials()
   way.server.close()
   t.strictSame(new Set(await Promise.all(Array.from({ length: 100 }, echo))), new Set([`${greeting}hi`]))
+  t.equal((await dials()) - before, 100, 'each counts as a connection')
 })
+
+t.test('a pool that opens its connections at once is spread over sessions if there are several instances', async t => {
+  const { scene, echo, hold } = await start(t)
+  const way = await startRelay(t, scene.gateway.port('wan')!)
+  scene.east.tell('web-sidecar-proxy', [['endpoints', 'db-endpoints', { endpoints: [endpointAt(way.port)], instances: 3 }]])
+  await hasEndpoint(scene.web, way.port)
+  await echo()
+  const sockets = await Promise.all(Array.from({ length: 18 }, hold))
+  for (const socket of sockets) socket.end(Buffer.alloc(100_000))
+  await until(() => sockets.every(({ destroyed }) => destroyed))
+  t.ok(Math.max(...way.answered) < 400_000, way.answered.join())
+})
+
+for (const tcpMultiplexing of [true, false]) {
+  t.test(`a half-close before the first byte reaches the app, multiplexing ${tcpMultiplexing}`, async t => {
+    const { port } = await start(t, { tcpMultiplexing })
+    const all = await Promise.all(Array.from({ length: 40 }, () => converse(port, '')))
+    t.strictSame(new Set(all.map(({ heard, error }) => heard + error)), new Set([greeting]))
+  })
+}
 
 t.test('a new intention closes the open streams of a warm session, and denies new ones before the app is dialed', async t => {
   const { scene, echo, hold, warmUp } = await start(t)

@@ -57,7 +57,7 @@ async function tap({ client, flags, args: [source, destination], context }: Agen
   try {
     await doing(
       'starting the tap',
-      client.stream('GET', '/v1/isthmus/tap', { query, signal }, chunk => void lines.push(chunk)),
+      client.stream('GET', '/v1/isthmus/tap', { query, signal }, chunk => lines.push(chunk)),
     )
   } catch (error) {
     if (!notes.isOpen) throw error

@@ -44,12 +44,18 @@ export class FakeClock implements Clock {
       const next = this.#next(end)
       if (!next) break
       this.#pending.delete(next)
-      this.#moveTo(next.at)
+      this.#moveTo(Math.max(next.at, this.#monotonic))
       next.callback()
       await settle()
     }
     this.#moveTo(end)
     await settle()
+  }
+
+  /** Time passes as for a paused process: the timers that became due run only at its end. */
+  pause(ms: number): Promise<void> {
+    this.#moveTo(this.#monotonic + ms)
+    return this.advance(0)
   }
 
   /** Sets only the wall clock, as an operator or NTP would. */

@@ -26,8 +26,10 @@ export const proxyNodeLimits = {
   reconnectMs: 500,
   /** After this time without a report, the host is gone or cut off. */
   silentMs: 15_000,
-  /** Proxies reconnect when a server is back. */
+  /** Proxies reconnect when a server is back from a restart or a pause. */
   restartMs: 30_000,
+  /** A timer that fires this late shows that the server was paused. */
+  pauseMs: 2500,
   /** A lost node is removed after this time. */
   removeMs: 300_000,
   sweepMs: 2500,
@@ -116,6 +118,8 @@ export class ProxyNodes {
   /** Before the ids in the news of servers: a proxy chooses its id, and may choose that of one in another partition. */
   readonly #idPrefix: string
   #isSweepDue = false
+  /** After a pause, no proxy counts as lost before this time. */
+  #graceUntilMs = 0
   #nodesIndex = -1
   #closed = false
 
@@ -364,7 +368,7 @@ export class ProxyNodes {
     if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + restartMs - silentMs)
     const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
     const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
-    if (!isLost) return
+    if (!isLost || now < this.#graceUntilMs) return
     const isOverdue = life.lostMs !== undefined && now - life.lostMs >= removeMs
     if (life.lostMs !== undefined && !isOverdue) return
     life.lostMs ??= now
@@ -412,7 +416,11 @@ export class ProxyNodes {
 
   #after(ms: number, work: () => void): void {
     if (this.#closed) return
-    const timer = this.#options.clock.after(ms, () => {
+    const { clock } = this.#options
+    const dueMs = clock.monotonicMs() + ms
+    const timer = clock.after(ms, () => {
+      const nowMs = clock.monotonicMs()
+      if (nowMs - dueMs > proxyNodeLimits.pauseMs) this.#graceUntilMs = nowMs + proxyNodeLimits.restartMs
       this.#timers.delete(timer)
       if (!this.#closed) work()
     })

@@ -7,6 +7,7 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration, parseDuration } from '../../lib/duration.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { afterRunningFor } from '../../lib/pause-tolerant-timer.ts'
 import { checksOf, sessionLimits, type Session } from '../../mesh/session.ts'
 import type { Compare, Lease, Op, Store } from '../store/store.ts'
 import { commit, putRecord, unchanged, type Proposal } from './commit.ts'
@@ -143,7 +144,7 @@ export class Sessions {
     this.#timers.get(session.id)?.cancel()
     this.#timers.set(
       session.id,
-      this.#options.clock.after(ttlMs * 2, () => this.#end(session.id, 'its time to live ran out')),
+      afterRunningFor(this.#options.clock, ttlMs * 2, () => this.#end(session.id, 'its time to live ran out')),
     )
   }
 

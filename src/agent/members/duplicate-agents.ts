@@ -6,6 +6,7 @@ import type { ServerHttp2Session } from 'node:http2'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { afterRunningFor } from '../../lib/pause-tolerant-timer.ts'
 import type { JoinedNode } from './joined-node.ts'
 import type { ConnectedNode } from './node-callers.ts'
 
@@ -85,7 +86,7 @@ export function answers(session: ServerHttp2Session, clock: Clock): Promise<bool
       resolve(answered)
     }
     const gone = () => done(false)
-    const timer = clock.after(answerTimeoutMs, gone)
+    const timer = afterRunningFor(clock, answerTimeoutMs, gone)
     session.once('close', gone)
     if (session.destroyed || !session.ping(error => done(error === null))) done(!session.destroyed)
   })

@@ -8,6 +8,7 @@ import { formatDuration } from '../../lib/duration.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { sleepAware } from '../../lib/sleep-aware-clock.ts'
+import { afterRunningFor } from '../../lib/pause-tolerant-timer.ts'
 import type { JoinedNode } from './joined-node.ts'
 import { LivenessRules, livenessTimes } from './liveness-rules.ts'
 import type { Member, MemberTable } from './members.ts'
@@ -142,7 +143,7 @@ export class Liveness {
     const leave = () => {
       if (!this.isConnected(node.id)) void this.#try(node.id, () => this.left(node))
     }
-    this.#leaving.set(node.id, this.#options.clock.after(livenessTimes.restartMs, leave))
+    this.#leaving.set(node.id, afterRunningFor(this.#options.clock, livenessTimes.restartMs, leave))
   }
 
   /** Its agent has to join again. */

@@ -76,6 +76,20 @@ t.test('the same report again is known as such, until something has changed', as
   await nodes.leave({ node: 'api--h1', id: ids[0] })
 })
 
+t.test('after a pause of the server, proxies get time to reconnect', async t => {
+  const { nodes, clock } = world(t)
+  await nodes.report(set(ids[0]), { digest: 'd1', permissions: [] })
+  const stream = nodes.streaming('api--h1')
+  await clock.pause(18_000)
+  // The proxy gave up its stream during the pause.
+  stream.end(true)
+  await clock.advance(proxyNodeLimits.restartMs - proxyNodeLimits.sweepMs)
+  t.same([nodes.repeated('api--h1', 'd1'), state()], [[], [['api--h1', 'passing']]])
+  await clock.advance(proxyNodeLimits.sweepMs)
+  await becomes([['api--h1', 'critical']])
+  await nodes.leave({ node: 'api--h1', id: ids[0] })
+})
+
 t.test('a proxy that closed its stream is lost at once, one that opened another is not', async t => {
   const { nodes, clock } = world(t)
   await nodes.report(set(ids[0]))

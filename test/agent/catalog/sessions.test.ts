@@ -135,6 +135,17 @@ t.test('a session lives through twice its time to live, and a renewal starts tha
   t.equal(sessions.renew(id), undefined)
 })
 
+t.test('a pause of the server does not count against the TTL of a session', async t => {
+  const { sessions, tables, clock, kv } = await scene(t)
+  const id = await sessions.create(session({ ttl: '10s' }))
+  await clock.pause(60_000)
+  await clock.advance(19_000)
+  await kv.put('k', value, { acquire: id })
+  t.equal(tables.kv('k').value?.session, id)
+  await clock.advance(1000)
+  await eventually(() => !tables.session(id).value)
+})
+
 t.test('a session ends when a check of its becomes critical, when the check goes, and when its node goes', async t => {
   const { sessions, tables, catalog } = await scene(t)
   for (const end of [

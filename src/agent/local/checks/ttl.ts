@@ -1,5 +1,6 @@
 /** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical. */
 import type { Clock, Timer } from '../../../lib/clock.ts'
+import { afterRunningFor } from '../../../lib/pause-tolerant-timer.ts'
 import type { CheckRunner, Report } from './poll.ts'
 
 export class Ttl implements CheckRunner {
@@ -35,7 +36,7 @@ export class Ttl implements CheckRunner {
   }
 
   #wait(ms: number): void {
-    this.#timer = this.#clock.after(ms, () => {
+    this.#timer = afterRunningFor(this.#clock, ms, () => {
       const last = this.#lastOutput === '' ? '' : ` (last output before timeout follows): ${this.#lastOutput}`
       this.#report('critical', `TTL expired${last}`)
     })

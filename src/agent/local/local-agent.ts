@@ -261,9 +261,11 @@ export class LocalAgent {
     return apiPrograms.enforcesAcls() ? 'api' : 'api-without-acls'
   }
 
-  /** Takes a report of a TTL check. */
+  /** Accepts an update of a TTL check. If the check's registration is being written, the update waits for it. */
   updateTtl(checkId: string, status: CheckStatus, output: string): Promise<void> {
-    return this.#checks.updateTtl(checkId, status, output)
+    const update = () => this.#checks.updateTtl(checkId, status, output)
+    const check = this.#checks.get(checkId)
+    return check && !this.#checks.isRunning(checkId) ? this.#locked(check.serviceId, update) : update()
   }
 
   async setServiceMaintenance(id: string, enable: boolean, reason?: string): Promise<void> {

@@ -165,6 +165,10 @@ export class LocalChecks {
     local.runner.start()
   }
 
+  isRunning(id: string): boolean {
+    return this.#checks.get(id)?.runner !== undefined
+  }
+
   /** Runs the checks of a service now instead of at their next interval. */
   runChecksNow(serviceId: string): void {
     for (const id of this.#byService.get(serviceId) ?? []) this.#checks.get(id)?.runner?.runNow?.()
@@ -393,20 +397,22 @@ export class LocalChecks {
     local.dirty = true
     local.deferred?.cancel()
     local.deferred = undefined
-    local.syncing ??= this.#syncLoop(local).finally(() => {
-      local.syncing = undefined
-    })
-    return local.syncing
+    return (local.syncing ??= this.#syncLoop(local))
   }
 
   async #syncLoop(local: LocalCheck): Promise<void> {
-    while (local.dirty && !local.removed) {
-      local.dirty = false
-      const { catalog, node, records } = this.#options
-      // The record of a TTL check has its last report, which counts after a restart.
-      const { ops, written } = records.change(local.definition?.ttlMs ? [this.record(local.check.checkId)] : [])
-      await catalog.change({ register: [{ node, skipNodeUpdate: true, check: local.check }], ops })
-      written()
+    try {
+      while (local.dirty && !local.removed) {
+        local.dirty = false
+        const { catalog, node, records } = this.#options
+        // The record of a TTL check has its last report, which counts after a restart.
+        const { ops, written } = records.change(local.definition?.ttlMs ? [this.record(local.check.checkId)] : [])
+        await catalog.change({ register: [{ node, skipNodeUpdate: true, check: local.check }], ops })
+        written()
+      }
+    } finally {
+      // In the same turn as the last look at `dirty`: a change in between would never be written.
+      local.syncing = undefined
     }
   }
 

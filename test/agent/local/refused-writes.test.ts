@@ -177,3 +177,31 @@ void t.test('a new check of a serving service begins with its first result', asy
   t.same(await register('failing', []), [])
   t.same(await register('failing', [{}]), ['critical'], 'a failing one is critical at once')
 })
+
+void t.test('a TTL update during a registration is accepted, whether that is written or refused', async t => {
+  const { agent, store, state } = await scene(t)
+  await agent.registerService(web)
+  const txn = store.txn
+  for (const status of ['warning', 'critical'] as const) {
+    let update: Promise<void> | undefined
+    store.txn = given => {
+      store.txn = txn
+      update = agent.updateTtl('first', status, '')
+      return status === 'warning' ? txn(given) : Promise.reject(full)
+    }
+    await agent.registerService({ ...web, tags: [status] }).catch((error: unknown) => t.equal(error, full))
+    await update
+    const { memory, records, catalog } = await state()
+    t.same([memory.checks['first'], records, catalog], [status, memory, memory])
+  }
+})
+
+void t.test('a pause of the agent does not count against the TTL of a check', async t => {
+  const { agent, clock } = await scene(t)
+  await agent.registerService({ ...web, connect: undefined })
+  await clock.pause(90_000)
+  await clock.advance(59_000)
+  t.equal(agent.checks().get('first')?.status, 'passing')
+  await clock.advance(1000)
+  t.equal(agent.checks().get('first')?.status, 'critical')
+})

@@ -136,6 +136,8 @@ export interface StoreMember {
   reason?: string
   /** Another cluster answers at its address. `unlisted`: it is only a configured endpoint, and counts for no majority. */
   stray?: 'member' | 'unlisted'
+  /** Its history grows, and this server may not compact it. */
+  needsCompaction?: boolean
 }
 
 export interface Store {

@@ -61,6 +61,10 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
       }
     else yield { kind: 'server-down', text: `Server ${node} is down${margin}.`, advice: 'Start it, or remove it: isthmus force-leave' }
   }
+  if (sees(ownNode) && storeMembers.some(each => each.needsCompaction)) {
+    const text = 'etcd does not allow the servers to compact its history, and will fill up.'
+    yield { kind: 'store-failing', text, advice: 'Start its members with --auto-compaction-retention=5m.' }
+  }
   for (const { name, address, isHealthy, problem, reason, stray } of sees(ownNode) ? storeMembers : []) {
     if (isHealthy) continue
     const member = isOperator ? `member ${name} (${address})` : 'a member'

@@ -1,6 +1,7 @@
 /**
  * Keeps etcd small. It stores every revision until it is told to drop the old ones: each server that runs does so, unless another has just done it. The last
- * minutes stay, so that a server which lost its connection finds what it missed.
+ * minutes stay, so that a server which lost its connection finds what it missed. With authentication, current versions let only root compact: then etcd
+ * must compact by itself, and the server checks that it does.
  */
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -25,6 +26,8 @@ const everyMs = 60_000
 /** History that stays: at least so many rounds, but not more than so many bytes. */
 const keptRounds = 5
 const keptBytes = 256 * 1024 * 1024
+/** So much history shows that etcd does not compact by itself. */
+const overdue = { ms: 3 * 3_600_000, bytes: keptBytes } as const
 const answerMs = 10_000
 /** A write is long forgotten when its fence is deleted. */
 const fenceMs = 24 * 3_600_000
@@ -33,6 +36,8 @@ export class Compaction {
   readonly #options: CompactionOptions
   /** Where etcd was at the start of each round, the newest last. */
   #notes: { etcd: number; bytes: number }[] = []
+  /** The oldest revision that this server was not allowed to compact, and that etcd still has. */
+  #refused: { etcd: number; bytes: number; atMs: number } | undefined
   #timer: Timer | undefined
   #closed = false
 
@@ -40,6 +45,12 @@ export class Compaction {
     this.#options = options
     // Servers that start together do not work together.
     this.#plan(everyMs * (0.5 + Math.random() / 2))
+  }
+
+  get isOverdue(): boolean {
+    const { feed, clock } = this.#options
+    const since = this.#refused
+    return since !== undefined && (clock.monotonicMs() - since.atMs > overdue.ms || feed.bytes - since.bytes > overdue.bytes)
   }
 
   close(): void {
@@ -59,9 +70,10 @@ export class Compaction {
   }
 
   async round(): Promise<void> {
-    const { connection, feed, compact, logger } = this.#options
+    const { connection, feed, compact, clock, logger } = this.#options
     await this.#dropFences()
     if (!compact) return
+    if (this.#refused && (await this.#isDropped(this.#refused.etcd))) this.#refused = undefined
     const now = { etcd: feed.seen, bytes: feed.bytes }
     this.#notes.push(now)
     const at = this.#notes.findLastIndex((note, i) => i < this.#notes.length - keptRounds || now.bytes - note.bytes > keptBytes)
@@ -74,14 +86,13 @@ export class Compaction {
     } catch (error) {
       if (!(error instanceof Refusal)) throw error
       if (error.isCompacted) return
-      logger.warn(
-        { error: reasonOf(error) },
-        'etcd does not let this server drop old revisions; set --auto-compaction-retention, or etcd fills up',
-      )
+      this.#refused ??= { etcd: target.etcd - 1, bytes: now.bytes, atMs: clock.monotonicMs() }
+      if (this.isOverdue)
+        logger.warn({ error: reasonOf(error) }, 'etcd is not being compacted and will fill up; set its --auto-compaction-retention')
     }
   }
 
-  /** True if another server has dropped this revision since the last round. */
+  /** True if another server, or etcd itself, has compacted this revision. */
   async #isDropped(revision: number): Promise<boolean> {
     const { connection, keys } = this.#options
     try {

@@ -137,7 +137,9 @@ class EtcdStore implements Store {
 
   members(): Promise<StoreMember[]> {
     this.#checkOpen()
-    return membersOf(this.#connection, this.#options, this.#feed.cluster)
+    return membersOf(this.#connection, this.#options, this.#feed.cluster).then(members =>
+      this.#compaction.isOverdue ? members.map(member => ({ ...member, needsCompaction: true })) : members,
+    )
   }
 
   async close(): Promise<void> {

@@ -1,7 +1,9 @@
 /** Servers drop old revisions of etcd: those of the last minutes stay, and one server does the work. */
+import { status } from '@grpc/grpc-js'
 import t from 'tap'
 import { Compaction } from '../../../../src/agent/store/etcd/compaction.ts'
 import { Connection } from '../../../../src/agent/store/etcd/connection.ts'
+import { Refusal } from '../../../../src/agent/store/etcd/errors.ts'
 import { openEtcdStore } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import { KeySpace } from '../../../../src/agent/store/etcd/key-space.ts'
 import { put, readRevision } from '../../../../src/agent/store/etcd/requests.ts'
@@ -67,6 +69,33 @@ void t.test('revisions older than five rounds are dropped, by the first server t
   t.equal(await oldest(), 80)
   a.close()
   b.close()
+})
+
+void t.test('a server that may not compact reports it, unless etcd compacts by itself', { skip: skipWithoutEtcd }, async t => {
+  const etcd = await startEtcd()
+  t.teardown(() => etcd.close())
+  const root = new Connection({ endpoints: etcd.endpoints, logger, clock: systemClock })
+  t.teardown(() => root.close())
+  // Older versions of etcd let any user compact.
+  const call: Connection['call'] = (method, ...rest) =>
+    Object.is(method, etcdApi.compact)
+      ? Promise.reject(new Refusal(status.PERMISSION_DENIED, 'permission denied'))
+      : root.call(method, ...rest)
+  const [keys, clock, feed] = [new KeySpace('c'), new FakeClock(), { seen: 0, bytes: 0 }]
+  const compaction = new Compaction({ connection: { call } as Connection, keys, feed, clock, logger, compact: true })
+  compaction.close()
+  const write = { compare: [], success: [put(keys.head, Buffer.from('x'))], failure: [] }
+  for (let round = 0; round < 8; round += 1) {
+    feed.seen = (await root.call(etcdApi.txn, write, 2000)).header!.revision
+    await compaction.round()
+  }
+  t.equal(compaction.isOverdue, false)
+  await clock.advance(4 * 3_600_000)
+  await compaction.round()
+  t.equal(compaction.isOverdue, true)
+  await root.call(etcdApi.compact, { revision: feed.seen }, 2000)
+  await compaction.round()
+  t.equal(compaction.isOverdue, false)
 })
 
 void t.test('fences are deleted after a day', { skip: skipWithoutEtcd }, async t => {

@@ -11,6 +11,7 @@ import { agentCommand, doing, say } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { agentPlace, authorities, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
 import { gatewayKindOf, registerEnvoyGateway, withGatewayFlags, type EnvoyGatewayFlags } from './envoy-gateway.ts'
+import { resolveHostNames } from './envoy-host-names.ts'
 import { ownPartition } from './own-partition.ts'
 import { proxyIdOf } from './sidecar.ts'
 
@@ -135,7 +136,7 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
   const { host, port } = flags.adminBind
   const ready = readyAddress(flags, registered)
   const { bootstrapOf } = await import('../mesh/envoy/bootstrap.ts')
-  return bootstrapOf({
+  const bootstrap = bootstrapOf({
     proxyId,
     nodeName: flags.nodeName,
     service: registered.Proxy?.DestinationServiceName || registered.Service,
@@ -149,6 +150,8 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
     prometheus: prometheusOf(flags),
     env: context.env,
   })
+  await resolveHostNames(bootstrap, context)
+  return bootstrap
 }
 
 /** An ingress or API gateway has no listener at its registered port, and its check dials that. */

@@ -10,6 +10,7 @@ import { echo } from '../edge/scene.ts'
 import { consulBin, consulCli } from '../interop/consul-process.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, isAlive, start, until } from '../support/processes.ts'
+import { statsdSink } from '../support/statsd-sink.ts'
 import { envoyBin, skip, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
@@ -72,6 +73,14 @@ t.test('it runs a sidecar with metrics and an access log, and ends with it', { s
   const [envoy] = readFileSync(`/proc/${running.child.pid}/task/${running.child.pid}/children`, 'utf8').split(' ').map(Number)
   await running.stop()
   t.same([running.child.exitCode, isAlive(envoy!), existsSync(file)], [0, false, false])
+})
+
+t.test('a statsd sink may have a host name', { skip }, async t => {
+  const [{ cluster, admin, run }, sink] = [await startScene(t), await statsdSink(t)]
+  const Config = { envoy_statsd_url: `udp://localhost:${sink.port}`, envoy_stats_flush_interval: '200ms' }
+  await cluster.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config })
+  await run(isthmus, '-sidecar-for', 'web', '-admin-bind', `127.0.0.1:${admin}`)
+  t.ok(await until('metrics arrive', async () => sink.lines().some(line => line.startsWith('envoy.'))))
 })
 
 t.test('it registers gateways, and says what is missing', { skip }, async t => {

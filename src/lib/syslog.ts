@@ -2,16 +2,23 @@
  * Writes to syslog through the program `logger`, because Node cannot open unix datagram sockets. Each line has its severity. If syslog
  * fails, lines are lost, but the process continues.
  */
-import { spawn, type ChildProcess } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
+import type { Socket } from 'node:net'
 import type { LogSink } from './log-output.ts'
 
 /** Severities of RFC 5424. */
-const severities: Record<string, number> = { trace: 7, debug: 7, info: 6, warn: 4, error: 3, fatal: 2 }
+const severities = { crit: 2, err: 3, warning: 4, info: 6, debug: 7 } as const
+type Severity = keyof typeof severities
+const severityOf: Record<string, Severity> = { trace: 'debug', debug: 'debug', warn: 'warning', error: 'err', fatal: 'crit' }
 const maxWaitingBytes = 1024 * 1024
 
 export class Syslog implements LogSink {
-  #process: ChildProcess | undefined
+  readonly #facility: string
+  readonly #program: string
+  /** The `logger` of util-linux reads the severity from each line. Those of BusyBox and BSD need one process per severity. */
+  readonly #readsPrefix: boolean
+  readonly #inputs = new Map<Severity, Socket>()
 
   /** Undefined if this system has no syslog. `program` replaces `logger`. */
   static open(facility: string, program?: string): Syslog | undefined {
@@ -20,27 +27,33 @@ export class Syslog implements LogSink {
   }
 
   private constructor(facility: string, program: string) {
-    const child = spawn(program, ['-t', 'isthmus', '-p', `${facility.toLowerCase()}.info`, '--prio-prefix'], {
-      stdio: ['pipe', 'ignore', 'ignore'],
-    })
-    this.#process = child
-    const gone = () => (this.#process = undefined)
-    child.once('error', gone)
-    child.once('exit', gone)
-    child.stdin.on('error', gone)
-    // It ends when its input is closed, at the latest with this process, and must not keep this process alive.
-    child.unref()
-    ;(child.stdin as unknown as { unref?: () => void }).unref?.()
+    this.#facility = facility.toLowerCase()
+    this.#program = program
+    this.#readsPrefix = spawnSync(program, ['--prio-prefix'], { stdio: 'ignore', timeout: 2000 }).status === 0
   }
 
   write(line: string): void {
-    const input = this.#process?.stdin
-    if (!input || input.writableLength > maxWaitingBytes) return
     const level = /^\{"level":"(\w+)"/.exec(line)?.[1] ?? /\[(\w+)\]/.exec(line)?.[1]?.toLowerCase() ?? 'info'
-    input.write(`<${severities[level] ?? 6}>${line}`)
+    const severity = severityOf[level] ?? 'info'
+    const input = this.#inputFor(this.#readsPrefix ? 'info' : severity)
+    if (input?.writable && input.writableLength <= maxWaitingBytes)
+      input.write(this.#readsPrefix ? `<${severities[severity]}>${line}` : line)
   }
 
   close(): void {
-    this.#process?.stdin?.end()
+    for (const input of this.#inputs.values()) input.end()
+  }
+
+  #inputFor(severity: Severity): Socket | undefined {
+    if (!this.#inputs.has(severity)) {
+      const args = ['-t', 'isthmus', '-p', `${this.#facility}.${severity}`, ...(this.#readsPrefix ? ['--prio-prefix'] : [])]
+      const child = spawn(this.#program, args, { stdio: ['pipe', 'ignore', 'ignore'] }).on('error', () => {})
+      // It exits when its input is closed, at the latest with this process, and must not keep this process alive.
+      child.unref()
+      // There is no pipe if this process has run out of file descriptors.
+      const input = child.stdin as Socket | undefined
+      if (input) this.#inputs.set(severity, input.on('error', () => {}).unref())
+    }
+    return this.#inputs.get(severity)
   }
 }

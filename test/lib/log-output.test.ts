@@ -7,6 +7,7 @@ import { createLogger } from '../../src/lib/log.ts'
 import { LogFile } from '../../src/lib/log-file.ts'
 import { LogOutput } from '../../src/lib/log-output.ts'
 import { Syslog } from '../../src/lib/syslog.ts'
+import { eventually } from '../support/until.ts'
 
 t.test(
   'lines that cannot be written are counted, and the next one that can be says how many',
@@ -115,7 +116,9 @@ t.test(
   async t => {
     const dir = t.testdir()
     const program = join(dir, 'logger')
-    writeFileSync(program, `#!/bin/sh\necho "$@" > ${dir}/args\ncat > ${dir}/lines\necho > ${dir}/done\n`, { mode: 0o755 })
+    writeFileSync(program, `#!/bin/sh\n[ $# = 1 ] && exit\necho "$@" > ${dir}/args\ncat > ${dir}/lines\necho > ${dir}/done\n`, {
+      mode: 0o755,
+    })
     const syslog = Syslog.open('LOCAL3', program)!
     const logger = createLogger({ stream: syslog })
     logger.info('one')
@@ -131,3 +134,15 @@ t.test(
     t.pass('a program that is not there costs lines only')
   },
 )
+
+t.test('a logger without --prio-prefix gets the severity as an argument', { skip: process.platform === 'win32' }, async t => {
+  const dir = t.testdir()
+  const program = join(dir, 'logger')
+  writeFileSync(program, `#!/bin/sh\n[ $# = 4 ] || exit 1\ncat > ${dir}/part$$\nmv ${dir}/part$$ ${dir}/$4\n`, { mode: 0o755 })
+  const syslog = Syslog.open('LOCAL3', program)!
+  for (const line of ['[INFO] one\n', '[ERROR] two\n', '[INFO] three\n']) syslog.write(line)
+  syslog.close()
+  await eventually(() => readdirSync(dir).filter(name => name.startsWith('local3')).length === 2)
+  t.equal(readFileSync(join(dir, 'local3.info'), 'utf8'), '[INFO] one\n[INFO] three\n')
+  t.equal(readFileSync(join(dir, 'local3.err'), 'utf8'), '[ERROR] two\n')
+})

@@ -13,7 +13,7 @@ const blocks = [['PORTS'], ['ADDRESSES'], ['PEERING'], ['CONNECT'], ['DNS_CONFIG
 export function environmentFragment(env: Record<string, string | undefined>): Record<string, unknown> {
   const fragment: Record<string, unknown> = {}
   for (const [name, text] of Object.entries(env)) {
-    if (!name.startsWith(environmentPrefix) || text === undefined) continue
+    if (!name.startsWith(environmentPrefix) || text === undefined || isServiceLink(name, env)) continue
     const key = name.slice(environmentPrefix.length)
     const block = blocks.find(each => key.startsWith(`${each.join('_')}_`)) ?? []
     let parent = fragment
@@ -26,6 +26,12 @@ export function environmentFragment(env: Record<string, string | undefined>): Re
         : valueOf(text)
   }
   return fragment
+}
+
+/** Kubernetes sets these in every pod for each Service of its namespace, such as one named isthmus-agent. */
+function isServiceLink(name: string, env: Record<string, string | undefined>): boolean {
+  const suffixes = name.matchAll(/_(?=(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$)/g)
+  return [...suffixes].some(({ index }) => env[`${name.slice(0, index)}_SERVICE_HOST`] !== undefined)
 }
 
 /** A text that is no YAML stands for itself, as `@FILE`. */

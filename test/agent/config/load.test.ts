@@ -310,3 +310,19 @@ t.test('a YAML file of another program in the directory is passed over, and a mi
   t.throws(() => load({ 'own.yaml': 'services:\n  - name: web\n    prot: 1\n' }), /prot/)
   t.end()
 })
+
+t.test('the service links of Kubernetes are not settings', async t => {
+  const suffixes = [
+    'SERVICE_HOST',
+    'SERVICE_PORT',
+    'SERVICE_PORT_HTTP_PORT',
+    'PORT',
+    'PORT_53_UDP',
+    'PORT_8500_TCP_PORT',
+    'PORT_8500_TCP_ADDR',
+  ]
+  const names = ['ISTHMUS_AGENT', 'ISTHMUS_AGENT_DNS'].flatMap(service => suffixes.map(suffix => `${service}_${suffix}`))
+  const env = { ...Object.fromEntries(names.map(name => [name, '1'])), ISTHMUS_AGENT_PORTS_HTTP: '11' }
+  t.has(loadConfig({ dev: true, env }).listeners.http, { port: 11 })
+  t.throws(() => loadConfig({ dev: true, env: { ISTHMUS_AGENT_PORT: '11' } }), /port/, 'a typo is still refused')
+})

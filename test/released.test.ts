@@ -28,6 +28,7 @@ import { against } from './cli/harness.ts'
 import { skipWithoutEtcd, startEtcd } from './support/etcd.ts'
 import { freePorts } from './support/free-ports.ts'
 import { missingFrom } from './support/missing-from.ts'
+import { until } from './support/until.ts'
 
 const run = promisify(execFile)
 const golden = 'test/golden/released'
@@ -96,17 +97,20 @@ for (const { name: release } of releases) {
         Promise.all(Object.keys(answers).map(async path => Number((await fetch(httpUrl + path)).headers.get('x-consul-index'))))
       const encrypt = Buffer.alloc(32, 1).toString('base64')
       const inEtcd = { encrypt, store: { etcd: { endpoints: etcd.endpoints } } }
+      const { acl } = readJson(folder, `${cluster}-agent.json`) as { acl?: { tokens: { initial_management: string } } }
+      const token = acl ? ['--token', acl.tokens.initial_management] : []
       let agent = await agentOf(t, folder, cluster, data)
       let before = await indexes(agent)
       for (const [settings, obsolete] of [
         [inEtcd, 'store'],
         [{}, 'server-id'],
       ] as const) {
-        t.match(await against(agent.httpUrl)(['snapshot', 'save', archive]), { code: 0, stderr: '' })
+        t.match(await against(agent.httpUrl)(['snapshot', 'save', ...token, archive]), { code: 0, stderr: '' })
         await agent.close()
         renameSync(join(data, obsolete), join(directory, obsolete))
         agent = await agentOf(t, folder, cluster, data, settings)
-        t.same(await against(agent.httpUrl)(['snapshot', 'restore', archive]), { code: 0, stdout: 'Restored snapshot\n', stderr: '' })
+        const stdout = acl ? /^Restored snapshot\nACL tokens and policies were replaced/ : /^Restored snapshot\n$/
+        t.match(await against(agent.httpUrl)(['snapshot', 'restore', ...token, archive]), { code: 0, stdout, stderr: /^$/ })
         t.same(await forgottenBy(agent, moved), [], `${cluster}, without ${obsolete}`)
         const after = await indexes(agent)
         t.ok(
@@ -118,6 +122,24 @@ for (const { name: release } of releases) {
       await agent.close()
     }
   })
+
+  const hosts = join(folder, 'cluster')
+  if (existsSync(hosts)) {
+    t.test(`an etcd store and a client agent's data_dir of ${release} open whole`, { skip: skipWithoutEtcd }, async t => {
+      const directory = temporaryDirectory(t)
+      await run('tar', ['-xzf', join(hosts, 'data.tgz'), '-C', directory])
+      const [port] = (await freePorts(1)) as [number]
+      const ports = { http: 0, dns: -1, grpc: -1 }
+      const client = await agentOf(t, hosts, 'client', join(directory, 'client'), { ports, retry_join: [`127.0.0.1:${port}`] })
+      t.same(await forgottenBy(client, readJson(hosts, 'client-api.json')), [], 'the client, before a server runs')
+      const etcd = await startEtcd({ flags: { 'data-dir': join(directory, 'etcd') } })
+      t.teardown(() => etcd.close())
+      const settings = { ports: { ...ports, grpc_tls: 0, server: port }, store: { etcd: { endpoints: etcd.endpoints } } }
+      const server = await agentOf(t, hosts, 'server', join(directory, 'server'), settings)
+      await until('the client has rejoined', async () => (await fetch(`${client.httpUrl}/v1/kv/lock`)).ok)
+      t.same(await forgottenBy(server, readJson(hosts, 'server-api.json')), [], 'the server, and the client with its former node ID')
+    })
+  }
 
   for (const cluster of named(folder, '-snapshot.tgz')) {
     t.test(`snapshot restore takes an archive of ${release}: ${cluster}`, async t => {

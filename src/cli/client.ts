@@ -4,13 +4,12 @@
  */
 import type { Command } from 'commander'
 import { readFileSync, statSync } from 'node:fs'
-import { request as httpRequest, type IncomingHttpHeaders, type IncomingMessage, type RequestOptions } from 'node:http'
+import type { IncomingHttpHeaders, IncomingMessage, RequestOptions } from 'node:http'
 import { hostOfUrl } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../lib/client-tls.ts'
-import { httpAgent } from '../lib/dial/http-agent.ts'
+import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { messageOf } from '../lib/errors.ts'
-import { nodeHttps } from '../lib/node-on-demand.ts'
 import { findOwnAgent, withCaOfUser } from '../lib/own-agents.ts'
 import { ownHandle } from '../lib/own-handles.ts'
 import { shellWord } from '../lib/shell-word.ts'
@@ -289,8 +288,7 @@ export class AgentClient {
         this.#awaitAgent()
         reject(unreachable(method, `${shown}${target}`, this.#target, error))
       }
-      const send = tls ? nodeHttps().request : httpRequest
-      const outgoing = send(
+      const outgoing = ownRequest(
         {
           ...options,
           ...(tls && tlsConnectionOptions(tls)),

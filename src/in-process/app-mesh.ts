@@ -159,7 +159,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
       const serving = new AbortController()
       const stop = () => serving.abort()
       registration.hurry('proxy', serving.signal)
-      const served = sidecar.serving().then(stop, stop)
+      const served = sidecar.served.then(stop, stop)
       sidecar.onAppListens = () => void served.then(() => registration.hurry!('app', AbortSignal.timeout(hurryMs)))
     }
     await sidecar.start()

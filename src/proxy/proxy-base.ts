@@ -9,6 +9,7 @@ import type { Plan } from '../mesh/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
+import { whileAlive } from '../lib/while-alive.ts'
 import { drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
@@ -51,7 +52,7 @@ export interface RunningProxy {
    * respond. The proxy keeps trying in any case, and `ready()` may be called again.
    */
   ready(): Promise<void>
-  /** Resolves when the proxy is ready, however long that takes. Rejects if it is closed before. */
+  /** Resolves when the proxy is ready, however long that takes, and keeps the process alive until then. Rejects if it is closed before. */
   serving(): Promise<void>
   readonly admin?: { port: number } | undefined
   /** Undefined for the default partition, and until the plan is known. */
@@ -157,13 +158,20 @@ export abstract class ProxyBase implements RunningProxy {
   }
 
   ready(): Promise<void> {
-    const settled = Promise.race([this.serving(), this.#rejectOnFailure()])
+    const settled = Promise.race([this.served, this.#rejectOnFailure()])
     // The caller may handle the rejection later.
     settled.catch(() => {})
     return settled
   }
 
   serving(): Promise<void> {
+    const served = whileAlive(this.served)
+    served.catch(() => {})
+    return served
+  }
+
+  /** Like `serving()`, but lets the process exit. */
+  get served(): Promise<void> {
     return this.#readiness.promise
   }
 

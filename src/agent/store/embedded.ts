@@ -65,7 +65,7 @@ export async function openEmbeddedStore(options: EmbeddedStoreOptions): Promise<
     makeDirectory(dir)
     lock = await lockDataDir(dir, options.logger)
     await options.beforeOpen?.(dir)
-    const environment = openEnvironment(join(dir, 'store'), temporary)
+    const environment = await openEnvironment(join(dir, 'store'), temporary)
     try {
       migrate(environment, revisionOf(environment), { ...options, dir })
     } catch (error) {
@@ -324,7 +324,7 @@ class EmbeddedStore implements Store {
   #reopen(): Promise<void> {
     const work = async () => {
       if (this.#isOpen) await this.#close()
-      Object.assign(this.#environment, openEnvironment(join(this.#dir, 'store'), this.#temporary))
+      Object.assign(this.#environment, await openEnvironment(join(this.#dir, 'store'), this.#temporary))
       this.#isOpen = true
       this.#failed = false
     }

@@ -4,8 +4,8 @@
  */
 import { chmodSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
-import { open, type Database, type RootDatabase } from 'lmdb'
-import { messageOf } from '../../lib/errors.ts'
+import type { Database, RootDatabase } from 'lmdb'
+import { MeshError, messageOf } from '../../lib/errors.ts'
 import { rangeOf } from './record.ts'
 import { checkStoreFile } from './store-file.ts'
 
@@ -23,7 +23,18 @@ export interface Environment {
   leased: Table
 }
 
-export function openEnvironment(path: string, temporary: boolean): Environment {
+function refuseNativeModule(cause: unknown): never {
+  throw new MeshError(
+    'unsupported',
+    `cannot load the native module of lmdb, which the agent's store needs: ${messageOf(cause).split('\n')[0]}. ` +
+      'Its prebuilt Linux binaries need glibc 2.34 or musl. To compile it for this host, install python3, make and g++, ' +
+      'and run "npm_config_build_from_source=true npm rebuild lmdb" in the directory of isthmus',
+    { cause },
+  )
+}
+
+export async function openEnvironment(path: string, temporary: boolean): Promise<Environment> {
+  const { open } = await import('lmdb').catch(refuseNativeModule)
   mkdirSync(path, { recursive: true, mode: 0o700 })
   checkStoreFile(join(path, 'data.mdb'))
   const binary = { encoding: 'binary', keyEncoding: 'binary' } as const

@@ -29,7 +29,7 @@ export async function findSecrets(dataDir: string, seal: Seal, secretsOf: Secret
   finishErasing(dataDir)
   const found: StoredSecrets = { plain: 0, former: 0, closedWith: new Set() }
   if (!existsSync(fileOf(dataDir))) return found
-  const { root, entries } = openEnvironment(join(dataDir, 'store'), false)
+  const { root, entries } = await openEnvironment(join(dataDir, 'store'), false)
   try {
     // Keys first: most values are no secrets and need not be read.
     for (const key of entries.getKeys({})) {
@@ -49,8 +49,8 @@ export async function findSecrets(dataDir: string, seal: Seal, secretsOf: Secret
 
 /** Rewrites the store with all secrets sealed. What is sealed with a lost key is left out. */
 export async function sealStored(dataDir: string, seal: Seal, secretsOf: SecretsOf): Promise<void> {
-  const from = openEnvironment(join(dataDir, 'store'), false)
-  const to = openEnvironment(workOf(dataDir), false)
+  const from = await openEnvironment(join(dataDir, 'store'), false)
+  const to = await openEnvironment(workOf(dataDir), false)
   try {
     copyTable(from.meta, to, 'meta')
     copyTable(from.leases, to, 'leases')

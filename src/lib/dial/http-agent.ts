@@ -1,6 +1,6 @@
-/** Agents for `node:http` and `node:https` that reach host names through the dialer. */
-import { Agent, type ClientRequest, type ClientRequestArgs } from 'node:http'
-import type { AgentOptions } from 'node:https'
+/** The HTTP requests that isthmus makes for itself, and agents for them that reach host names through the dialer. */
+import { Agent, ClientRequest, type ClientRequestArgs, type IncomingMessage } from 'node:http'
+import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
 import { nodeHttps } from '../node-on-demand.ts'
 import { dialer } from './dialer.ts'
@@ -10,6 +10,14 @@ type SocketOptions = ClientRequestArgs & { socket?: Socket }
 /** Unlike `createConnection`, this method of Node's agents gets the request, whose abort and timeout must cancel the dial. */
 interface CreatesSockets {
   createSocket(request: ClientRequest, options: SocketOptions, done: (error: unknown) => void): void
+}
+
+/**
+ * Like `http.request`, with the protocol of `options.agent`. An app in this process may have wrapped that function, as OpenTelemetry does: it would trace
+ * our requests, and each export of spans would cause the next.
+ */
+export function ownRequest(options: RequestOptions, onResponse?: (response: IncomingMessage) => void): ClientRequest {
+  return new ClientRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)
 }
 
 export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agent {

@@ -3,19 +3,12 @@
  * time.
  */
 import { readFileSync } from 'node:fs'
-import {
-  request as requestHttp,
-  type Agent as HttpConnections,
-  type ClientRequest,
-  type IncomingMessage,
-  type RequestOptions,
-} from 'node:http'
-import { request as requestHttps } from 'node:https'
+import type { Agent as HttpConnections, ClientRequest, IncomingMessage, RequestOptions } from 'node:http'
 import type { Duplex } from 'node:stream'
 import { hostOfUrl } from '../../lib/address.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { tlsConnectionOptions } from '../../lib/client-tls.ts'
-import { httpAgent } from '../../lib/dial/http-agent.ts'
+import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { ownHandle } from '../../lib/own-handles.ts'
 import { proxyNode } from '../../wire/internal-api.ts'
@@ -103,12 +96,12 @@ export class AgentClient {
       },
       ...(signal ? { signal } : {}),
     }
-    if (this.#connect) return requestHttp({ ...options, agent: undefined, createConnection: this.#connect })
-    if (url.startsWith('unix://')) return requestHttp({ ...options, socketPath: url.slice('unix://'.length) })
+    if (this.#connect) return ownRequest({ ...options, agent: undefined, createConnection: this.#connect })
+    if (url.startsWith('unix://')) return ownRequest({ ...options, socketPath: url.slice('unix://'.length) })
     const { protocol, port, host } = new URL(url)
     Object.assign(options, { host: hostOfUrl(url), port })
     options.headers = { ...(options.headers as Record<string, string>), host }
-    return protocol === 'https:' ? this.#secureRequest(options) : requestHttp(options)
+    return protocol === 'https:' ? this.#secureRequest(options) : ownRequest(options)
   }
 
   /** A file that cannot be read is like no token: the agent says what it thinks of that. */
@@ -127,9 +120,9 @@ export class AgentClient {
   /** Files that cannot be used fail the request, like an agent that cannot be reached: they may be replaced at this moment. */
   #secureRequest(options: RequestOptions): ClientRequest {
     try {
-      return requestHttps({ ...options, ...tlsConnectionOptions(this.#address.tls ?? {}) })
+      return ownRequest({ ...options, ...tlsConnectionOptions(this.#address.tls ?? {}) })
     } catch (error) {
-      return requestHttps(options).destroy(error as Error)
+      return ownRequest(options).destroy(error as Error)
     }
   }
 }

@@ -2,13 +2,13 @@
  * Sends spans to a collector in batches, one at a time. A batch is tried three times if the collector is away or busy; then, and when the queue
  * is full, spans are dropped and counted. Redirects are not followed, and no text of an answer is used: the address may be any server's.
  */
-import { request as requestHttp, type Agent as HttpConnections, type IncomingHttpHeaders, type IncomingMessage } from 'node:http'
-import { request as requestHttps } from 'node:https'
+import type { Agent as HttpConnections, IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import type { Readable } from 'node:stream'
 import { setTimeout as delay } from 'node:timers/promises'
+import { urlToHttpOptions } from 'node:url'
 import { hostOfUrl } from '../../lib/address.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
-import { httpAgent } from '../../lib/dial/http-agent.ts'
+import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Tracing } from '../../mesh/records/tracing-settings.ts'
 import { otlpRejected, otlpRequest, zipkinRequest, type Attributes, type Span } from '../../wire/spans.ts'
@@ -141,7 +141,7 @@ export class SpanExporter {
     const type = this.#protocol === 'zipkin' ? 'application/json' : 'application/x-protobuf'
     const options = { method: 'POST', headers: { 'content-type': type, ...notSampled }, agent: this.#connections, signal }
     return new Promise((resolve, reject) => {
-      const request = (this.#url.protocol === 'https:' ? requestHttps : requestHttp)(this.#url, options)
+      const request = ownRequest({ ...urlToHttpOptions(this.#url), ...options })
       let refusal = (): Refusal | undefined => ({ text: 'it does not answer', mayRetry: false })
       request.on('response', answer => {
         const start = startOf(answer)

@@ -53,7 +53,8 @@ export const throughput: Part = {
       const rates: Column = {}
       for (const shape of throughputShapes(settings).filter(({ rtt }) => rtt === path.options.shape.rtt)) {
         const expected = expectedRate(shape, settings)
-        const seconds = settings.seconds ?? (expected > 20 ? 3 : shape.loss ? 25 : 5)
+        // On a long, fast link, CUBIC needs about 20 s to recover from the losses at the end of its slow start.
+        const seconds = settings.seconds ?? (shape.loss || expected * shape.rtt > 10_000 ? 30 : Math.max(4, shape.rtt / 30))
         await capacity.use(expected, async () => {
           for (const direction of ['down', 'up'] as const) {
             path.link.set(shape)

@@ -10,10 +10,15 @@ export const windowLimits = {
   budgetBytes: 128 * 1024 * 1024,
   /** One stream may take this share of what the others have left, so that readers which stall leave some for later streams. */
   budgetShare: 1 / 4,
-  /** On a long link, an update is sent for each 32nd of the window, but for at least so many bytes. */
-  minUpdateBytes: 16 * 1024,
-  /** The part of a window that is not in flight: it waits for an update, or is too small for the sender's next read. */
-  slackBytes: 48 * 1024,
+  /**
+   * On a long link, an update is sent for each such share of the window. With eight packets per round trip, TCP would measure the queue of a download
+   * and leave slow start (HyStart), and a later upload on the connection would take seconds to reach full speed.
+   */
+  updateShare: 1 / 4,
+  /** On a long link, the time is read after so many consumed bytes. */
+  sampleBytes: 16 * 1024,
+  /** The part of a window that is not in flight, because it is too small for the sender's next read. */
+  slackBytes: 36 * 1024,
 }
 
 /** Bytes of the budget that are in use. */
@@ -23,7 +28,7 @@ export const windowBudget = { used: 0 }
  * The window is the BDP times a gain. A high gain keeps up with TCP's slow start and covers its loss recovery, but on a saturated link it only fills
  * a queue, in which other requests wait. So the gain falls in a round that shows saturation, and rises in any other.
  */
-const gain = { min: 1.15, max: 4, fall: 0.6, rise: 1.4 } as const
+const gain = { min: 1.5, max: 4, fall: 0.6, rise: 1.4 } as const
 /**
  * A link is saturated if data queues (a ping takes `queued` RTTs), arrives without a gap (of `gap` RTTs, as after a loss), and at a rate within
  * `steady` of the median of the last `rounds`. If the queue is that of other traffic, a smaller window lowers the rate, and the gain rises again.
@@ -31,11 +36,11 @@ const gain = { min: 1.15, max: 4, fall: 0.6, rise: 1.4 } as const
 const saturation = { queued: 1.08, gap: 0.4, steady: 0.12, rounds: 5 } as const
 
 interface Measurement {
-  /** Of the current round: its start, the bytes consumed, and the longest time between two updates. */
+  /** Of the current round: its start, the bytes consumed, and the longest time between two samples. */
   sinceMs: number
   bytes: number
   gapMs: number
-  updatedAtMs: number
+  sampledAtMs: number
   /** Bytes per millisecond in the last rounds. */
   rates: number[]
   gain: number
@@ -49,6 +54,7 @@ export class StreamWindow {
   private target: number
   /** Consumed bytes for which no update was sent. */
   private pending = 0
+  private unsampled = 0
   private readonly initial: number
   private readonly tuner: WindowTuner
   private readonly streamId: number
@@ -72,18 +78,19 @@ export class StreamWindow {
     this.pending += length
     if (this.round !== undefined) this.round.bytes += length
     const { tuner, size, pending } = this
-    const isDue = pending >= size / 2 || (tuner.isLongLink && pending >= Math.max(size / 32, windowLimits.minUpdateBytes))
+    const isDue = pending >= size / 2 || (tuner.isLongLink && (this.unsampled += length) >= windowLimits.sampleBytes)
     if (!isDue || !this.isOpen) return
+    this.unsampled = 0
     const nowMs = tuner.link.clock.monotonicMs()
     const { round } = this
     if (tuner.watch(this)) {
       if (round === undefined) this.target = Math.max(this.initial, tuner.recentTarget)
-      this.round = { sinceMs: nowMs, bytes: 0, gapMs: 0, updatedAtMs: nowMs, rates: round?.rates ?? [], gain: gain.max }
+      this.round = { sinceMs: nowMs, bytes: 0, gapMs: 0, sampledAtMs: nowMs, rates: round?.rates ?? [], gain: gain.max }
     } else if (round !== undefined) {
-      round.gapMs = Math.max(round.gapMs, nowMs - round.updatedAtMs)
-      round.updatedAtMs = nowMs
+      round.gapMs = Math.max(round.gapMs, nowMs - round.sampledAtMs)
+      round.sampledAtMs = nowMs
     }
-    if (!tuner.isDraining) this.update()
+    if (!tuner.isDraining && (round === undefined || pending >= size * windowLimits.updateShare)) this.update()
   }
 
   /** Ends a round trip and sets the size for the next one. Returns that size, or 0 if the stream has become idle. */

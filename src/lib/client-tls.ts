@@ -9,7 +9,7 @@ import { MeshError, messageOf } from './errors.ts'
 import { nodeTls } from './node-on-demand.ts'
 
 export interface ClientTls {
-  /** CA of the agent; the public ones that Node knows unless told. */
+  /** CA of the agent. Default: the system roots. */
   caFile?: string | undefined
   /** Directory of CA files; `caFile` wins over it. */
   caPath?: string | undefined
@@ -22,7 +22,7 @@ export interface ClientTls {
   verify?: boolean | undefined
 }
 
-/** Options for a connection of node:tls or a request of node:https. Fails with an error that names the file. */
+/** Options for a request through `httpAgent`. Fails with an error that names the file. */
 export function tlsConnectionOptions({ caFile, caPath, certFile, keyFile, serverName, verify = true }: ClientTls): ConnectionOptions {
   if ((certFile === undefined) !== (keyFile === undefined)) {
     const [given, missing] = certFile === undefined ? [keyFile!, 'certificate'] : [certFile, 'key']
@@ -32,10 +32,9 @@ export function tlsConnectionOptions({ caFile, caPath, certFile, keyFile, server
   const pair = certFile !== undefined && keyFile !== undefined ? { cert: read(certFile), key: read(keyFile) } : {}
   check(caFile ?? caPath, { ca })
   check(certFile && `${certFile} and ${keyFile}`, pair)
-  // As in Consul, each certificate in the files is trusted by itself, also an intermediate one without its root.
   return {
     ...pair,
-    ...(ca && { ca, allowPartialTrustChain: true }),
+    ...(ca && { ca }),
     ...(serverName !== undefined && { servername: serverName }),
     rejectUnauthorized: verify,
   }

@@ -15,7 +15,7 @@ import { replaceFile } from './replace-file.ts'
 
 export interface OwnAgent {
   url: string
-  /** Undefined if the CAs that Node knows, or those in a directory that the user named, have to verify the agent. */
+  /** Undefined if the system roots, or those in a directory that the user named, have to verify the agent. */
   caFile: string | undefined
   tokenFile: string
   /** Of an agent that verifies its clients. */

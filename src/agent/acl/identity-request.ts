@@ -30,7 +30,7 @@ export async function askIdentity(url: string, { ca, bearer, body }: IdentityReq
       ...(bearer !== undefined && { Authorization: `Bearer ${bearer}` }),
       ...(payload !== undefined && { 'Content-Type': 'application/json', 'Content-Length': Buffer.byteLength(payload) }),
     },
-    ...(ca !== undefined && ca !== '' && { ca, allowPartialTrustChain: true }),
+    ...(ca !== undefined && ca !== '' && { ca }),
   } as const
   try {
     const { status, text } = await new Promise<{ status: number; text: string }>((resolve, reject) => {

@@ -66,9 +66,6 @@ function readRoot(text: string, key: KeyObject): string {
   if (!certificate.checkPrivateKey(key)) throw refused('PrivateKey is not the key of RootCert; give the two that belong together')
   if (!certificate.ca)
     throw refused('RootCert is not the certificate of a CA; it needs basicConstraints CA:TRUE, and keyCertSign in its keyUsage')
-  if (!certificate.checkIssued(certificate) || !certificate.verify(certificate.publicKey)) {
-    throw refused('RootCert is signed by another CA; give a self-signed root, because proxies trust nothing above it')
-  }
   const pem = `${certificate.toString().trimEnd()}\n`
   writtenName(pem)
   return pem

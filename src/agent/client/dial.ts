@@ -9,6 +9,7 @@ import { systemClock } from '../../lib/clock.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { patience } from '../../lib/patience.ts'
+import { trustOnly } from '../../lib/tls-trust.ts'
 import { serverId } from '../../mesh/spiffe.ts'
 import { nodeProtocol } from '../../wire/node-link.ts'
 
@@ -73,7 +74,7 @@ export async function dial(
     const secure = connect({
       socket,
       ...pair,
-      ...(trust.ca && { ca: [...trust.ca], allowPartialTrustChain: true }),
+      ...trustOnly(trust.ca ?? []),
       rejectUnauthorized: trust.ca !== undefined,
       minVersion: 'TLSv1.3',
       ALPNProtocols: [nodeProtocol],

@@ -6,6 +6,7 @@ import type { RequestListener, ServerOptions } from 'node:http'
 import { createServer, type Server } from 'node:https'
 import type { Socket } from 'node:net'
 import type { SecureContextOptions, TLSSocket } from 'node:tls'
+import { trustIntermediates } from '../../lib/tls-trust.ts'
 
 /** The certificate and the rules for client certificates. Changes apply to new connections. */
 export interface ListenerSecurity {
@@ -86,15 +87,6 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
     })
   })
   return server
-}
-
-/**
- * Trusts each certificate in the files of CAs by itself, as Consul does, also an intermediate one without its root. node:tls has the option
- * `allowPartialTrustChain` for clients, but its servers ignore it. If its inner context is not found, only chains up to a root are trusted.
- */
-function trustIntermediates(server: Server): void {
-  const { _sharedCreds: shared } = server as { _sharedCreds?: { context?: { setAllowPartialTrustChain?: () => void } } }
-  shared?.context?.setAllowPartialTrustChain?.()
 }
 
 function certificateProblem(socket: TLSSocket): string | undefined {

@@ -22,6 +22,7 @@ import type { Origin } from '../../lib/origin.ts'
 import { progressProbe } from '../../lib/socket-progress.ts'
 import { ruleOptions } from '../../lib/tls-suites.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
+import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { exportedBytes } from '../../wire/join-proofs.ts'
 import {
@@ -152,7 +153,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     ...ruleOptions({ minVersion: 'TLSv1.3', cipherSuites: [] }),
     key: current.privateKeyPem,
     cert: current.certPem,
-    ca: ca.roots().value.roots.map(root => root.rootCert),
+    ...trustOnly(ca.roots().value.roots.map(root => root.rootCert)),
   })
   const tls = createTlsServer({
     ...context(),
@@ -165,7 +166,8 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       // Agents that have joined ask for the server by the trust domain of the cluster.
       try {
         const own = name.endsWith(`.${ca.trustDomain}`) ? undefined : options.ownCertificate?.()
-        done(null, own && createSecureContext(own))
+        // The CAs of this context verify the client.
+        done(null, own && createSecureContext({ ...context(), ...own }))
       } catch (error) {
         logger.error(
           { error: messageOf(error) },
@@ -175,6 +177,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       }
     },
   })
+  trustIntermediates(tls)
   const { maxAgents = nodePortLimits.agents, maxStrangers = nodePortLimits.strangers } = options
   tls.maxConnections = maxAgents + maxStrangers
   const http2 = createHttp2Server({
@@ -379,6 +382,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     use: next => {
       current = next
       tls.setSecureContext(context())
+      trustIntermediates(tls)
     },
     server: 'node',
     clock,

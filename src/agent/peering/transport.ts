@@ -2,10 +2,12 @@
  * Dials other clusters: the two gRPC calls of the peer stream service, each on a new connection, without a client certificate. The server
  * is verified by the name in the token, whatever its address. Dialers use the interface only, so tests can replace network and time.
  */
+import { createSecureContext } from 'node:tls'
 import { credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
 import type { Clock } from '../../lib/clock.ts'
 import { grpcReason } from '../../lib/grpc-reason.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
+import { trustOnly } from '../../lib/tls-trust.ts'
 import { GrpcClient } from '../../wire/grpc-client.ts'
 import type { ExchangeSecretRequest, ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { grpcCodes, messageLimits, peerStreamService } from '../../wire/peer-stream.ts'
@@ -153,7 +155,8 @@ export const grpcTransport: PeerTransport = {
 function connect({ address, serverName, caPems, isLocal }: Target): GrpcClient {
   const secure = caPems.length > 0
   const target = { address, leavesCluster: !isLocal }
-  return new GrpcClient(target, secure ? credentials.createSsl(Buffer.from(caPems.join('\n'))) : credentials.createInsecure(), {
+  const trust = secure ? credentials.createFromSecureContext(createSecureContext(trustOnly(caPems))) : credentials.createInsecure()
+  return new GrpcClient(target, trust, {
     ...(secure && { 'grpc.ssl_target_name_override': serverName }),
     ...(serverName !== '' && { 'grpc.default_authority': serverName }),
     'grpc.max_receive_message_length': messageLimits.received,

@@ -3,10 +3,10 @@
  * Envoy's token. So the same rules decide, and the agent of a host serves it while no server answers.
  */
 import { hash } from 'node:crypto'
-import { rootCertificates } from 'node:tls'
 import { LRUCache } from 'lru-cache'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { systemRoots } from '../../lib/tls-trust.ts'
 import type { Configuration, Surroundings } from '../../mesh/envoy/configuration.ts'
 import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/forms.ts'
 import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
@@ -43,7 +43,7 @@ export const surroundings: Surroundings = {
     readTexts.set(key, json)
     return json
   },
-  publicRoots: () => rootCertificates.join('\n'),
+  publicRoots: () => systemRoots().join('\n'),
   hasKeys: jwks => Boolean(parseKeySet(Buffer.from(jwks, 'base64').toString())?.keys.length),
 }
 

@@ -2,7 +2,9 @@
 import { Agent, ClientRequest, type ClientRequestArgs, type IncomingMessage } from 'node:http'
 import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
+import type { ConnectionOptions } from 'node:tls'
 import { nodeHttps } from '../node-on-demand.ts'
+import { withTrust } from '../tls-trust.ts'
 import { dialer } from './dialer.ts'
 
 type SocketOptions = ClientRequestArgs & { socket?: Socket }
@@ -25,7 +27,8 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
   const createSocket = agent.createSocket.bind(agent)
   const createConnection = agent.createConnection.bind(agent)
   // `tls.connect` has the option `socket` already.
-  if (!isTls) agent.createConnection = (options: SocketOptions, done) => options.socket ?? createConnection(options, done)
+  if (isTls) agent.createConnection = (options, done) => createConnection(withTrust(options as ConnectionOptions), done)
+  else agent.createConnection = (options: SocketOptions, done) => options.socket ?? createConnection(options, done)
   agent.createSocket = (request, options, onCreated) => {
     const [host, port] = [options.host ?? '', Number(options.port)]
     if (options.socketPath || dialer.isSingleAttempt(host, port)) return createSocket(request, options, onCreated)

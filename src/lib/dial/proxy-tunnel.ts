@@ -5,6 +5,7 @@ import { isIP, type Socket } from 'node:net'
 import { hostPort } from '../address.ts'
 import { messageOf } from '../errors.ts'
 import { nodeTls } from '../node-on-demand.ts'
+import { withTrust } from '../tls-trust.ts'
 import type { ProxyServer, ProxySettings } from './proxy-settings.ts'
 import type { Connected } from './race.ts'
 
@@ -39,9 +40,8 @@ export async function openTunnel(
   try {
     socket = (await connect(server)).socket
     if (server.isTls) {
-      const tls = { socket, host: server.host, ...(isIP(server.host) === 0 && { servername: server.host }), rejectUnauthorized: true }
       socket = nodeTls()
-        .connect(tls)
+        .connect(withTrust({ socket, host: server.host }))
         .on('error', () => {})
       await once(socket, 'secureConnect', { signal })
     }

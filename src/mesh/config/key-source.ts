@@ -14,7 +14,7 @@ const RemoteKeys = z.object({
   retry: z.object({ count: z.number(), firstMs: z.number(), maxMs: z.number() }),
   /** A starting sidecar opens its public port without waiting for the first attempt. */
   isAsync: z.boolean(),
-  /** Without it, the CAs that Node trusts verify the server. */
+  /** Without it, the system roots verify the server. */
   trustedCa: TrustedCa.optional(),
 })
 export type RemoteKeys = z.infer<typeof RemoteKeys>
@@ -83,7 +83,7 @@ export function remoteNotes({ uri = '', jwksCluster }: RemoteSettings): [string,
     row('DiscoveryType', 'the host of the URI is looked up for each fetch'),
     row('ConnectTimeout', 'RequestTimeoutMs limits the whole fetch'),
     /^https/i.test(uri)
-      ? row('TLSCertificates.CaCertificateProviderInstance', 'the server is verified with TrustedCA, or else with the CAs that Node trusts')
+      ? row('TLSCertificates.CaCertificateProviderInstance', 'the server is verified with TrustedCA, or else with the system roots')
       : row('TLSCertificates', 'the URI is not https, so the server is not verified'),
   ]
 }

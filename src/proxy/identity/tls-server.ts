@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net'
 import { createServer, type Server, type TLSSocket } from 'node:tls'
 import type { Logger } from '../../lib/log.ts'
+import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../metrics.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
@@ -69,6 +70,7 @@ export class TlsServer<C extends Caller> {
     this.#options = options
     // Never listens itself: `accept` hands it connections.
     this.#server = createServer({
+      ...trustOnly([]),
       requestCert: true,
       rejectUnauthorized: true,
       handshakeTimeout: tlsServerLimits.handshakeMs,
@@ -103,6 +105,7 @@ export class TlsServer<C extends Caller> {
     const key = `${contextKey(identity, rootPems)} ${JSON.stringify(limits)}`
     if (key === this.#contextKey) return
     this.#server.setSecureContext(contextOptions(identity, rootPems, limits))
+    trustIntermediates(this.#server)
     this.#contextKey = key
   }
 

@@ -6,6 +6,7 @@ import { constants, createHash } from 'node:crypto'
 import { createSecureContext, DEFAULT_CIPHERS, type SecureContext, type SecureContextOptions } from 'node:tls'
 import { isDeepStrictEqual } from 'node:util'
 import { LRUCache } from 'lru-cache'
+import { trustOnly } from '../../lib/tls-trust.ts'
 import { noTlsLimits, type TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
@@ -36,7 +37,7 @@ export function contextOptions(identity: ProxyIdentity, rootPems: readonly strin
     cert: identity.certPem,
     key: identity.keyPem,
     // One certificate each. From a PEM text with several, Node stops reading at the first bad one.
-    ca: readBundle(rootPems).map(root => root.toString()),
+    ...trustOnly(readBundle(rootPems).map(root => root.toString())),
     minVersion: limits.minVersion,
     maxVersion: limits.maxVersion,
     ciphers: limits.ciphers.length === 0 ? defaultCiphers : [...ciphersOfVersion3, ...limits.ciphers].join(':'),

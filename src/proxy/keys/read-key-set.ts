@@ -1,10 +1,10 @@
 /** Reads the text of a key set from a file or a server, within limits of size and time. Errors never quote what was read. */
 import { constants } from 'node:fs'
 import { open } from 'node:fs/promises'
-import * as http from 'node:http'
-import { httpAgent } from '../../lib/dial/http-agent.ts'
+import type { IncomingMessage } from 'node:http'
+import { urlToHttpOptions } from 'node:url'
+import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { nodeHttps } from '../../lib/node-on-demand.ts'
 import type { KeySource, RemoteKeys, TrustedCa } from '../../mesh/config/key-source.ts'
 
 export const maxKeySetBytes = 1024 * 1024
@@ -31,19 +31,16 @@ async function readSmallFile(path: string): Promise<Buffer> {
 async function fetchKeySet({ uri, timeoutMs, trustedCa }: RemoteKeys, signal: AbortSignal): Promise<Buffer> {
   if (!/^https?:\/\//i.test(uri) || !URL.canParse(uri)) throw new MeshError('invalid', 'the URI is not a valid http or https address')
   const url = new URL(uri)
-  // An agent of its own, and explicit verification: an app in this process may have changed the defaults of Node.
-  const client = url.protocol === 'https:' ? nodeHttps() : http
-  const ca = client !== http && trustedCa ? { ca: await readCa(trustedCa) } : {}
-  const agent = httpAgent(client !== http, { ...ca, rejectUnauthorized: true })
+  const isTls = url.protocol === 'https:'
+  const agent = httpAgent(isTls, isTls && trustedCa ? { ca: await readCa(trustedCa) } : {})
   const headers = { accept: 'application/jwk-set+json, application/json, */*', 'accept-encoding': 'identity', 'user-agent': 'isthmus' }
   let timer: NodeJS.Timeout | undefined
   try {
     return await new Promise((resolve, reject) => {
       timer = setTimeout(() => reject(new MeshError('unavailable', `no complete answer within ${timeoutMs} ms`)), timeoutMs).unref()
-      client
-        .get(url, { agent, headers, signal }, response => void bodyOf(response).then(resolve, reject))
+      ownRequest({ ...urlToHttpOptions(url), agent, headers, signal }, response => void bodyOf(response).then(resolve, reject))
         .on('socket', socket => socket.unref())
-        .on('error', reject)
+        .on('error', reject).end()
     })
   } finally {
     clearTimeout(timer)
@@ -51,7 +48,7 @@ async function fetchKeySet({ uri, timeoutMs, trustedCa }: RemoteKeys, signal: Ab
   }
 }
 
-async function bodyOf(response: http.IncomingMessage): Promise<Buffer> {
+async function bodyOf(response: IncomingMessage): Promise<Buffer> {
   const { statusCode = 0 } = response
   if (statusCode !== 200) {
     const hint = statusCode >= 300 && statusCode < 400 ? '; redirects are not followed, so set URI to the final address' : ''
@@ -70,7 +67,6 @@ async function bodyOf(response: http.IncomingMessage): Promise<Buffer> {
 /** Read for each fetch, so that a renewed file takes effect. */
 async function readCa({ file, variable, pem }: TrustedCa): Promise<string> {
   const text = file ? (await readSmallFile(file)).toString() : variable ? process.env[variable] : pem
-  // With an empty text, Node would trust its own CAs.
   if (!text?.includes('-----BEGIN ')) throw new MeshError('invalid', 'TrustedCA has no certificate in PEM')
   return text
 }

@@ -10,6 +10,7 @@ import { hostOfUrl } from '../../lib/address.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
 import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { withTrust } from '../../lib/tls-trust.ts'
 import type { Tracing } from '../../mesh/records/tracing-settings.ts'
 import { otlpRejected, otlpRequest, zipkinRequest, type Attributes, type Span } from '../../wire/spans.ts'
 import type { Losses } from './log-writer.ts'
@@ -156,7 +157,7 @@ export class SpanExporter {
     const { connect } = await import('node:http2')
     const isTls = this.#url.protocol === 'https:'
     const { socket } = await dialer.connect({ host: hostOfUrl(this.#url), port: Number(this.#url.port || (isTls ? 443 : 80)) }, signal)
-    const session = connect(this.#url.origin, isTls ? { socket } : { createConnection: () => socket })
+    const session = connect(this.#url.origin, isTls ? withTrust({ socket, host: hostOfUrl(this.#url) }) : { createConnection: () => socket })
     const prefix = Buffer.alloc(grpcPrefixBytes)
     prefix.writeUInt32BE(body.length, 1)
     return new Promise<Refusal | undefined>((resolve, reject) => {

@@ -9,6 +9,7 @@ import { checkServerIdentity, createSecureContext, type SecureContext } from 'no
 import { hostPort } from '../../lib/address.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { trustOnly } from '../../lib/tls-trust.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import type { Endpoint, LinkedService } from '../../mesh/snapshot.ts'
 import { dialPlain, dialPublicTls, type Dialed } from '../upstream/dial.ts'
@@ -72,9 +73,9 @@ export class ServiceDialer implements OutsideDialer {
       const [ca, cert, key] = [caFile, certFile, keyFile].map(path => (path ? readFileSync(path, 'utf8') : undefined))
       const text = [ca, cert, key].join('\0')
       if (text === this.#files?.text) return this.#files.context
-      // For an empty file, Node would trust its own list of authorities.
+      // Throws for a file without a certificate.
       void new X509Certificate(ca!)
-      this.#files = { text, context: createSecureContext({ ca, cert, key, minVersion: 'TLSv1.2' }) }
+      this.#files = { text, context: createSecureContext({ ...trustOnly(ca!), cert, key, minVersion: 'TLSv1.2' }) }
     } catch (error) {
       const paths = [caFile, certFile, keyFile].filter(Boolean).join(', ')
       const result = this.#files ? 'the former ones stay in use' : 'its calls fail'

@@ -4,6 +4,7 @@ import type net from 'node:net'
 import tls from 'node:tls'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
+import { withTrust } from '../../../lib/tls-trust.ts'
 import type { CheckDefinition } from '../../../mesh/check.ts'
 import { timeoutOf } from './poll.ts'
 
@@ -49,7 +50,7 @@ export async function dial(address: string, secure: tls.ConnectionOptions | unde
     socket = (await dialer.connect(target, over)).socket
     if (!secure) return socket
     // An error on the open connection must not be thrown.
-    socket = tls.connect({ ...secure, ...target, socket }).on('error', () => {})
+    socket = tls.connect(withTrust({ ...secure, ...target, socket })).on('error', () => {})
     await once(socket, 'secureConnect', { signal: over })
     return socket
   } catch (error) {

@@ -12,6 +12,7 @@ import { checkServerIdentity, type PeerCertificate } from 'node:tls'
 import { hostOfUrl } from '../../../lib/address.ts'
 import { GrpcClient } from '../../../wire/grpc-client.ts'
 import { MeshError } from '../../../lib/errors.ts'
+import { clientContext } from '../../../lib/tls-trust.ts'
 import { etcdApi, type Method } from '../../../wire/etcd-api.ts'
 import { Refusal, understood } from './errors.ts'
 import { readRevision } from './requests.ts'
@@ -45,14 +46,14 @@ export function parseEndpoint(text: string, { ca, cert, key }: TlsMaterial): End
   const host = hostOfUrl(url)
   const verify =
     isIP(host) === 0 ? {} : { checkServerIdentity: (_: string, certificate: PeerCertificate) => checkServerIdentity(host, certificate) }
-  const pem = (value: string | undefined) => (value === undefined ? null : Buffer.from(value))
+  if (url.protocol === 'https:' && (cert === undefined) !== (key === undefined)) throw new Error('a client certificate needs both files')
   // `URL` leaves out 80 and 443 where they are the default of the scheme.
   const port = url.port || (/:0*(80|443)\/?\s*$/.exec(text)?.[1] ?? '2379')
   return {
     url: text,
     address: `${url.hostname}:${port}`,
     isNamed: isIP(host) === 0,
-    credentials: url.protocol === 'https:' ? credentials.createSsl(pem(ca), pem(key), pem(cert), verify) : credentials.createInsecure(),
+    credentials: url.protocol === 'https:' ? credentials.createFromSecureContext(clientContext({ ca, cert, key }), verify) : credentials.createInsecure(),
   }
 }
 

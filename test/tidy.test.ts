@@ -39,7 +39,7 @@ const table: Row[] = [
   { at: 'src/agent/catalog', src: [...everyMesh, 'src/agent/store'], packages: ['node:*', 'zod'], why: 'tables and writes over the store' },
   {
     at: 'src/agent/acl',
-    src: [...everyMesh, 'src/wire/tokens.ts', 'src/agent/store', 'src/agent/catalog'],
+    src: [...everyMesh, 'src/wire/tokens.ts', 'src/wire/key-refresher.ts', 'src/agent/store', 'src/agent/catalog'],
     packages: ['node:*', 'zod'],
     why: 'tokens, and what they may do',
   },

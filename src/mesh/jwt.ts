@@ -36,10 +36,11 @@ export interface Token {
   signature: Uint8Array
 }
 
-export const tokenLimits = { length: 8192 } as const
+/** The token of a login comes in a body, and may list hundreds of groups. */
+export const tokenLimits = { length: 8192, loginLength: 256 * 1024 } as const
 
-export function parseToken(text: string): Token | undefined {
-  if (text.length > tokenLimits.length) return undefined
+export function parseToken(text: string, maxLength: number = tokenLimits.length): Token | undefined {
+  if (text.length > maxLength) return undefined
   const parts = text.split('.')
   if (parts.length !== 3) return undefined
   const [head, body, signature] = parts.map(bytesOf)

@@ -247,7 +247,7 @@ function isMeantFor({ alg, kid }: Claims, key: Key): boolean {
   return typeof alg === 'string' && key.algorithms.includes(alg) && (kid === undefined || key.kid === undefined || kid === key.kid)
 }
 
-function isSignedBy({ header, signed, signature }: Token, candidate: Key): boolean {
+export function isSignedBy({ header, signed, signature }: Token, candidate: Key): boolean {
   if (!isMeantFor(header, candidate)) return false
   const { key } = candidate
   const alg = header['alg'] as string

@@ -199,6 +199,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   close(): void {
     this.#subscription?.close()
     this.tokens.close()
+    this.logins.close()
   }
 
   /** Of a configuration that was read again, the tokens count at once. */

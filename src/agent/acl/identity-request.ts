@@ -1,57 +1,87 @@
-/** Requests that verify a login: for the keys of an identity provider, or a token review by Kubernetes. No redirects; time and size are limited. */
-import { request as httpRequest } from 'node:http'
-import { request as httpsRequest } from 'node:https'
-import { httpAgent } from '../../lib/dial/http-agent.ts'
+/** Requests that verify a login: for the keys of an identity provider, or a token review by Kubernetes. Time and size are limited. */
+import type { IncomingMessage } from 'node:http'
+import { abortAfter } from '../../lib/abort.ts'
+import { egressRequest, type EgressOptions } from '../../lib/dial/egress-request.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 
 const timeoutMs = 10_000
 const maxBytes = 1024 * 1024
+const maxRedirects = 10
+const redirects = new Set([301, 302, 303, 307, 308])
 
 export interface IdentityRequest {
-  /** CA of the server in PEM. Default: the public CAs that Node knows. */
+  /** CA of the server in PEM. Default: the system roots. */
   ca?: string
-  /** Token that authenticates the agent. */
+  /** Token that authenticates the agent. A request with one follows no redirect and uses no proxy. */
   bearer?: string
   /** Sent as JSON in a POST. */
   body?: unknown
+  signal?: AbortSignal | undefined
 }
 
 /** Returns the JSON of a 2xx response. Errors name the URL and never what was sent. */
-export async function askIdentity(url: string, { ca, bearer, body }: IdentityRequest = {}): Promise<unknown> {
+export async function askIdentity(
+  url: string,
+  { ca, bearer, body, signal = new AbortController().signal }: IdentityRequest = {},
+): Promise<unknown> {
   const failed = (why: string, cause?: unknown) => new MeshError('unavailable', `cannot ask ${shownUrl(url)}: ${why}`, { cause })
   if (!URL.canParse(url) || !/^https?:$/.test(new URL(url).protocol)) throw failed('it is no URL of http or https')
   const payload = body === undefined ? undefined : JSON.stringify(body)
-  const options = {
+  let proxyProblem = ''
+  const options: EgressOptions = {
     method: payload === undefined ? 'GET' : 'POST',
-    agent: httpAgent(url.startsWith('https:')),
-    signal: AbortSignal.timeout(timeoutMs),
+    ca: ca || undefined,
+    leavesCluster: bearer === undefined,
+    onProxyProblem: text => (proxyProblem = `; ${text}`),
+    signal: abortAfter(signal, timeoutMs),
     headers: {
       Accept: 'application/json',
       ...(bearer !== undefined && { Authorization: `Bearer ${bearer}` }),
       ...(payload !== undefined && { 'Content-Type': 'application/json', 'Content-Length': Buffer.byteLength(payload) }),
     },
-    ...(ca !== undefined && ca !== '' && { ca }),
-  } as const
+  }
   try {
-    const { status, text } = await new Promise<{ status: number; text: string }>((resolve, reject) => {
-      const request = (url.startsWith('https:') ? httpsRequest : httpRequest)(url, options, response => {
-        const chunks: Buffer[] = []
-        let size = 0
-        response.on('data', (chunk: Buffer) => {
-          size += chunk.length
-          if (size > maxBytes) response.destroy(new Error(`the answer is longer than ${maxBytes} bytes`))
-          else chunks.push(chunk)
+    for (let at = new URL(url), hops = 0; hops <= maxRedirects; hops += 1) {
+      const request = await egressRequest(at, options)
+      proxyProblem = ''
+      try {
+        const response = await new Promise<IncomingMessage>((resolve, reject) => {
+          request
+            .on('response', resolve)
+            .on('error', reject)
+            .on('close', () => reject(new Error('it closed the connection')))
+            .end(payload)
         })
-        response.on('error', reject)
-        response.on('end', () => resolve({ status: response.statusCode ?? 0, text: Buffer.concat(chunks).toString() }))
-      })
-      request.on('error', reject)
-      request.end(payload)
-    })
-    if (status < 200 || status > 299) throw new Error(`it answered ${status}`)
-    return JSON.parse(text) as unknown
+        const { statusCode = 0, headers } = response
+        if (statusCode >= 200 && statusCode <= 299) return await jsonOf(response)
+        if (bearer !== undefined || !redirects.has(statusCode) || !headers.location) throw new Error(`it answered ${statusCode}`)
+        const next = new URL(headers.location, at)
+        if (next.protocol !== 'https:' && next.protocol !== at.protocol) throw new Error('it redirects to a URL that is not https')
+        at = next
+      } finally {
+        request.destroy()
+      }
+    }
+    throw new Error(`stopped after ${maxRedirects} redirects`)
   } catch (error) {
-    throw failed(messageOf(error), error)
+    const why = options.signal.aborted ? `no complete response within ${timeoutMs} ms` : messageOf(error)
+    throw failed(proxyProblem.includes(why) ? why : why + proxyProblem, error)
+  }
+}
+
+async function jsonOf(response: IncomingMessage): Promise<unknown> {
+  const chunks: Buffer[] = []
+  let size = 0
+  for await (const chunk of response as AsyncIterable<Buffer>) {
+    size += chunk.length
+    if (size > maxBytes) throw new Error(`the answer is longer than ${maxBytes} bytes`)
+    chunks.push(chunk)
+  }
+  try {
+    return JSON.parse(new TextDecoder().decode(Buffer.concat(chunks)))
+  } catch {
+    // The parser's message quotes the response, and anyone may try a login.
+    throw new Error('the response is not JSON')
   }
 }
 

@@ -8,10 +8,11 @@ import { MeshError } from '../../lib/errors.ts'
 import { decode, duration, isObject } from '../../lib/shape.ts'
 import type { Identity } from '../../mesh/acl/binding.ts'
 import type { AuthMethod } from '../../mesh/acl/records.ts'
-import { parseToken, type Claims } from '../../mesh/jwt.ts'
-import { Tokens } from '../../wire/tokens.ts'
+import { claimsProblem, parseToken, tokenLimits, type Claims, type Token } from '../../mesh/jwt.ts'
+import { isSignedBy, parseKeySet, type Key } from '../../wire/tokens.ts'
 import { invalid } from './grants.ts'
-import { askIdentity } from './identity-request.ts'
+import { askIdentity, type IdentityRequest } from './identity-request.ts'
+import { LoginKeys, type LoginContext } from './login-keys.ts'
 
 const texts = z.array(z.string()).default([])
 const mappings = z.record(z.string(), z.string()).default({})
@@ -36,13 +37,18 @@ type JwtConfig = z.infer<typeof JwtConfig>
 const seconds = (ms: number, byDefault: number) => (ms === 0 ? byDefault : Math.max(0, ms / 1000))
 const defaultLeeway = 150
 const defaultSkew = 60
-const keysLastMs = 60_000
 
 export class JwtLogin {
   readonly #config: JwtConfig
-  #keys: { jwks: string; issuer: string; untilMs: number } | undefined
+  readonly #name: string
+  readonly #context: LoginContext
+  /** Undefined if the provider publishes the keys. */
+  readonly #configured: Key[] | undefined
+  #published: LoginKeys | undefined
 
-  constructor({ config }: AuthMethod) {
+  constructor({ name, config }: AuthMethod, context: LoginContext) {
+    this.#name = name
+    this.#context = context
     const decoded = decode(JwtConfig, config ?? {}, { weak: true })
     if (!decoded.ok) throw refused(decoded.issues.map(each => `${each.path}: ${each.message}`).join('; '))
     this.#config = decoded.value
@@ -54,7 +60,7 @@ export class JwtLogin {
       const twice = Object.values(mapping).find((name, i, all) => all.indexOf(name) !== i)
       if (twice !== undefined) throw refused(`${member} contains multiple mappings for key ${JSON.stringify(twice)}`)
     }
-    this.#staticKeys()
+    this.#configured = this.#staticKeys()
   }
 
   get variables(): string[] {
@@ -74,7 +80,7 @@ export class JwtLogin {
   /** Throws if the keys cannot be fetched, because no login would succeed. */
   async check(): Promise<void> {
     try {
-      await this.#currentKeys()
+      if (!this.#configured) await this.#fetchKeySet()
     } catch (error) {
       throw refused((error as Error).message)
     }
@@ -99,46 +105,48 @@ export class JwtLogin {
     return { fields: { value, list }, variables }
   }
 
+  close(): void {
+    this.#published?.close()
+  }
+
   async #claims(text: string): Promise<Claims> {
     const { boundAudiences: audiences, boundIssuer, jwtSupportedAlgs: algorithms, clockSkewLeewayMs, expirationLeewayMs } = this.#config
-    const token = parseToken(text)
+    if (text.length > tokenLimits.loginLength) throw denied(`the token is longer than ${tokenLimits.loginLength} bytes`)
+    const token = parseToken(text, tokenLimits.loginLength)
     if (token === undefined) throw denied('the token is no JSON web token')
     if (algorithms.length > 0 && !algorithms.includes(token.header['alg'] as string)) throw denied('its algorithm is not supported')
-    const { jwks, issuer } = await this.#currentKeys()
+    if (!(await this.#isSigned(token))) throw denied('the token is signed by no key of the provider')
     const clockSkewSeconds = seconds(clockSkewLeewayMs, defaultSkew)
-    const resource = { issuer: boundIssuer || issuer, audiences, locations: [], clockSkewSeconds, jwks }
-    const read = new Tokens(new Map([['login', resource]])).explain({ headers: ['authorization', `Bearer ${text}`] })
-    const claims = read.claims('login')
-    if (claims === undefined) throw denied(read.problem('login'))
+    const { claims } = token
+    const now = Date.now() / 1000
+    const problem = claimsProblem(claims, { issuer: boundIssuer || this.#config.oidcDiscoveryUrl, audiences, clockSkewSeconds }, now)
+    if (problem !== undefined) throw denied(`the token ${problem}`)
     const { exp, nbf, iat, aud } = claims
     if (aud !== undefined && audiences.length === 0) throw denied('the token names an audience, and the auth method has no BoundAudiences')
     const starts = [nbf, iat].filter(each => typeof each === 'number')
     if (exp === undefined && starts.length === 0) throw denied('the token says neither when it was issued nor when it ends')
-    const now = Date.now() / 1000
     if (starts.some(each => each > now + clockSkewSeconds)) throw denied('the token is not valid yet')
     const end = exp === undefined ? Math.max(...starts) + seconds(expirationLeewayMs, defaultLeeway) + clockSkewSeconds : Infinity
     if (now >= end) throw denied('the token has expired')
     return claims
   }
 
-  /** As a JWKS in base64, with the issuer that they are of where that is known. */
-  async #currentKeys(): Promise<{ jwks: string; issuer: string }> {
-    if (this.#keys !== undefined && performance.now() < this.#keys.untilMs) return this.#keys
-    const { jwksUrl, jwksCaCert, oidcDiscoveryUrl, oidcDiscoveryCaCert } = this.#config
-    const own = this.#staticKeys()
-    const found = own
-      ? { set: own, issuer: '' }
-      : jwksUrl === ''
-        ? await discovered(oidcDiscoveryUrl, oidcDiscoveryCaCert)
-        : { set: await askIdentity(jwksUrl, { ca: jwksCaCert }), issuer: '' }
-    if (!isObject(found.set) || !Array.isArray(found.set['keys']))
-      throw new MeshError('unavailable', 'JWKSURL or OIDCDiscoveryURL gives no JSON web keys; check that it leads to a set of them')
-    const jwks = Buffer.from(JSON.stringify(found.set)).toString('base64')
-    this.#keys = { jwks, issuer: found.issuer, untilMs: performance.now() + keysLastMs }
-    return this.#keys
+  async #isSigned(token: Token): Promise<boolean> {
+    if (this.#configured) return this.#configured.some(key => isSignedBy(token, key))
+    const uri = this.#config.jwksUrl || this.#config.oidcDiscoveryUrl
+    this.#published ??= new LoginKeys({ ...this.#context, method: this.#name, uri, read: signal => this.#fetchKeySet(signal) })
+    return this.#published.haveSigned(token)
   }
 
-  #staticKeys(): { keys: unknown[] } | undefined {
+  async #fetchKeySet(signal?: AbortSignal): Promise<string> {
+    const { jwksUrl, jwksCaCert, oidcDiscoveryUrl, oidcDiscoveryCaCert } = this.#config
+    const request = { ca: jwksUrl ? jwksCaCert : oidcDiscoveryCaCert, signal }
+    const text = JSON.stringify(await askIdentity(jwksUrl || (await discoverJwksUrl(oidcDiscoveryUrl, request)), request))
+    if (parseKeySet(text)) return text
+    throw new MeshError('unavailable', 'JWKSURL or OIDCDiscoveryURL gives no JSON web keys; check that it leads to a set of them')
+  }
+
+  #staticKeys(): Key[] | undefined {
     const pems = this.#config.jwtValidationPubKeys
     if (pems.length === 0) return undefined
     const keys = pems.map((pem, i) => {
@@ -148,17 +156,17 @@ export class JwtLogin {
         throw refused(`error parsing public key JWTValidationPubKeys[${i}]: it is no RSA, EC or Ed25519 key in PEM`)
       }
     })
-    return { keys }
+    return parseKeySet(JSON.stringify({ keys }))!.keys
   }
 }
 
-async function discovered(url: string, ca: string): Promise<{ set: unknown; issuer: string }> {
-  const about = await askIdentity(`${url.replace(/\/$/, '')}/.well-known/openid-configuration`, { ca })
+async function discoverJwksUrl(url: string, request: IdentityRequest): Promise<string> {
+  const about = await askIdentity(`${url.replace(/\/$/, '')}/.well-known/openid-configuration`, request)
   const { issuer, jwks_uri: keys } = isObject(about) ? about : {}
   if (issuer !== url)
     throw new MeshError('unavailable', `the issuer of ${url} calls itself ${JSON.stringify(issuer)}; set OIDCDiscoveryURL to that`)
   if (typeof keys !== 'string') throw new MeshError('unavailable', `${url} names no keys (jwks_uri)`)
-  return { set: await askIdentity(keys, { ca }), issuer: url }
+  return keys
 }
 
 function refused(why: string): MeshError {

@@ -5,7 +5,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { decode } from '../../lib/shape.ts'
 import type { Identity } from '../../mesh/acl/binding.ts'
 import type { AuthMethod } from '../../mesh/acl/records.ts'
-import { parseToken } from '../../mesh/jwt.ts'
+import { parseToken, tokenLimits } from '../../mesh/jwt.ts'
 import { invalid } from './grants.ts'
 import { askIdentity } from './identity-request.ts'
 
@@ -42,7 +42,8 @@ export class KubernetesLogin {
     const decoded = decode(KubernetesConfig, config ?? {}, { weak: true })
     const refused = (why: string) => invalid(`Invalid Auth Method: ${why}`)
     if (!decoded.ok) throw refused(decoded.issues.map(each => `${each.path}: ${each.message}`).join('; '))
-    const { host, caCert, serviceAccountJwt } = decoded.value
+    const { host, caCert } = decoded.value
+    const serviceAccountJwt = decoded.value.serviceAccountJwt.trim()
     if (host === '') throw refused('Config.Host is required')
     if (caCert === '') throw refused('Config.CACert is required')
     try {
@@ -63,7 +64,7 @@ export class KubernetesLogin {
   }
 
   async identify(token: string): Promise<Identity> {
-    if (parseToken(token) === undefined) throw denied('the token is no JSON web token')
+    if (parseToken(token, tokenLimits.loginLength) === undefined) throw denied('the token is no JSON web token')
     const spec = { apiVersion: 'authentication.k8s.io/v1', kind: 'TokenReview', spec: { token } }
     const review = Review.safeParse(
       await askIdentity(`${this.#host}/apis/authentication.k8s.io/v1/tokenreviews`, { ...this.#access, body: spec }),

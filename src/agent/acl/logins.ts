@@ -3,9 +3,11 @@
  * method cannot create tokens.
  */
 import { randomUUID } from 'node:crypto'
+import type { Clock } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isSameJson } from '../../lib/same-json.ts'
 import { bindingRuleProblem, bindingsOf, type Identity, type IdentityShape } from '../../mesh/acl/binding.ts'
 import { isAuthMethodName, isUuid } from '../../mesh/acl/names.ts'
 import { AclToken, type AuthMethod, type BindingRule } from '../../mesh/acl/records.ts'
@@ -25,6 +27,7 @@ interface Authenticator extends IdentityShape {
   /** Throws if no login could succeed. */
   check(): Promise<void>
   identify(token: string): Promise<Identity>
+  close?(): void
 }
 
 const authenticators = { jwt: JwtLogin, kubernetes: KubernetesLogin } as const
@@ -43,6 +46,7 @@ export interface LoginsOptions {
   records: AclTables
   tokens: Tokens
   datacenter: string
+  clock: Clock
   logger: Logger
 }
 
@@ -53,7 +57,8 @@ export function unknownLogin(): MeshError {
 
 export class Logins {
   readonly #options: LoginsOptions
-  readonly #authenticators = new WeakMap<AuthMethod, Authenticator>()
+  /** By the method's name in lower case. */
+  readonly #authenticators = new Map<string, { method: AuthMethod; authenticator: Authenticator }>()
 
   constructor(options: LoginsOptions) {
     this.#options = options
@@ -90,7 +95,7 @@ export class Logins {
     if (!['', 'local', 'global'].includes(tokenLocality))
       throw invalid("Invalid Auth Method: TokenLocality should be one of 'local' or 'global'")
     const method = { ...request, type }
-    await new authenticators[known](method).check()
+    await new authenticators[known](method, { ...this.#options, isCurrent: () => false }).check()
     const { store, tables } = this.#options
     await commit(store, tables, (): Proposal<void> => {
       const current = this.method(name).value
@@ -153,7 +158,9 @@ export class Logins {
     if (!method && records !== records.cluster) throw unknownLogin()
     if (!method) throw new MeshError('permission-denied', `ACL not found: auth method ${JSON.stringify(authMethod)} not found`)
     const authenticator = this.#authenticator(method)
-    const identity = await authenticator.identify(bearerToken)
+    const identity = await authenticator.identify(bearerToken.trim())
+    // The login may have waited for keys that the method no longer trusts.
+    if (!this.#isCurrent(method)) throw new MeshError('permission-denied', 'Permission denied: the auth method has changed; log in again')
     const bound = bindingsOf(this.rules(method.name).value, authenticator, identity)
     // The response does not reveal the binding rules. The log names the reason for the operator.
     const refused = (why: string) => logger.warn({ authMethod: method.name, variables: identity.variables, why }, 'login refused')
@@ -191,8 +198,26 @@ export class Logins {
     await this.#options.tokens.delete(token.accessorId)
   }
 
+  close(): void {
+    for (const { authenticator } of this.#authenticators.values()) authenticator.close?.()
+  }
+
+  #isCurrent({ name, type, config }: AuthMethod): boolean {
+    const stored = this.method(name).value
+    return stored?.type === type && isSameJson(stored.config, config)
+  }
+
+  /** Closes the authenticator of a method that was changed or deleted, by any server. */
+  #cached(name: string): Authenticator | undefined {
+    const known = this.#authenticators.get(name.toLowerCase())
+    if (known && this.#isCurrent(known.method)) return known.authenticator
+    known?.authenticator.close?.()
+    this.#authenticators.delete(name.toLowerCase())
+    return undefined
+  }
+
   #authenticator(method: AuthMethod): Authenticator {
-    const known = this.#authenticators.get(method)
+    const known = this.#cached(method.name)
     if (known) return known
     const type = types.find(each => each === method.type)
     if (type === undefined) {
@@ -201,8 +226,9 @@ export class Logins {
         `Permission denied: auth method ${JSON.stringify(method.name)} cannot be read; delete it and make it again`,
       )
     }
-    const authenticator: Authenticator = new authenticators[type](method)
-    this.#authenticators.set(method, authenticator)
+    const isCurrent = () => this.#cached(method.name) === authenticator
+    const authenticator: Authenticator = new authenticators[type](method, { ...this.#options, isCurrent })
+    this.#authenticators.set(method.name.toLowerCase(), { method, authenticator })
     return authenticator
   }
 }

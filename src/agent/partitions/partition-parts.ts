@@ -62,6 +62,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
   const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
   closing.keep(acl.tokens, each => each.close()).start()
+  closing.keep(acl.logins, each => each.close())
   const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? upkeep : store, tables, logger })
   closing.keep(peerings, each => each.close())
   // No node of the partition is this agent's own.

@@ -32,7 +32,7 @@ export const dialLimits = {
 export interface DialTarget {
   host: string
   port: number
-  /** The address is a peer's, so the egress proxy applies. */
+  /** The address is a peer's or an identity provider's, so the egress proxy applies. */
   leavesCluster?: boolean | undefined
   socketOptions?: Pick<TcpNetConnectOpts, 'allowHalfOpen' | 'noDelay'>
   /** Gets the socket of each attempt before it is connected. */

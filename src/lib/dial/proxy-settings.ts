@@ -24,8 +24,11 @@ export interface ProxySettings {
 
 const ownVariable = 'ISTHMUS_HTTPS_PROXY'
 
-export function readProxySettings(env: NodeJS.ProcessEnv): ProxySettings | undefined {
-  const variable = [ownVariable, 'HTTPS_PROXY', 'https_proxy'].find(name => env[name]?.trim())
+export function readProxySettings(
+  env: NodeJS.ProcessEnv,
+  variables = [ownVariable, 'HTTPS_PROXY', 'https_proxy'],
+): ProxySettings | undefined {
+  const variable = variables.find(name => env[name]?.trim())
   if (variable === undefined) return undefined
   const rules = (env['NO_PROXY'] || env['no_proxy'] || '')
     .toLowerCase()

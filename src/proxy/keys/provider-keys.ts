@@ -9,7 +9,7 @@ import { isSameJson } from '../../lib/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
 import type { JwtProviderResource } from '../../mesh/snapshot.ts'
 import type { Key, LoadedKeys } from '../../wire/tokens.ts'
-import type { KeyRefresher } from './key-refresher.ts'
+import type { KeyRefresher } from '../../wire/key-refresher.ts'
 
 /** Longest time that a starting proxy waits for keys. */
 const startWaitMs = 5000
@@ -86,10 +86,16 @@ export class ProviderKeys {
   }
 
   async #follow(provider: string, followed: Followed, canFetch: Promise<unknown> | undefined): Promise<void> {
-    const [{ KeyRefresher }] = await Promise.all([import('./key-refresher.ts'), canFetch])
+    const [{ KeyRefresher }, { readKeySet }] = await Promise.all([
+      import('../../wire/key-refresher.ts'),
+      import('./read-key-set.ts'),
+      canFetch,
+    ])
     if (this.#followed.get(provider) !== followed) return
     const { logger, clock, onChange } = this.#options
     followed.refresher = new KeyRefresher({
+      subject: 'a jwt-provider',
+      read: readKeySet,
       provider,
       source: followed.source,
       logger,

@@ -40,7 +40,8 @@ async function fetchKeySet({ uri, timeoutMs, trustedCa }: RemoteKeys, signal: Ab
       timer = setTimeout(() => reject(new MeshError('unavailable', `no complete answer within ${timeoutMs} ms`)), timeoutMs).unref()
       ownRequest({ ...urlToHttpOptions(url), agent, headers, signal }, response => void bodyOf(response).then(resolve, reject))
         .on('socket', socket => socket.unref())
-        .on('error', reject).end()
+        .on('error', reject)
+        .end()
     })
   } finally {
     clearTimeout(timer)

@@ -157,7 +157,10 @@ export class SpanExporter {
     const { connect } = await import('node:http2')
     const isTls = this.#url.protocol === 'https:'
     const { socket } = await dialer.connect({ host: hostOfUrl(this.#url), port: Number(this.#url.port || (isTls ? 443 : 80)) }, signal)
-    const session = connect(this.#url.origin, isTls ? withTrust({ socket, host: hostOfUrl(this.#url) }) : { createConnection: () => socket })
+    const session = connect(
+      this.#url.origin,
+      isTls ? withTrust({ socket, host: hostOfUrl(this.#url) }) : { createConnection: () => socket },
+    )
     const prefix = Buffer.alloc(grpcPrefixBytes)
     prefix.writeUInt32BE(body.length, 1)
     return new Promise<Refusal | undefined>((resolve, reject) => {

@@ -9,7 +9,10 @@ import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { AclRole, AuthMethod, BindingRule } from '../../../src/mesh/acl/records.ts'
 import { agentParts } from '../../support/agent-parts.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
+import { freePorts } from '../../support/free-ports.ts'
 import { Mint } from '../../support/mint.ts'
+import { until } from '../../support/until.ts'
 
 const { publicKey, privateKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
 const pem = publicKey.export({ type: 'spki', format: 'pem' }) as string
@@ -230,4 +233,90 @@ t.test('Kubernetes says whose a service account token is', async t => {
   const other = await mint.root('other')
   await logins.writeMethod(AuthMethod.parse({ name: 'k8s', type: 'kubernetes', config: { ...config, CACert: other.certPem } }))
   t.match(await login(logins, 'k8s', account('web')), /^cannot ask https:.*certificate/, 'the token goes to no server of another authority')
+})
+
+/** An auth method `sso` whose provider publishes the key under the ids in `kids`. */
+async function withProvider(t: Test) {
+  const clock = new FakeClock(Date.now())
+  const warnings: string[] = []
+  const logger = createLogger({ level: 'warn', stream: { write: (line: string) => void warnings.push(line) } })
+  const agent = await agentParts({ grpc: false, acl: {}, clock, logger })
+  t.teardown(() => agent.close())
+  const { logins } = agent.parts.acl
+  const provider = { kids: ['a'], status: 200, fetches: 0, url: '' }
+  const server = createServer(({ url = '' }, response) => {
+    provider.url = url
+    if (url === '/moved' || url === '/loop') return void response.writeHead(302, { location: url === '/loop' ? url : '/keys' }).end()
+    provider.fetches += 1
+    const keys = (url === '/other' ? ['other'] : provider.kids).map(kid => ({ ...publicKey.export({ format: 'jwk' }), kid }))
+    response.writeHead(provider.status, { 'cache-control': 'max-age=604800' }).end(JSON.stringify({ keys }))
+  })
+  const origin = `http://127.0.0.1:${await listen(t, server)}`
+  const use = (JWKSURL: string, more = {}) =>
+    logins.writeMethod(AuthMethod.parse({ name: 'sso', type: 'jwt', config: { ...jwtConfig, JWKSURL, ...more } }))
+  await use(`${origin}/moved`)
+  await logins.writeRule(rule('sso', '', 'service', 'web'))
+  const withKey = async (kid: string, waitMs = 1000) => {
+    const result = login(logins, 'sso', tokenOf(claims, { alg: 'ES256', kid }))
+    if (waitMs > 0) await clock.advance(waitMs)
+    return result
+  }
+  return { logins, clock, provider, origin, use, withKey, warnings }
+}
+const accepted = { services: ['web'] }
+
+t.test('logins follow a key rotation, share fetches, and survive an outage of the provider', async t => {
+  const { logins, clock, provider, origin, use, withKey, warnings } = await withProvider(t)
+  t.match(await withKey('a'), accepted)
+  Object.assign(provider, { kids: ['b'], fetches: 0 })
+  const burst = Array.from({ length: 40 }, () => withKey('b', 0))
+  await clock.advance(0)
+  t.match(await Promise.all(burst), Array(40).fill(accepted))
+  t.equal(provider.fetches, 1)
+  t.match(await withKey('a'), /signed by no key/)
+  provider.status = 503
+  await clock.advance(60_000)
+  await until(() => warnings.some(line => line.includes('keys of an auth method; keeping the previous keys')))
+  t.match(await withKey('b', 0), accepted)
+  provider.status = 200
+  await use(`${origin}/other`)
+  t.match([await withKey('b'), await withKey('other')], [/signed by no key/, accepted], 'another URL applies at once')
+  await logins.deleteMethod('sso')
+  provider.fetches = 0
+  await clock.advance(120_000)
+  await use(`${origin}/moved`)
+  t.equal(provider.fetches, 1, 'a deleted method is not refreshed')
+})
+
+t.test('a token may be large, and end in a line break', async t => {
+  const { logins } = await withProvider(t)
+  const withGroups = (count: number) => tokenOf({ ...claims, groups: Array(count).fill('g'.repeat(36)) })
+  t.match(await login(logins, 'sso', `${withGroups(300)}\r\n`), accepted)
+  t.match(await login(logins, 'sso', withGroups(9000)), /longer than 262144 bytes/)
+})
+
+t.test('redirects are limited, and never leave https', async t => {
+  const { origin, use } = await withProvider(t)
+  await t.rejects(use(`${origin}/loop`), /stopped after 10 redirects/)
+  const mint = new Mint()
+  t.teardown(() => mint.remove())
+  const { certPem: cert, keyPem: key } = await mint.leaf(await mint.root('a.consul'), { san: 'IP:127.0.0.1' })
+  const port = await listen(
+    t,
+    createTlsServer({ cert, key }, (_, response) => response.writeHead(302, { location: origin }).end()),
+  )
+  await t.rejects(use(`https://127.0.0.1:${port}`, { JWKSCACert: cert }), /redirects to a URL that is not https/)
+})
+
+t.test('a provider without a direct route is reached through HTTP_PROXY', async t => {
+  const { origin, provider, use, withKey } = await withProvider(t)
+  const { env } = process
+  t.teardown(() => void (process.env = env))
+  process.env = { HTTP_PROXY: origin }
+  // A closed port of this host, under an address that does not bypass the proxy.
+  const url = `http://0.0.0.0:${(await freePorts(1))[0]}/keys`
+  await use(url)
+  t.match([await withKey('a'), provider.url], [accepted, url])
+  process.env['NO_PROXY'] = '0.0.0.0'
+  await t.rejects(use(url), /ECONNREFUSED/)
 })

@@ -53,7 +53,10 @@ export function parseEndpoint(text: string, { ca, cert, key }: TlsMaterial): End
     url: text,
     address: `${url.hostname}:${port}`,
     isNamed: isIP(host) === 0,
-    credentials: url.protocol === 'https:' ? credentials.createFromSecureContext(clientContext({ ca, cert, key }), verify) : credentials.createInsecure(),
+    credentials:
+      url.protocol === 'https:'
+        ? credentials.createFromSecureContext(clientContext({ ca, cert, key }), verify)
+        : credentials.createInsecure(),
   }
 }
 

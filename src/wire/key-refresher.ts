@@ -1,14 +1,13 @@
 /**
- * Reads the key set of one jwt-provider again and again, one attempt at a time. A failed attempt reports no keys, so the previous ones stay
+ * Reads the key set of a jwt-provider or an auth method periodically, one attempt at a time. A failed attempt reports no keys, so the previous ones stay
  * valid. Its timers do not keep the process alive.
  */
-import { Backoff } from '../../lib/backoff.ts'
-import type { Clock, Timer } from '../../lib/clock.ts'
-import { MeshError, messageOf } from '../../lib/errors.ts'
-import type { Logger } from '../../lib/log.ts'
-import type { KeySource } from '../../mesh/config/key-source.ts'
-import { parseKeySet, verifierLimits, type Key } from '../../wire/tokens.ts'
-import { readKeySet } from './read-key-set.ts'
+import { Backoff } from '../lib/backoff.ts'
+import type { Clock, Timer } from '../lib/clock.ts'
+import { MeshError, messageOf } from '../lib/errors.ts'
+import type { Logger } from '../lib/log.ts'
+import type { KeySource } from '../mesh/config/key-source.ts'
+import { parseKeySet, verifierLimits, type Key } from './tokens.ts'
 
 export const refreshTimes = {
   /** A file is polled: a watch misses replaced links and network file systems. */
@@ -22,8 +21,15 @@ export const refreshTimes = {
 } as const
 
 export interface KeyRefresherOptions {
+  /** For the log. */
+  subject: 'a jwt-provider' | 'an auth method'
   provider: string
   source: KeySource
+  read: (source: KeySource, signal: AbortSignal) => Promise<string>
+  /** Default: that of `refreshTimes`. */
+  unknownKeyMs?: number
+  /** Asked before each attempt. False closes the refresher. */
+  isWanted?: () => boolean
   logger: Logger
   clock: Clock
   /** Called with the first key set, and with each one that differs from the last. */
@@ -51,6 +57,8 @@ export class KeyRefresher {
   #isRequested = false
   /** Earliest time of the next attempt that a token may cause. */
   #requestAllowedMs = -Infinity
+  /** Callers of `refreshed` that wait for the next attempt. */
+  readonly #waiting: (() => void)[] = []
 
   constructor(options: KeyRefresherOptions) {
     const { provider, source } = options
@@ -71,8 +79,16 @@ export class KeyRefresher {
     if (this.#next) this.#schedule(this.#next.atMs)
   }
 
+  /** Requests an attempt, and resolves when one that began after this call has ended. */
+  async refreshed(): Promise<void> {
+    if (this.#closed.signal.aborted) return
+    this.requestRefresh()
+    await new Promise<void>(resolve => this.#waiting.push(resolve))
+  }
+
   close(): void {
     this.#closed.abort()
+    for (const resolve of this.#waiting.splice(0)) resolve()
     this.#next?.timer.cancel()
   }
 
@@ -85,14 +101,16 @@ export class KeyRefresher {
   }
 
   async #attempt(): Promise<void> {
-    const { clock, source } = this.#options
+    const { clock, source, read, isWanted, unknownKeyMs = refreshTimes.unknownKeyMs } = this.#options
+    if (isWanted?.() === false) return this.close()
+    const waiting = this.#waiting.splice(0)
     const { signal } = this.#closed
     this.#next = undefined
-    if (this.#isRequested) this.#requestAllowedMs = clock.monotonicMs() + refreshTimes.unknownKeyMs
+    if (this.#isRequested) this.#requestAllowedMs = clock.monotonicMs() + unknownKeyMs
     this.#isRequested = false
     let waitMs = source.remote?.cacheMs ?? refreshTimes.fileMs
     try {
-      const text = await readKeySet(source, signal)
+      const text = await read(source, signal)
       if (signal.aborted) return
       this.#accept(text)
     } catch (error) {
@@ -100,22 +118,24 @@ export class KeyRefresher {
       this.#failures += 1
       if (source.remote) waitMs = (this.#failures <= source.remote.retry.count ? this.#retryBackoff : this.#failedBackoff).nextMs()
       this.#warn(error)
+    } finally {
+      for (const resolve of waiting) resolve()
     }
     this.#schedule(clock.monotonicMs() + waitMs)
   }
 
   #accept(text: string): void {
-    const { logger, onKeys } = this.#options
+    const { subject, logger, onKeys } = this.#options
     if (text !== this.#text) {
       const set = parseKeySet(text)
       if (set === undefined) throw new MeshError('invalid', 'the content is not a JSON web key set, which is an object with a list "keys"')
       this.#text = text
       onKeys(set.keys)
       const fields = { ...this.#fields, keys: set.keys.length, ignored: set.listed - set.keys.length }
-      if (set.keys.length === 0) logger.warn(fields, 'the key set of a jwt-provider has no usable key; its tokens are refused')
-      else if (set.listed <= verifierLimits.keys) logger.info(fields, 'loaded the keys of a jwt-provider')
-      else logger.warn({ ...fields, limit: verifierLimits.keys }, 'the key set of a jwt-provider is too long; the last keys are ignored')
-    } else if (this.#hasWarned) logger.info(this.#fields, 'the keys of a jwt-provider can be loaded again')
+      if (set.keys.length === 0) logger.warn(fields, `the key set of ${subject} has no usable key; its tokens are refused`)
+      else if (set.listed <= verifierLimits.keys) logger.info(fields, `loaded the keys of ${subject}`)
+      else logger.warn({ ...fields, limit: verifierLimits.keys }, `the key set of ${subject} is too long; the last keys are ignored`)
+    } else if (this.#hasWarned) logger.info(this.#fields, `the keys of ${subject} can be loaded again`)
     this.#hasWarned = false
     this.#failures = 0
     this.#retryBackoff.reset()
@@ -123,7 +143,7 @@ export class KeyRefresher {
   }
 
   #warn(error: unknown): void {
-    const { clock, logger, hasKeys } = this.#options
+    const { subject, clock, logger, hasKeys } = this.#options
     if (clock.monotonicMs() - this.#warnedMs < refreshTimes.logMs) return
     this.#warnedMs = clock.monotonicMs()
     this.#hasWarned = true
@@ -132,8 +152,8 @@ export class KeyRefresher {
     logger.warn(
       { ...this.#fields, error: causes.map(messageOf).join('; '), failures: this.#failures },
       hasKeys()
-        ? 'failed to refresh the keys of a jwt-provider; keeping the previous keys and retrying'
-        : 'failed to load the keys of a jwt-provider; refusing its tokens and retrying',
+        ? `failed to refresh the keys of ${subject}; keeping the previous keys and retrying`
+        : `failed to load the keys of ${subject}; refusing its tokens and retrying`,
     )
   }
 }

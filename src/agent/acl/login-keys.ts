@@ -1,0 +1,63 @@
+/** The keys of an auth method that its identity provider publishes. They are refreshed in the background from the first login on, and kept during an outage. */
+import type { Clock } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { remoteKeysOf } from '../../mesh/config/key-source.ts'
+import type { Token } from '../../mesh/jwt.ts'
+import { KeyRefresher } from '../../wire/key-refresher.ts'
+import { isSignedBy, type Key } from '../../wire/tokens.ts'
+
+export interface LoginContext {
+  clock: Clock
+  logger: Logger
+  /** False once the auth method was changed or deleted. */
+  isCurrent: () => boolean
+}
+
+interface LoginKeysOptions extends LoginContext {
+  method: string
+  uri: string
+  read: (signal: AbortSignal) => Promise<string>
+}
+
+const refreshMs = 60_000
+/** Shorter than in proxies, because a login waits for the fetch. */
+const unknownKeyMs = 1000
+
+export class LoginKeys {
+  readonly #refresher: KeyRefresher
+  #keys: readonly Key[] | undefined
+  #failure: unknown
+
+  constructor({ method, uri, read, isCurrent, clock, logger }: LoginKeysOptions) {
+    this.#refresher = new KeyRefresher({
+      subject: 'an auth method',
+      provider: method,
+      source: { remote: remoteKeysOf({ uri, cacheDurationMs: refreshMs }) },
+      unknownKeyMs,
+      clock,
+      logger,
+      isWanted: isCurrent,
+      read: (_source, signal) =>
+        read(signal).catch((error: unknown) => {
+          throw (this.#failure = error)
+        }),
+      hasKeys: () => Boolean(this.#keys?.length),
+      onKeys: keys => (this.#keys = keys),
+    })
+  }
+
+  /** Fetches again for an unknown key (OpenID Connect Core 10.1.1). Throws while no fetch has succeeded. */
+  async haveSigned(token: Token): Promise<boolean> {
+    const isSigned = () => this.#keys?.some(key => isSignedBy(token, key)) === true
+    if (isSigned()) return true
+    const isFirst = this.#keys === undefined && this.#failure === undefined
+    await (isFirst ? this.#refresher.firstAttempt : this.#refresher.refreshed())
+    if (this.#keys === undefined) throw this.#failure ?? new MeshError('unavailable', 'the auth method has changed; log in again')
+    return isSigned()
+  }
+
+  close(): void {
+    this.#refresher.close()
+  }
+}

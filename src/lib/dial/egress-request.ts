@@ -1,0 +1,54 @@
+/** An HTTP request to a server that may be reachable only through a proxy: the egress proxy for https, HTTP_PROXY for http. */
+import type { ClientRequest, OutgoingHttpHeaders } from 'node:http'
+import type { Socket } from 'node:net'
+import { urlToHttpOptions } from 'node:url'
+import { hostOfUrl } from '../address.ts'
+import { systemClock } from '../clock.ts'
+import { nodeTls } from '../node-on-demand.ts'
+import { withTrust } from '../tls-trust.ts'
+import { dialer, dialLimits, type DialTarget } from './dialer.ts'
+import { ownRequest } from './http-agent.ts'
+import { readProxySettings, type ProxyServer } from './proxy-settings.ts'
+import { race, type Connected } from './race.ts'
+
+export interface EgressOptions extends Pick<DialTarget, 'leavesCluster' | 'onProxyProblem'> {
+  method: string
+  headers: OutgoingHttpHeaders
+  /** Default: the system roots. */
+  ca: string | undefined
+  signal: AbortSignal
+}
+
+/** Resolves once connected. The caller ends the request. */
+export async function egressRequest(url: URL, { method, headers, ca, signal, ...egress }: EgressOptions): Promise<ClientRequest> {
+  const isTls = url.protocol === 'https:'
+  const target = { ...egress, host: hostOfUrl(url), port: Number(url.port || (isTls ? 443 : 80)) }
+  const { socket, proxy }: Route = await (isTls ? dialer.connect(target, signal) : connectPlain(target, signal))
+  const secure = (host: string, anchors?: string): Socket => nodeTls().connect(withTrust({ socket, host, ca: anchors }))
+  try {
+    return ownRequest({
+      method,
+      signal,
+      auth: urlToHttpOptions(url).auth,
+      path: `${proxy ? url.origin : ''}${url.pathname}${url.search}`,
+      headers: { ...headers, Host: url.host, ...(proxy?.authorization && { 'Proxy-Authorization': proxy.authorization }) },
+      createConnection: () => (isTls ? secure(target.host, ca) : proxy?.isTls ? secure(proxy.host) : socket),
+    })
+  } catch (error) {
+    socket.destroy()
+    throw error
+  }
+}
+
+/** With `proxy`, the socket leads to that forward proxy. */
+type Route = Connected & { proxy?: ProxyServer }
+
+/** Proxies rarely allow CONNECT to port 80. As in the dialer, a direct connection has a head start. */
+function connectPlain({ host, port, leavesCluster }: DialTarget, signal: AbortSignal): Promise<Route> {
+  const settings = readProxySettings(process.env, ['HTTP_PROXY', 'http_proxy'])
+  const proxy = leavesCluster && settings?.bypasses(host, port) === false ? settings.server : undefined
+  const direct = (each: AbortSignal) => dialer.connect({ host, port }, each)
+  if (!proxy) return direct(signal)
+  const proxied = async (each: AbortSignal) => ({ ...(await dialer.connect(proxy, each)), proxy })
+  return race([direct, proxied], dialLimits.routeDelayMs, systemClock, signal)
+}

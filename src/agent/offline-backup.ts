@@ -33,7 +33,7 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer): P
   await readArchive(archive)
   return withBackup(loadConfig(sources), backup => {
     const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-    return backup.restore([archive], { keyProof, managesAcl: true })
+    return backup.restore([archive], { keyProof, isManagement: true })
   })
 }
 

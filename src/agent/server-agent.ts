@@ -281,7 +281,18 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
     const leftWithSidecars = () => leftNodes(roster.list(), ca.leafTtlMs, clock.nowMs())
-    const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left: leftWithSidecars, datacenter, clock })
+    const traffic: Traffic = new Traffic({
+      tables,
+      servers,
+      others,
+      peerings,
+      writes,
+      health,
+      left: leftWithSidecars,
+      backup,
+      datacenter,
+      clock,
+    })
     closing.keep(traffic, each => each.reports.close())
     const access = {
       ...names,

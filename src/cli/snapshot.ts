@@ -1,6 +1,6 @@
 /**
  * `isthmus snapshot`: saves all data of a cluster to a file and restores it. An existing file is replaced only once the new one is complete.
- * If the user can read the cluster key, `save` adds it to the file, and `restore` may replace the CA.
+ * With a management token both are complete. If the user can read the cluster key, `save` adds it to the file, and `restore` may replace the CA.
  */
 import type { Command } from 'commander'
 import { createHash } from 'node:crypto'
@@ -26,11 +26,12 @@ export function registerSnapshot(program: Command, context: CliContext): void {
   const snapshot = program.command('snapshot').description('Save and restore all data of the cluster')
   agentCommand<{ appendFilename?: string[]; withoutKey?: true }>(snapshot, 'save', 'Save all data to a file', context, async call => {
     const file = await withFacts(fileOf(call.args), call.flags.appendFilename ?? [], call.client)
-    const { body } = await doing('saving snapshot', call.client.call('GET', '/v1/snapshot'))
-    const archive = await doing('verifying snapshot', opened(body))
     const found = await keysOfAgent(call.client)
-    const { withKey } = await import('../agent/catalog/archive-with-key.ts')
     const keys = call.flags.withoutKey ? undefined : found?.keys
+    const query = { 'without-key': call.flags.withoutKey || keys ? 'true' : undefined }
+    const { body } = await doing('saving snapshot', call.client.call('GET', '/v1/snapshot', { query }))
+    const archive = await doing('verifying snapshot', opened(body))
+    const { withKey } = await import('../agent/catalog/archive-with-key.ts')
     const content = keys ? await withKey(archive, keys, Date.now()) : body
     try {
       replaceFile(file, content, 0o600)
@@ -40,6 +41,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     }
     say(context, `Saved and verified snapshot to index ${String(archive.meta['Index'])}`)
     if (keys) say(context, 'It contains the cluster key, which opens all secrets in it: keep it like a key')
+    else if (!(await keyOf(archive))) say(context, 'It contains all secrets of the cluster: keep it like a key')
     else if (found) {
       const why = call.flags.withoutKey ? '' : ` (${found.problem})`
       // Unless it was asked for, it must also reach those who discard the output of a timer.
@@ -109,7 +111,7 @@ async function inspect(file: string, format: string, context: CliContext): Promi
   say(context, `${table(rows)}\n\n${table([[' Type', 'Count', 'Size'], line, ...counted, line, [' Total', '', String(total)]])}`)
 }
 
-/** The cluster key that opens the secrets in an archive. Undefined for one without sealed secrets, as earlier releases saved. */
+/** The cluster key that opens the secrets in an archive. Undefined for one without sealed secrets. */
 async function keyOf({ meta, saved }: ReadArchive): Promise<{ IDs: string[]; Included: boolean } | undefined> {
   const { parseKeys } = await import('../agent/store/cluster-key.ts')
   const { keyIdsOf } = await import('../agent/store/sealed-records.ts')

@@ -114,6 +114,7 @@ export type PeerCondition = z.infer<typeof PeerCondition>
 /** Causes come before their symptoms. */
 export const problemKinds = [
   'store-failing',
+  'restore-partial',
   'token-refused',
   'certificate-expired',
   'gateway-down',
@@ -135,6 +136,7 @@ export const problemKinds = [
   'server-down',
   'store-member-down',
   'server-silent',
+  'backup-partial',
 ] as const
 export type ProblemKind = (typeof problemKinds)[number]
 

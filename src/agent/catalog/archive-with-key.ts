@@ -23,8 +23,8 @@ export async function readArchive(archive: Buffer): Promise<ReadArchive> {
 }
 
 export async function withKey({ meta, saved }: ReadArchive, keys: readonly ClusterKey[], atMs: number): Promise<Buffer> {
-  const opened = openState(saved, new Seal(keys), secretsOf)
-  const stateBytes = stateLength(opened.saved)
+  const opened = await openState(saved, new Seal(keys), secretsOf)
+  const stateBytes = await stateLength(opened.saved)
   const next = { ...meta, Size: stateBytes, ClusterKey: formatKeys(keys) }
   return buffer(pack({ meta: Buffer.from(JSON.stringify(next)), state: stateOf(opened.saved), stateBytes }, atMs))
 }

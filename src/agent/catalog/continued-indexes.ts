@@ -9,6 +9,8 @@ import { lockDelays } from './lock-delays.ts'
 import type { Tables } from './tables.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 
+const ofEveryServer = [keys.clusterKey(), keys.dataFormat(), keys.restore(), keys.partialRestore(), keys.partialBackup()]
+
 /** True for records that a restore neither takes from an archive nor removes. */
 export function belongsToStore(stored: string): boolean {
   const key = keyInPartition(stored)
@@ -20,7 +22,7 @@ export function belongsToStore(stored: string): boolean {
 
 /** True for what the servers of one store agree on. No archive has it. */
 export function isOfEveryServer(key: string): boolean {
-  return [keys.clusterKey(), keys.dataFormat(), keys.restore()].some(prefix => key.startsWith(prefix))
+  return ofEveryServer.some(prefix => key.startsWith(prefix))
 }
 
 /** `meta` is the archive's meta.json. Call before anything is restored. */

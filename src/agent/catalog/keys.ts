@@ -99,6 +99,9 @@ export const keys = {
   generation: () => 'cluster/generation',
   /** -> { startedMs }: a restore has begun and not ended. No table reads it, and no archive has it. */
   restore: () => 'cluster/restore',
+  /** -> see backup-status.ts. Likewise. */
+  partialRestore: () => 'cluster/partial-restore',
+  partialBackup: () => 'cluster/partial-backup',
   /** -> JoinToken, with a digest of its secret. */
   joinToken: (id: string) => `join-token/${part(id)}`,
   /** -> AclToken, including its secret. Only agent/acl reads keys under `acl/`. */

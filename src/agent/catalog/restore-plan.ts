@@ -1,7 +1,8 @@
 /**
- * Decides what a restore takes from an archive. The CA is replaced only by a caller who has the cluster key, because any local user can send
+ * Decides what a restore takes from an archive. The CA is replaced only by a caller with the cluster key or a management token, because any local user can send
  * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
  */
+import { filterInSlices } from '../../lib/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
 import type { StoredPeering } from '../../mesh/peering.ts'
@@ -21,10 +22,8 @@ export interface RestoreRequest {
   /** Records that did not open, with the ids of the keys that sealed them. */
   closed: ReadonlyMap<string, string>
   present: ReadonlyMap<string, Entry>
-  /** The caller has the key of this cluster. */
-  hasKey: boolean
-  /** The caller may write tokens and policies. */
-  managesAcl: boolean
+  /** The caller has the key of this cluster, or a management token. */
+  isTrusted: boolean
   keyFile: string
 }
 
@@ -37,6 +36,8 @@ export interface RestorePlan {
   isTakeover: boolean
   /** What was not restored and what to do about it, for the caller. */
   notes: string[]
+  /** What was not restored, as noun phrases. */
+  missing: string[]
 }
 
 export const isCa = (key: string) => key.startsWith('ca/') || key.startsWith('ca-key/')
@@ -47,22 +48,29 @@ const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''
 const isPeeringSecret = (key: string) => keyInPartition(key).startsWith(keys.peeringSecrets(''))
 
 const maxNamedTokens = 20
-const onlyWithKey = 'ACLs are not enforced and the caller did not prove to have the cluster key'
+const onlyWithKey = 'the caller has neither a management token nor the cluster key'
 
-export function planRestore(request: RestoreRequest): RestorePlan {
-  const { saved, closed, present, hasKey, managesAcl } = request
+/** Most records are of these kinds, and no decision depends on them. */
+const bulk = /^(?:kv|node|service|check|config|session|floor|virtual-ip|imported|imported-data)\//
+
+export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
+  const decides = ({ key }: { key: string }) => !bulk.test(keyInPartition(key))
+  const saved = await filterInSlices(whole.saved, decides)
+  const present = new Map((await filterInSlices(whole.present.values(), decides)).map(entry => [entry.key, entry]))
+  const request = { ...whole, saved, present }
+  const { closed, isTrusted } = request
   const sameCluster = clusterOf(saved.find(({ key }) => key === keys.caConfiguration())) === clusterOf(present.get(keys.caConfiguration()))
   const activeRoot = saved.find(({ key, value }) => key.startsWith(keys.caRoot('')) && (parse(value) as CaRoot).active)
   const rootKey = activeRoot && keys.caKey((parse(activeRoot.value) as CaRoot).id)
   const hasRootKey = saved.some(({ key }) => key === rootKey)
   // The same cluster keeps its present CA: serial numbers must not repeat, and a newer root must not be lost.
-  const takesCa = !sameCluster && hasKey && hasRootKey
+  const takesCa = !sameCluster && isTrusted && hasRootKey
   const saves = saved.find(({ key }) => key === keys.generation())
   // An older data_dir of the same cluster may be given the data of the server that replaced it.
   const isTakeover = takesCa || (sameCluster && generationIn(saves) > generationIn(present.get(keys.generation())))
   const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key))
   // Without their tokens, restored policies would lock out every operator.
-  const keepsAcl = (!managesAcl && !hasKey) || lostTokens.length > 0
+  const keepsAcl = !isTrusted || lostTokens.length > 0
   const savedMode = modeOf(saved.find(({ key }) => key === keys.aclMode()))
   // Later the mode is changed only by its command. A new cluster has none, and would be open with the data of one that enforced ACLs.
   const takesMode = !keepsAcl && !present.has(keys.aclMode()) && savedMode !== 'off'
@@ -73,7 +81,7 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   const replaces = (key: string) => {
     const place = placeOf(key)
     // Nothing stays of a partition that the archive does not have, and each that it has gets the policy for its operators.
-    if (place && !partitions.has(keys.partition(place.partition))) return present.has(key) && !key.startsWith(floorPrefix)
+    if (place && !partitions.has(keys.partition(place.partition))) return whole.present.has(key) && !key.startsWith(floorPrefix)
     if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
     if (belongsToStore(key)) return false
     if (
@@ -88,12 +96,17 @@ export function planRestore(request: RestoreRequest): RestorePlan {
     )
       return false
     // A record that does not open may still be here.
-    return !(closed.has(key) && present.has(key))
+    return !(closed.has(key) && whole.present.has(key))
   }
   const notes: string[] = []
-  if (!sameCluster && !takesCa) notes.push(caNote(request, rootKey === undefined ? undefined : closed.get(rootKey)))
+  const missing: string[] = []
+  if (!sameCluster && !takesCa) {
+    missing.push('the CA')
+    notes.push(caNote(request, rootKey === undefined ? undefined : closed.get(rootKey)))
+  }
   if (keepsAcl && (lostTokens.length > 0 || saved.some(({ key }) => isToken(key)))) {
     const why = lostTokens.length > 0 ? `their cluster key ${closed.get(lostTokens[0]!)} is not here` : onlyWithKey
+    missing.push('ACL tokens and policies')
     notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
   }
   if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
@@ -109,18 +122,20 @@ export function planRestore(request: RestoreRequest): RestorePlan {
   if (deleted.length > 0)
     notes.push(`These partitions are not in the archive, and were deleted with all that was in them: ${deleted.join(', ')}.`)
   if (names.length > 0) {
+    missing.push('the secrets of peerings')
     notes.push(
       `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
     )
   }
   if (sameCluster) notes.push(...reopenedPeeringNotes(request))
-  const lost = servicesOfOtherServers(request)
+  const lost = await servicesOfOtherServers(request, whole.saved)
   if (lost.length > 0) {
+    missing.push('the services of other servers')
     notes.push(
       `An archive has what the agent of one server runs. Register these services at theirs again, unless its configuration files do: ${lost.join(', ')}.`,
     )
   }
-  return { replaces, takes, isTakeover, notes }
+  return { replaces, takes, isTakeover, notes, missing }
 }
 
 /** Undefined for any other record, and for a peering that has ended. */
@@ -148,14 +163,16 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
 }
 
 /** `SERVICE on NODE` for the servers beside the one that was saved, unless they live: then they know it themselves. */
-function servicesOfOtherServers({ saved, present }: RestoreRequest): string[] {
+async function servicesOfOtherServers({ saved, present }: RestoreRequest, all: readonly Saved[]): Promise<string[]> {
   const own = saved.find(({ key }) => key === keys.localNode())
   const others = saved
     .filter(({ key }) => key.startsWith(keys.server('')) && !present.has(key))
     .map(({ value }) => parse(value) as { id: string; node: string })
     .filter(({ id }) => own && id !== (parse(own.value) as { id: string }).id)
+  const prefixes = others.map(({ node }) => keys.service(node, ''))
+  const services = await filterInSlices(all, ({ key }) => prefixes.some(prefix => key.startsWith(prefix)))
   return others.flatMap(({ node }) =>
-    saved
+    services
       .filter(({ key }) => key.startsWith(keys.service(node, '')) && key !== keys.service(node, 'consul'))
       .map(({ value }) => `${(parse(value) as { service: string }).service} on ${node}`),
   )
@@ -209,13 +226,13 @@ function modeOf(record: { value: Uint8Array } | undefined): AclMode {
   return (record && (parse(record.value) as { mode?: AclMode }).mode) ?? 'off'
 }
 
-function caNote({ hasKey, keyFile }: RestoreRequest, keyId: string | undefined): string {
+function caNote({ isTrusted, keyFile }: RestoreRequest, keyId: string | undefined): string {
   const kept = 'The CA was not restored; this cluster keeps its own.'
   if (keyId !== undefined) {
     return `${kept} The archive is sealed with the cluster key ${keyId}, which is not in ${keyFile}: add it with "isthmus operator key import FILE", then repeat "isthmus snapshot restore FILE".`
   }
-  if (hasKey) return `${kept} The archive does not contain the key of its root.`
-  return `${kept} Only a user who can read ${keyFile} may replace it: run "isthmus snapshot restore FILE" on this host as the agent's user or as root.`
+  if (isTrusted) return `${kept} The archive does not contain the key of its root.`
+  return `${kept} Only a user who can read ${keyFile} may replace it: run "isthmus snapshot restore FILE" on this host as the agent's user or as root, or use a management token.`
 }
 
 function clusterOf(record: { value: Uint8Array } | undefined): unknown {

@@ -1,5 +1,6 @@
 /** The state in an archive: a line that names the format, then a line for each entry of the store, with its value in base64. */
 import { MeshError } from '../../lib/errors.ts'
+import { forEachInSlices } from '../../lib/slices.ts'
 import { storeLimits, type Entry } from '../store/store.ts'
 import { keys } from './keys.ts'
 
@@ -27,8 +28,10 @@ function lineOf({ key, value }: Stored): string {
 const frameBytes = lineOf({ key: '', value: new Uint8Array() }).length - '""'.length
 
 /** Length of the state of these entries, without creating it. */
-export function stateLength(entries: readonly Stored[]): number {
-  return entries.reduce((sum, entry) => sum + lineBytes(entry), head.length)
+export async function stateLength(entries: readonly Stored[]): Promise<number> {
+  let bytes = head.length
+  await forEachInSlices(entries, entry => (bytes += lineBytes(entry)))
+  return bytes
 }
 
 function lineBytes({ key, value }: Stored): number {

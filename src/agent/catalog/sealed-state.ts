@@ -1,4 +1,5 @@
-/** Secrets in the state of an archive: sealed as they are in the store, or opened for an archive that brings the cluster key along. */
+/** Secrets in the state of an archive: sealed as they are in the store, or opened for a complete archive. */
+import { mapInSlices } from '../../lib/slices.ts'
 import type { Seal } from '../store/seal.ts'
 import { openRecord, type SecretsOf } from '../store/sealed-records.ts'
 import type { Entry } from '../store/store.ts'
@@ -14,20 +15,24 @@ export interface OpenedState {
   saved: Saved[]
   /** Records that do not open, with the ids of their cluster keys. */
   closed: Map<string, string>
+  /** Ids of the cluster keys for lack of which records in `saved` lost their secret members. */
+  strippedBy: Set<string>
 }
 
-export function openState(state: readonly Saved[], seal: Seal, secretsOf: SecretsOf): OpenedState {
+export async function openState(state: readonly Saved[], seal: Seal, secretsOf: SecretsOf): Promise<OpenedState> {
   const closed = new Map<string, string>()
-  const saved = state.flatMap(entry => {
-    if (entry.key === sealedMark.key) return []
+  const strippedBy = new Set<string>()
+  const saved = await mapInSlices(state, entry => {
+    if (entry.key === sealedMark.key) return undefined
     const secrets = secretsOf(entry.key)
     if (secrets === undefined) return entry
     const { value, closed: ids } = openRecord(seal, entry.key, entry.value, secrets)
+    if (value) for (const id of ids) strippedBy.add(id)
     if (value) return { key: entry.key, value: Buffer.from(value) }
     closed.set(entry.key, ids[0]!)
-    return []
+    return undefined
   })
-  return { saved, closed }
+  return { saved, closed, strippedBy }
 }
 
 /** An archive may contain its cluster key, in the member `ClusterKey` of meta.json. */

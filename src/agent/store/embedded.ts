@@ -11,6 +11,7 @@ import { systemClock, type Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
+import { forEachInSlices } from '../../lib/slices.ts'
 import { isFull } from './data-dir.ts'
 import { lockDataDir, type DataDirLock } from './data-dir-lock.ts'
 import { EarlyWrites, type Snapshot } from './early-writes.ts'
@@ -124,6 +125,8 @@ class EmbeddedStore implements Store {
   readonly #floorRule: FloorRule | undefined
   /** The floor of early writes that were undone. Readers see it; the next commit writes it. */
   #owedFloor: WatchEvent | undefined
+  /** LMDB must not be closed under their cursors. */
+  readonly #scans = new Set<Promise<void>>()
   #revision: number
   /** The reserved limit as it is on disk. */
   #mayShow: number
@@ -175,16 +178,18 @@ class EmbeddedStore implements Store {
   async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
     if (!this.#isOpen) await this.#opened()
     this.#checkOpen()
-    // Synchronous from here on, so both reads use the same LMDB snapshot. It may be newer than what watches have seen.
+    // The cursor opens in this turn and keeps its LMDB snapshot, so both reads use the same one. It may be newer than what watches have seen.
     const stored = this.#storedRevision()
     const revision = Math.max(stored, this.#revision)
     const entries: Entry[] = []
     if (Buffer.byteLength(prefix) > storeLimits.maxKeyBytes) return { entries, revision }
     const early = new Map(this.#early.under(prefix, stored))
-    for (const { key, value } of this.#environment.entries.getRange(rangeOf(Buffer.from(prefix)))) {
+    const scan = forEachInSlices(this.#environment.entries.getRange(rangeOf(Buffer.from(prefix))), ({ key, value }) => {
       const name = key.toString()
       if (!early.has(name)) entries.push(entryOf(name, decodeRecord(value)))
-    }
+    })
+    this.#scans.add(scan)
+    await scan.finally(() => this.#scans.delete(scan))
     if (early.size === 0) return { entries, revision }
     for (const [key, record] of early) if (record) entries.push(entryOf(key, record))
     return { entries: inKeyOrder(entries), revision }
@@ -334,6 +339,7 @@ class EmbeddedStore implements Store {
 
   async #close(): Promise<void> {
     this.#isOpen = false
+    await Promise.allSettled(this.#scans)
     await this.#environment.root.close()
   }
 

@@ -2,6 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { mapInSlices } from '../../lib/slices.ts'
 import { batches } from './batches.ts'
 import { readKeyFile, rotationMarkOf, withFirst, type ClusterKey } from './cluster-key.ts'
 import type { Seal } from './seal.ts'
@@ -37,7 +38,7 @@ export class SealedStore extends StoreLayer {
 
   override async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
     const { entries, revision } = await this.engine.list(prefix)
-    return { entries: entries.flatMap(entry => this.#opened(entry) ?? []), revision }
+    return { entries: await mapInSlices(entries, entry => this.#opened(entry)), revision }
   }
 
   override txn(txn: Txn): Promise<TxnResult> {
@@ -103,12 +104,12 @@ export class SealedStore extends StoreLayer {
   /** Opened records that a former key has sealed. Those with anything that does not open stay as they are. */
   async #sealedBefore(prefix: string): Promise<Entry[]> {
     const { entries } = await this.engine.list(prefix)
-    return entries.flatMap(entry => {
+    return mapInSlices(entries, entry => {
       const secrets = this.secretsOf(entry.key)
-      if (secrets === undefined) return []
-      if (keyIdsOf(entry.value, secrets).every(id => id === this.seal.keyId)) return []
+      if (secrets === undefined) return undefined
+      if (keyIdsOf(entry.value, secrets).every(id => id === this.seal.keyId)) return undefined
       const { value, closed } = openRecord(this.seal, entry.key, entry.value, secrets)
-      return value && closed.length === 0 ? { ...entry, value } : []
+      return value && closed.length === 0 ? { ...entry, value } : undefined
     })
   }
 

@@ -4,6 +4,7 @@
  */
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { compareUtf8 } from '../../lib/order.ts'
 import type { Watch, WatchBatch, WatchHandler } from './store.ts'
 
 export interface HistoryLimits {
@@ -132,7 +133,5 @@ export class WatchHub {
 /** Sorts by the bytes of the keys. JavaScript compares strings by UTF-16 units, which gives another order. */
 export function inKeyOrder<T extends { key: string }>(all: T[]): T[] {
   if (all.length < 2) return all
-  const keyed = all.map(each => ({ each, bytes: Buffer.from(each.key) }))
-  keyed.sort((a, b) => Buffer.compare(a.bytes, b.bytes))
-  return keyed.map(({ each }) => each)
+  return all.toSorted((a, b) => compareUtf8(a.key, b.key))
 }

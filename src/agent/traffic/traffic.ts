@@ -14,8 +14,10 @@ import { nameKey } from '../../mesh/service-name.ts'
 import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
 import { serverApi } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
+import type { BackupStatus } from '../catalog/backup-status.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
+import { backupProblems } from './backup-problems.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
 import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
@@ -35,6 +37,8 @@ export interface TrafficOptions {
   /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
   left: () => LeftNode[]
+  /** Only in the partition `default`. */
+  backup?: { status(): Promise<BackupStatus> }
   datacenter: string
   clock: Clock
 }
@@ -52,6 +56,7 @@ interface Round {
   scene: TrafficScene
   servers: ServerFacts
   left: LeftNode[]
+  backup: BackupStatus | undefined
   /** By authorizer. */
   views: LRUCache<string, View>
   /** By authorizer and selection. */
@@ -112,9 +117,11 @@ export class Traffic {
   async #gather(): Promise<Round> {
     const { tables, servers, others, peerings, clock } = this.#options
     try {
-      const [answers, health] = await Promise.all([
+      const [answers, health, backup] = await Promise.all([
         others?.ask(serverApi.traffic, HeardProxies),
         this.#partition === undefined ? this.#serversHealth() : undefined,
+        // A store that fails is a problem of its own.
+        this.#options.backup?.status().catch(() => undefined),
       ])
       const told = answers ?? new Map<string, HeardProxies>()
       told.set(servers.own.id, this.heard())
@@ -136,6 +143,7 @@ export class Traffic {
         },
         servers: { ownNode: servers.own.node, health, silent, writeFailures },
         left: this.#options.left(),
+        backup,
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
       }
@@ -153,10 +161,11 @@ export class Traffic {
   }
 }
 
-function viewOf({ scene, servers, left }: Round, by: Authorizer): View {
+function viewOf({ scene, servers, left, backup }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
-  const problems = problemsOf(rows, clusterFacts(scene, by), [...ofServers, ...leftSidecarProblems(left, by)])
+  const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
+  const problems = problemsOf(rows, clusterFacts(scene, by), [...ofServers, ...ofBackups, ...leftSidecarProblems(left, by)])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>

@@ -276,7 +276,7 @@ t.test('logins follow a key rotation, share fetches, and survive an outage of th
   t.match(await withKey('a'), /signed by no key/)
   provider.status = 503
   await clock.advance(60_000)
-  await until(() => warnings.some(line => line.includes('keys of an auth method; keeping the previous keys')))
+  await until('the failure is logged', () => warnings.some(line => line.includes('keys of an auth method; keeping the previous keys')))
   t.match(await withKey('b', 0), accepted)
   provider.status = 200
   await use(`${origin}/other`)

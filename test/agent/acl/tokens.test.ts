@@ -170,13 +170,13 @@ t.test('a restore replaces the tokens, and what every cluster has stays', async 
   const bytes = await archive.toArray()
   const later = await acl.tokens.create(token({ serviceIdentities: [{ serviceName: 'web' }] }))
   await acl.tokens.delete(saved.accessorId)
-  await parts.backup.restore(bytes, { keyProof: '', managesAcl: true })
+  await parts.backup.restore(bytes, { keyProof: '', isManagement: true })
   t.same([may(acl, saved.secretId), may(acl, later.secretId), may(acl, 'root')], ['read write', 'ACL not found', 'read write'])
   // An archive of a cluster without access control lists.
   const { entries } = await store.list('acl/')
   await store.txn({ ops: entries.map(({ key }) => ({ op: 'delete', key })) })
   const { archive: bare } = await parts.backup.save()
-  await parts.backup.restore(await bare.toArray(), { keyProof: '', managesAcl: true })
+  await parts.backup.restore(await bare.toArray(), { keyProof: '', isManagement: true })
   t.same([may(acl, 'root'), may(acl, '')], ['read write', ''])
   t.same(
     acl.policies.policies().value.map(each => each.name),
@@ -194,7 +194,7 @@ t.test('a restored token counts though its secret had another accessor meanwhile
   for (const digit of [1, 9]) {
     await acl.tokens.delete(id(5))
     await create(digit)
-    await parts.backup.restore(bytes, { keyProof: '', managesAcl: true })
+    await parts.backup.restore(bytes, { keyProof: '', isManagement: true })
     t.equal(may(acl, id(7)), 'read write')
   }
 })

@@ -14,6 +14,7 @@ import { addToKeyFile, readKeyFile } from '../../../src/agent/store/cluster-key.
 import { Seal } from '../../../src/agent/store/seal.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger } from '../../../src/lib/log.ts'
+import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
 
 const pack = ({ meta, state }: { meta: Buffer; state: Buffer }, atMs: number) =>
@@ -28,7 +29,7 @@ async function unpack(archive: Buffer): Promise<{ meta: Buffer; state: Buffer }>
 /** As a user who can read the key of this agent. */
 const withKeyOf = (agent: TestAgent, archive: Buffer) => ({
   keyProof: new Seal(readKeyFile(agent.parts.backup.key.file)!).prove(createHash('sha256').update(archive).digest()),
-  managesAcl: false,
+  isManagement: false,
 })
 
 const save = async (backup: Backup) => buffer((await backup.save()).archive)
@@ -85,6 +86,7 @@ t.test('each start after a restore that was cut short logs an error, until a res
   const unfinished = /^a restore of a backup has not finished.*isthmus snapshot restore FILE$/
   t.match(await errorsOfNextStart(), unfinished)
   t.match(await errorsOfNextStart(), unfinished)
+  t.match(await agent.parts.traffic.summary(managementAuthorizer, { names: [], limit: 9 }), /restore-partial.*has not finished/)
   t.notMatch((await unpack(await save(agent.parts.backup))).state.toString(), 'cluster/restore')
   await agent.parts.backup.restore([archive])
   t.equal(await errorsOfNextStart(), '')

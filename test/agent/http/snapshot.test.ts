@@ -2,8 +2,10 @@
 import { randomBytes } from 'node:crypto'
 import http from 'node:http'
 import { buffer, text } from 'node:stream/consumers'
-import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import t, { type Test } from 'tap'
+import { agentWithHttp, type AgentPartsOptions } from '../../support/agent-parts.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
+import { readArchive } from '../../../src/agent/catalog/archive-with-key.ts'
 
 /** Not by fetch, which gives up an upload when the answer comes first. */
 function put(url: string, body: Iterable<Buffer>): Promise<{ status: number | undefined; text: string }> {
@@ -41,4 +43,64 @@ t.test('an archive that unpacks to more than the limit is refused by the name of
   t.match(await put(agent.url, [large]), { status: 413, text: /more than 100000 bytes; .* limits\.snapshot_max_unpacked_size/ })
   t.ok(agent.parts.tables.kv('a').value, 'nothing was changed')
   t.same(await put(agent.url, [small]), { status: 200, text: '' })
+})
+
+const root = '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a'
+const withAcl = (policy: string) => ({ config: { acl: { enabled: true, default_policy: policy, tokens: { initial_management: root } } } })
+
+async function cluster(t: Test, options: AgentPartsOptions) {
+  const clock = new FakeClock(Date.now())
+  const agent = await agentWithHttp({ ...options, grpc: false, clock })
+  t.teardown(() => agent.close())
+  const ask = (path: string, body?: Buffer | string, token = root) =>
+    fetch(`${agent.url}/v1/${path}`, { headers: { 'X-Consul-Token': token }, ...(body && { method: 'PUT', body }) })
+  return {
+    ask,
+    clock,
+    rootId: () => agent.parts.ca.roots().value.activeRootId,
+    save: async (query = '', token = root) => buffer((await ask(`snapshot${query}`, undefined, token)).body!),
+    async problems() {
+      await clock.advance(1000)
+      const { Problems } = (await (await ask('isthmus/traffic')).json()) as { Problems: { Kind: string; Text: string }[] }
+      return Problems.map(each => `${each.Kind}: ${each.Text}`).join('\n')
+    },
+  }
+}
+
+t.test('with a management token, backup and restore are complete', async t => {
+  const [lost, found] = [await cluster(t, withAcl('deny')), await cluster(t, withAcl('deny'))]
+  const { SecretID } = (await (await lost.ask('acl/token', '{}')).json()) as { SecretID: string }
+  await lost.ask(
+    'catalog/register',
+    JSON.stringify({ Node: 'n', Address: '127.0.0.1', Check: { Name: 'c', Definition: { Body: 'secret' } } }),
+  )
+  const [complete, sealed] = [await lost.save(), await lost.save('?without-key')]
+  t.equal(await lost.problems(), '')
+  t.equal((await readArchive(complete)).meta['ClusterKey'], undefined)
+  await found.ask('snapshot', sealed)
+  t.match(await found.problems(), /^restore-partial: .* left out the CA, ACL tokens and policies, the secrets of checks/)
+  await found.ask('snapshot', complete)
+  t.equal(found.rootId(), lost.rootId())
+  t.equal((await found.ask('acl/token/self', undefined, SecretID)).status, 200)
+  t.equal((await found.ask('agent/connect/ca/leaf/web')).status, 200)
+  t.equal(await found.problems(), '')
+})
+
+t.test('other callers get no secret and replace no CA, which shows as a problem', async t => {
+  const [reporting, open] = [await cluster(t, withAcl('allow')), await cluster(t, {})]
+  t.equal((await reporting.ask('snapshot', undefined, '')).status, 403)
+  await reporting.ask('acl/mode', '{"Mode":"report"}')
+  const hasCaKey = async (archive: Buffer) => (await readArchive(archive)).saved.some(({ value }) => value.includes('PRIVATE KEY'))
+  for (const each of [reporting, open]) {
+    t.notOk(await hasCaKey(await each.save('', '')))
+    t.match(await each.problems(), /^backup-partial/)
+  }
+  const complete = await reporting.save()
+  t.same([await hasCaKey(complete), await reporting.problems()], [true, ''])
+  await open.save('?without-key')
+  await open.ask('snapshot', complete)
+  t.not(open.rootId(), reporting.rootId())
+  t.match(await open.problems(), /^restore-partial: .* the CA/)
+  open.clock.setWallClock(Date.now() + 4 * 86_400_000)
+  t.equal(await open.problems(), '')
 })

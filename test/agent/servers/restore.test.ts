@@ -21,7 +21,7 @@ t.test('several servers take over the cluster of one, restored at a server that 
   const { file } = two.parts.backup.key
   addToKeyFile(file, readKeyFile(saved.parts.backup.key.file)!)
   const keyProof = new Seal(readKeyFile(file)!).prove(createHash('sha256').update(archive).digest())
-  t.same(await two.parts.backup.restore([archive], { keyProof, managesAcl: false }), [])
+  t.same(await two.parts.backup.restore([archive], { keyProof, isManagement: false }), [])
   t.equal(two.parts.servers.isLeading, true, 'its work begins anew with the restored data')
   for (const { parts } of [one, two, three]) {
     await eventually(() => parts.ca.trustDomain === saved.parts.ca.trustDomain && parts.servers.leader?.node === 'two')
@@ -62,7 +62,7 @@ t.test('new servers take the places of those that were saved', async t => {
   const { file } = one.parts.backup.key
   addToKeyFile(file, readKeyFile(saved.parts.backup.key.file)!)
   const keyProof = new Seal(readKeyFile(file)!).prove(createHash('sha256').update(archive).digest())
-  t.match(await one.parts.backup.restore([archive], { keyProof, managesAcl: false }), [/Register these services .*: api on two\.$/])
+  t.match(await one.parts.backup.restore([archive], { keyProof, isManagement: false }), [/Register these services .*: api on two\.$/])
   const before = one.parts.tables.node('two').value?.id
   const two = await cluster.start('two')
   t.equal(two.parts.config.nodeId, before)

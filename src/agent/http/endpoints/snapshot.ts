@@ -1,6 +1,6 @@
 /**
- * /v1/snapshot: saves all data of this cluster to one archive and restores it. Secrets in it are sealed, and no response contains the key.
- * Only a caller with a proof of having the key can replace the CA.
+ * /v1/snapshot: saves all data of this cluster to one archive and restores it. With a management token both are complete. Without one,
+ * secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
  */
 import { pipeline } from 'node:stream'
 import { empty, json, metaHeaders, text, type Reply } from '../reply.ts'
@@ -12,9 +12,15 @@ const localOnly =
   'Permission denied: a snapshot contains all data of the cluster; without ACLs it is saved and restored over loopback or a unix socket only, without a proxy in between'
 const shared = 'a snapshot is of one cluster'
 
+/** Unless ACLs are enforced, the routes admit other local callers, too. */
+function isManagement({ agent, caller }: Call): boolean {
+  return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
+}
+
 async function save(call: Call): Promise<Reply> {
   refusePeer(call, shared)
-  const { archive, revision } = await call.agent.backup.save()
+  const secrets = call.query.has('without-key') ? 'sealed' : isManagement(call) ? 'opened' : 'withheld'
+  const { archive, revision } = await call.agent.backup.save(secrets)
   return {
     kind: 'stream',
     status: 200,
@@ -26,9 +32,7 @@ async function save(call: Call): Promise<Reply> {
 
 async function restore(call: Call): Promise<Reply> {
   refusePeer(call, shared)
-  const { backup, resolver } = call.agent
-  // While ACLs are enforced, the route has asked for acl:write.
-  const notes = await backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), managesAcl: resolver.mode === 'enforce' })
+  const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
   return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
 }
 
@@ -51,7 +55,8 @@ export const snapshotRoutes: Route[] = [
     method: 'GET',
     path: '/v1/snapshot',
     needs: permission('acl', 'write'),
-    what: 'saves everything, with sealed secrets (loopback or ACLs)',
+    takes: ['without-key'],
+    what: 'saves everything; secrets stay sealed without a management token or with ?without-key (loopback or ACLs)',
     handler: save,
     plain: true,
     localOnly,

@@ -1,0 +1,33 @@
+/** Reports partial backups and restores: their clients get status 200, and most ignore the rest of the response. */
+import { shortTime } from '../../mesh/traffic-summary.ts'
+import type { BackupStatus } from '../catalog/backup-status.ts'
+import type { Found } from './problems.ts'
+
+/** An operator may accept the loss, so this problem expires. */
+const partialRestoreMs = 3 * 86_400_000
+
+export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPartial }: BackupStatus, nowMs: number): Generator<Found> {
+  const age = (atMs: number) => shortTime(Math.max(0, nowMs - atMs))
+  if (unfinishedRestore) {
+    yield {
+      kind: 'restore-partial',
+      severity: 'critical',
+      text: `A restore started ${age(unfinishedRestore.startedMs)} ago and has not finished, so old and restored data may be mixed.`,
+      advice: 'Unless it is still running, repeat it: isthmus snapshot restore FILE',
+    }
+  } else if (partialRestore && nowMs - partialRestore.atMs < partialRestoreMs) {
+    yield {
+      kind: 'restore-partial',
+      text: `The restore ${age(partialRestore.atMs)} ago left out ${partialRestore.missing.join(', ')}.`,
+      advice: 'The log of the server that ran it has the cause and the fix.',
+    }
+  }
+  if (isBackupPartial) {
+    yield {
+      kind: 'backup-partial',
+      text: 'The latest backup cannot restore the CA, ACL tokens or peerings without the cluster key.',
+      advice:
+        "Save with a management token, or run isthmus snapshot save as the agent's user. If you keep a copy of the key, add --without-key or ?without-key.",
+    }
+  }
+}

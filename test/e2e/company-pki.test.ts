@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { connect, createSecureServer } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import { text } from 'node:stream/consumers'
-import { connect as connectTls, createSecureContext, type TLSSocket } from 'node:tls'
+import { connect as connectTls, createSecureContext, type TlsOptions } from 'node:tls'
 import t from 'tap'
 import { askIdentity } from '../../src/agent/acl/identity-request.ts'
 import { IdentityFile } from '../../src/agent/client/identity.ts'
@@ -35,11 +35,15 @@ const { signal } = new AbortController()
 
 async function serve(issuer: Minted) {
   const leaf = await mint.leaf(issuer, { san: 'IP:127.0.0.1,IP:127.0.0.2,IP:::1,DNS:localhost' })
-  const names: unknown[] = []
-  const server = createSecureServer({ cert: leaf.certPem + issuer.certPem, key: leaf.keyPem, allowHTTP1: true }, (_, response) =>
-    response.end('{}'),
+  const names: string[] = []
+  const SNICallback: TlsOptions['SNICallback'] = (name, done) => {
+    names.push(name)
+    done(null)
+  }
+  const server = createSecureServer(
+    { cert: leaf.certPem + issuer.certPem, key: leaf.keyPem, allowHTTP1: true, SNICallback },
+    (_, response) => response.end('{}'),
   )
-  server.on('secureConnection', (socket: TLSSocket & { servername?: unknown }) => names.push(socket.servername))
   await once(server.listen(0, '127.0.0.1').unref(), 'listening')
   const { port } = server.address() as AddressInfo
   return { port, url: `https://127.0.0.1:${port}`, names }
@@ -83,7 +87,7 @@ t.test('checks use the system roots, and TLSServerName may be an IP address', as
     }
     known.names.length = 0
     for (const name of ['', '127.0.0.2', '::1']) t.match(await run(name), { status: 'passing' }, `${Object.keys(kind)[0]} ${name}`)
-    t.same(known.names.filter(Boolean), ['localhost'], 'only a host name is sent as SNI')
+    t.same(known.names, ['localhost'], 'only a host name is sent as SNI')
     t.match(await run('127.0.0.3'), { status: 'critical', output: /127\.0\.0\.3/ })
   }
 })
@@ -133,7 +137,7 @@ t.test('clusters whose mesh CAs are intermediates', async t => {
       key: await new IdentityFile(undefined).key(),
     }
     const node = await join({ node: 'n1', datacenter: undefined, nodeId: '', domain: 'consul' }, options)
-    const ofSystemRoot = await mint.leaf(root, { san: new X509Certificate(node.certPem).subjectAltName! })
+    const ofSystemRoot = await mint.leaf(root, { san: /URI:[^,]+/.exec(new X509Certificate(node.certPem).subjectAltName!)![0] })
     const report = async (servername: string, { certPem: cert, keyPem: key }: Pick<Minted, 'certPem' | 'keyPem'>) => {
       const socket = connectTls({ ...at, servername, cert, key, rejectUnauthorized: false, ALPNProtocols: [nodeProtocol] })
       await once(socket, 'secureConnect')

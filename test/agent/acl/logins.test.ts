@@ -271,12 +271,17 @@ t.test('logins follow a key rotation, share fetches, and survive an outage of th
   Object.assign(provider, { kids: ['b'], fetches: 0 })
   const burst = Array.from({ length: 40 }, () => withKey('b', 0))
   await clock.advance(0)
-  t.match(await Promise.all(burst), Array(40).fill(accepted))
+  t.match(
+    await Promise.all(burst),
+    burst.map(() => accepted),
+  )
   t.equal(provider.fetches, 1)
   t.match(await withKey('a'), /signed by no key/)
   provider.status = 503
   await clock.advance(60_000)
-  await until('the failure is logged', () => warnings.some(line => line.includes('keys of an auth method; keeping the previous keys')))
+  await until('the failure is logged', async () =>
+    warnings.some(line => line.includes('keys of an auth method; keeping the previous keys')),
+  )
   t.match(await withKey('b', 0), accepted)
   provider.status = 200
   await use(`${origin}/other`)

@@ -43,7 +43,9 @@ t.test('a peering that was deleted after the backup is named', async t => {
     return (await planRestore({ saved, closed: new Map(), present, isTrusted: true, keyFile: '' })).notes
   }
   t.same(await notesWith(saved), [])
-  t.match(await notesWith(saved.filter(({ key }) => key !== keys.peering('peer-of-here'))), [/^Peerings that were ended .*: peer-of-here\. /])
+  t.match(await notesWith(saved.filter(({ key }) => key !== keys.peering('peer-of-here'))), [
+    /^Peerings that were ended .*: peer-of-here\. /,
+  ])
 })
 
 t.test('the CA and what depends on it come only for a trusted caller', async t => {
@@ -103,18 +105,21 @@ t.test('nodes that joined the cluster keep their records, unless their CA comes 
   t.strictSame([taken.length, taken.filter(key => key.startsWith('member/')), kept], [11, ['member/id-app-1', 'member/id-removed'], []])
 })
 
-t.test('a cluster that never had an ACL mode takes that of the archive with its tokens; otherwise the restore says that they differ', async t => {
-  const entry = { createRevision: 1, modRevision: 1 }
-  const modes = async ([before, present]: readonly [string, string?], isTrusted = true) => {
-    const saved = [...clusterOf('a').filter(({ key }) => key !== keys.aclMode()), record(keys.aclMode(), { mode: before })]
-    const here = present === undefined ? [] : [record(keys.aclMode(), { mode: present })]
-    const request = { saved, closed: new Map(), present: new Map(here.map(each => [each.key, { ...each, ...entry }])), }
-    const { replaces, notes } = await planRestore({ ...request, isTrusted, keyFile: '/data/cluster-key' })
-    return [replaces(keys.aclMode()), notes.filter(note => note.includes('ACL mode')).map(note => note.replace(/[:;].*/, ''))]
-  }
-  t.same(await modes(['enforce']), [true, ['The ACL mode is enforce, as it was in the saved cluster']])
-  t.same(await modes(['off']), [false, []])
-  t.same(await modes(['enforce', 'off']), [false, ['The ACL mode of the saved cluster was enforce, and here it is off']])
-  t.same(await modes(['enforce'], false), [false, ['The ACL mode of the saved cluster was enforce, and here it is off']])
-  t.same(await modes(['report', 'enforce']), [false, []])
-})
+t.test(
+  'a cluster that never had an ACL mode takes that of the archive with its tokens; otherwise the restore says that they differ',
+  async t => {
+    const entry = { createRevision: 1, modRevision: 1 }
+    const modes = async ([before, present]: readonly [string, string?], isTrusted = true) => {
+      const saved = [...clusterOf('a').filter(({ key }) => key !== keys.aclMode()), record(keys.aclMode(), { mode: before })]
+      const here = present === undefined ? [] : [record(keys.aclMode(), { mode: present })]
+      const request = { saved, closed: new Map(), present: new Map(here.map(each => [each.key, { ...each, ...entry }])) }
+      const { replaces, notes } = await planRestore({ ...request, isTrusted, keyFile: '/data/cluster-key' })
+      return [replaces(keys.aclMode()), notes.filter(note => note.includes('ACL mode')).map(note => note.replace(/[:;].*/, ''))]
+    }
+    t.same(await modes(['enforce']), [true, ['The ACL mode is enforce, as it was in the saved cluster']])
+    t.same(await modes(['off']), [false, []])
+    t.same(await modes(['enforce', 'off']), [false, ['The ACL mode of the saved cluster was enforce, and here it is off']])
+    t.same(await modes(['enforce'], false), [false, ['The ACL mode of the saved cluster was enforce, and here it is off']])
+    t.same(await modes(['report', 'enforce']), [false, []])
+  },
+)

@@ -164,8 +164,8 @@ t.test('an https server is verified by its name and TrustedCA', async t => {
   for (const [name, value] of Object.entries(forms)) t.equal(await outcome(named, { [name]: value }), true, name)
   const { socket, headers } = server.requests[0]!
   t.same([(socket as TLSSocket & { servername: string }).servername, headers.host], ['localhost', new URL(named.uri).host])
-  t.match(await outcome(named), /unable to verify/)
-  t.match(await outcome(named, { InlineString: other.certPem }), /unable to verify/)
+  t.match(await outcome(named), /issuer certificate/)
+  t.match(await outcome(named, { InlineString: other.certPem }), /issuer certificate/)
   t.match(await outcome(server, { InlineString: root.certPem }), /does not match/)
   for (const empty of [{}, { EnvironmentVariable: 'KEYS_NO_CA' }, { InlineBytes: '%' }])
     t.equal(await outcome(named, empty), 'TrustedCA has no certificate in PEM')

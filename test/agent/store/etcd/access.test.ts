@@ -45,7 +45,7 @@ void t.test('with TLS, etcd and the store prove to each other who they are', { s
   t.equal(await errorOf({ endpoints, ca: root.certPem, ...own }), '')
   t.equal(
     await errorOf({ endpoints, ca: other.certPem, ...own }),
-    `${store}: ${endpoints[0]}: unable to verify the first certificate; set the authority that signed etcd's certificates (store.etcd.ca_file)`,
+    `${store}: ${endpoints[0]}: unable to get local issuer certificate; set the authority that signed etcd's certificates (store.etcd.ca_file)`,
   )
   t.match(
     await errorOf({ endpoints, ca: root.certPem }),

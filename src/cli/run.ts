@@ -119,10 +119,10 @@ class Run {
     await withStartingAgent(() => registration.begin(this.#logger), { cacheDir, say: text => this.#say(text), isEnding })
     // Loaded only here, so that other commands start faster.
     const { startSidecar } = await import('../proxy/sidecar.ts')
-    const { proxyId, agent, report } = registration
+    const { proxyId, agent, report, isAppDownUnreported: refusesCallers } = registration
     const onUnknown = () => registration.again()
     try {
-      const sidecar = await startSidecar({ proxyId, agent, admin, cacheDir, logger: this.#logger, report, onUnknown })
+      const sidecar = await startSidecar({ proxyId, agent, admin, cacheDir, logger: this.#logger, report, onUnknown, refusesCallers })
       try {
         return await this.#withSidecar(sidecar)
       } finally {

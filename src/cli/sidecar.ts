@@ -36,7 +36,8 @@ export function registerSidecar(program: Command, context: CliContext): void {
         const { startSidecar } = await import('../proxy/sidecar.ts')
         const agent = registration?.agent ?? client.endpoint
         const onUnknown = registration && (() => registration.again())
-        return startSidecar({ proxyId, agent, admin, cacheDir, sockets, logger, report: registration?.report, onUnknown })
+        const refusesCallers = registration?.isAppDownUnreported
+        return startSidecar({ proxyId, agent, admin, cacheDir, sockets, logger, report: registration?.report, onUnknown, refusesCallers })
       },
     })
   })

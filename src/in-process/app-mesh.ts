@@ -151,6 +151,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
       cacheDir,
       logger: this.#logger,
       report: registration?.report,
+      refusesCallers: registration?.isAppDownUnreported,
       onUnknown: registration && (() => registration.again()),
     }))
     if (this.#hasHook) sidecar.onPorts = passPortsOn

@@ -55,6 +55,10 @@ export class MemoryEnd {
     this.address = address
   }
 
+  get isPeerClosed(): boolean {
+    return this.other.isClosed
+  }
+
   /** Begins to deliver. */
   open(): void {
     this.isOpen = true

@@ -47,6 +47,9 @@ function afterConnect(end: MemoryEnd, done: Done): void {
 }
 
 const members: ThisType<MemorySocket> & object = {
+  get isPeerClosed(): boolean {
+    return this[slot].isPeerClosed
+  },
   _read() {
     this[slot].read()
   },

@@ -33,6 +33,7 @@ import {
   type Endpoint,
   type JwtProviderResource,
   type LinkedService,
+  type Intentions,
   type Resource,
   type ResourceKind,
   type ResourceValue,
@@ -114,8 +115,8 @@ export interface SidecarPlan {
   revision: number
   self: Self
   authorizer: Authorizer
-  /** Changes with all that the authorizer is made of, except the peers that may call. */
-  rulesVersion: string
+  /** The sources that the authorizer is compiled from. */
+  intentions: Intentions['sources']
   /** The app's protocol has requests, and each is authorized. Otherwise the connection is. */
   l7: boolean
   /** By realm: those of the local cluster and of every known peer. */
@@ -353,7 +354,7 @@ class Compiler {
     return [...roots.values()].filter(({ peer }) => peer !== '' && wanted.has(peer))
   }
 
-  #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'rulesVersion'> {
+  #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
     const self = this.#self
     const intentions = valueOf(this.#resources, 'intentions', self.service)
     // A missing list is not an empty one: without it, all callers are denied.
@@ -380,7 +381,7 @@ class Compiler {
         httpLike,
       }),
     )
-    return { authorizer, rulesVersion }
+    return { authorizer, intentions: intentions?.value.sources ?? [] }
   }
 
   #endpoints(name: string): EndpointsPlan {

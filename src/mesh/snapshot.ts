@@ -62,6 +62,13 @@ export const Self = z.object({
    * are asked to connect again.
    */
   peerRoutes: z.string().optional(),
+  /**
+   * For each peer and partition that has an intention but no export of this service itself: a digest of its exports and roots. If it loses its
+   * access while this stays the same, only a route has changed. Keyed like `peer` in the sources of intentions.
+   */
+  exportVersions: z.record(z.string(), z.string()).optional(),
+  /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */
+  refusesCallers: z.boolean().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
   draining: z.boolean().default(false),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */

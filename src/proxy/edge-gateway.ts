@@ -58,6 +58,8 @@ class EdgeGateway extends ProxyBase {
   /** The first attempt to bind each port and to load each certificate of the first plan is over. */
   #applied = false
   #isEnding = false
+  /** Closed ports whose connections are draining. */
+  #closedPorts: OpenPort[] = []
 
   constructor(options: EdgeGatewayOptions) {
     super('gateway', options)
@@ -147,6 +149,8 @@ class EdgeGateway extends ProxyBase {
   #bindTokens(): void {
     const { jwtProviders } = this.#plan!
     this.#tokens = jwtProviders.size > 0 ? new Tokens(jwtProviders, this.#keys.loaded) : undefined
+    this.#closedPorts = this.#closedPorts.filter(port => port.hasConnections)
+    for (const port of this.#closedPorts) port.reauthorize()
   }
 
   async #open(): Promise<void> {
@@ -193,6 +197,7 @@ class EdgeGateway extends ProxyBase {
       if (planned.has(number) && open.address === address) continue
       this.#ports.delete(number)
       open.close()
+      this.#closedPorts.push(open)
     }
     this.#listenForChecks(port === 0 || planned.has(port) ? undefined : self.listen)
     for (const listener of listeners) {

@@ -21,6 +21,8 @@ import type { ProxyIdentity } from './identity/tls.ts'
 
 export interface SidecarOptions extends ProxyOptions {
   limits?: Partial<Http1Limits & Http2Limits>
+  /** While this returns true, new connections are refused, so that callers try other instances. */
+  refusesCallers?: (() => boolean) | undefined
 }
 
 export interface RunningSidecar extends RunningProxy {
@@ -68,6 +70,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       recorder,
       logger,
       ...limits,
+      refusesCallers: options.refusesCallers,
       dialApp: link?.dialApp,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })

@@ -115,6 +115,37 @@ t.test('a stream ends with its token, and a tunnel with its key', async t => {
   t.ok(await until('the tunnel is closed', async () => socket.closed))
 })
 
+t.test('an HTTP/1.1 event stream ends with its token or with a new requirement, and survives other changes', async t => {
+  const open = new Map<string, { end(text: string): unknown }>()
+  const { port, write } = await startSimple(t, (request, response) => {
+    if (!request.url!.endsWith('/events')) return void response.end()
+    response.writeHead(200).write('first')
+    open.set(request.url!, response)
+  })
+  await write(provider((await startKeyServer(t, keySet(key))).uri))
+  const route = (...Rules: object[]) => write({ Kind: 'http-route', Name: 'all', Parents, Rules: [{ Services }, ...Rules] })
+  const becomes = (path: string, status: number, headers = {}) =>
+    until(`${path} is ${status}`, async () => (await ask1(port, 'a', path, headers)).status === status)
+  const stream = (path: string, headers = {}) =>
+    ask1(port, 'a', `${path}/events`, headers).then(
+      ({ text }) => text,
+      () => 'cut',
+    )
+  await route(under('/a', needs()))
+  await becomes('/a', 401)
+  await becomes('/a', 200, { authorization: key.bearer() })
+  // It is the oldest, so the others are not cut by their timeout.
+  const lasting = stream('/a/1', { authorization: key.bearer() })
+  const [unguarded, expiring] = [stream('/b'), stream('/a/2', { authorization: key.bearer({ exp: Date.now() / 1000 + 1 }) })]
+  t.equal(await expiring, 'cut')
+  await route(under('/a', needs()), under('/b', needs()))
+  t.equal(await unguarded, 'cut')
+  await route()
+  await becomes('/a', 200)
+  open.get('/a/1/events')!.end(', last')
+  t.equal(await lasting, 'first, last')
+})
+
 t.test('a write that takes a token away, or a route, says so', async t => {
   const { port, write, api } = await startSimple(t)
   await write(provider('http://127.0.0.1:9/keys'))

@@ -1,10 +1,12 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
 import { hasEnded } from '../../mesh/peering.ts'
-import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
+import { consumersIn, leadsTo, neverExported, partitionConsumersIn, readsRequests } from '../../mesh/routing/exported.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+import { compileSources } from '../../mesh/intention-sources.ts'
+import { names as resourceNames, type Self } from '../../mesh/snapshot.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
@@ -55,6 +57,27 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
     return isSameName(name, target) && filter === '' && !onlyPassing ? [] : [[name, target, filter, onlyPassing]]
   })
   return routes.length === 0 ? undefined : versionOf(routes)
+}
+
+/** See `Self.exportVersions`. */
+export function exportVersionsOf(service: string, builder: SnapshotBuilder, { tables }: SnapshotContext): Self['exportVersions'] {
+  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
+  if (entry === undefined) return undefined
+  const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
+  const direct = new Set([
+    ...consumersIn(entry, service),
+    ...partitionConsumersIn(entry, service).map(each => resourceNames.partitionSource(each)),
+  ])
+  const keys = new Set(sources.flatMap(({ peer }) => (peer && !direct.has(peer) ? peer : [])))
+  const versions = [...keys].flatMap(key => {
+    const exported = entry.services
+      .filter(({ consumers }) => consumers.some(({ peer, partition = '' }) => (peer || resourceNames.partitionSource(partition)) === key))
+      .map(({ name }) => name)
+    if (exported.length === 0) return []
+    const roots = isLive(builder.read(tables.peering(key))) && builder.read(tables.trustBundle(key))?.rootPems
+    return [[key, versionOf([exported.sort(), roots])] as const]
+  })
+  return versions.length > 0 ? Object.fromEntries(versions) : undefined
 }
 
 /** False for peerings that are being deleted or that the peer has terminated. */

@@ -68,8 +68,14 @@ export class OwnHost {
       ? isDraining(instance, self.service, new SnapshotBuilder(), this.#tables)
       : aggregateStatus(instance.checks) === 'maintenance'
     const app = isSidecar ? appOf(instance.service) : self.app
-    const isSame = draining === self.draining && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
-    return isSame ? self : { ...registered, ...(app && { app }), draining }
+    const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
+    const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
+    return isSame ? self : { ...registered, ...(app && { app }), draining, ...(refusesCallers && { refusesCallers }) }
+  }
+
+  /** Maintenance is no failure: the app can still serve callers that have not heard of it. */
+  #isFailing(serviceId: string): boolean {
+    return this.#instanceOf(serviceId)?.checks.some(each => aggregateStatus([each]) === 'critical') === true
   }
 
   /** Undefined if the instance is no longer registered. */

@@ -1,6 +1,7 @@
 /** Adds the CA roots with which a proxy verifies others: those of the local cluster and of the peers it deals with. */
-import { names } from '../../mesh/snapshot.ts'
+import { names, type Resource } from '../../mesh/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { hasEnded } from '../../mesh/peering.ts'
 
 /** All local roots, including rotated-out ones. */
 export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -20,4 +21,27 @@ export function rootsOfPeer(peer: string, builder: SnapshotBuilder, context: Sna
   const { trustDomain, exportedPartition, rootPems } = bundle
   builder.add('roots', peer, { trustDomain, peer, exportedPartition, pems: rootPems })
   return true
+}
+
+/**
+ * Keeps the roots of peers that a proxy has called in its snapshot stream, until their peering ends. A proxy closes its connections when it loses
+ * their roots, and a changed route must not cause that.
+ */
+export class CalledPeers {
+  readonly #peers = new Set<string>()
+
+  note(resources: readonly Resource[]): void {
+    for (const { kind, value } of resources) if ((kind === 'upstream' || kind === 'imported') && value?.peer) this.#peers.add(value.peer)
+  }
+
+  addRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
+    for (const peer of this.#peers) {
+      if (builder.get('roots', peer)) continue
+      const isKept = builder.part(part => {
+        const peering = part.read(context.tables.peering(peer))
+        return peering !== undefined && !hasEnded(peering) && rootsOfPeer(peer, part, context)
+      })
+      if (!isKept) this.#peers.delete(peer)
+    }
+  }
 }

@@ -12,7 +12,7 @@ import type { Intentions, Self } from '../../mesh/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { isDown, servingStatus } from './endpoints.ts'
-import { callersOf, peerRoutesOf } from './exports.ts'
+import { callersOf, exportVersionsOf, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
@@ -54,6 +54,7 @@ function sidecarSelf(
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
   const metrics = metricsSettings(proxy.config, global?.config)
   const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
+  const exportVersions = exportVersionsOf(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   return {
@@ -73,6 +74,7 @@ function sidecarSelf(
     inboundPeers,
     ...(inboundPartitions.length > 0 && { inboundPartitions }),
     ...(peerRoutes !== undefined && { peerRoutes }),
+    ...(exportVersions && { exportVersions }),
     draining: isDraining(instance, service, builder, tables),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,
     localConnectTimeoutMs: setting('local_connect_timeout_ms', defaults?.localConnectTimeoutMs) ?? 5000,

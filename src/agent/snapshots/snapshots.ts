@@ -23,6 +23,7 @@ import { addSidecar } from './sidecar.ts'
 import { addTerminatingGateway, linkedBy } from './terminating-gateway.ts'
 import { tokenTables, type TokenView } from './token-tables.ts'
 import { asRegistered, whyScene, type Entering, type PeeringFacts } from './why.ts'
+import { CalledPeers } from './roots.ts'
 
 /** Changes within this time are sent as one set, so that a flapping check costs a proxy little. */
 export const coalesceMs = 20
@@ -32,13 +33,17 @@ export function resourcesFor(
   proxyId: string,
   context: SnapshotContext,
   builder = new SnapshotBuilder(),
+  called?: CalledPeers,
 ): { found: boolean; reading: Reading<Resource[]> } {
   const instance = builder.part(part => proxyInstance(proxyId, part, context))
   if (instance?.service.kind === 'mesh-gateway') addGateway(instance, builder, context)
   else if (instance !== undefined && isEdgeKind(instance.service.kind)) addEdgeGateway(instance, builder, context)
   else if (instance?.service.kind === 'terminating-gateway') addTerminatingGateway(instance, builder, context)
   else if (instance !== undefined) addSidecar(instance, builder, context)
-  return { found: instance !== undefined, reading: builder.finish() }
+  called?.addRoots(builder, context)
+  const reading = builder.finish()
+  called?.note(reading.value)
+  return { found: instance !== undefined, reading }
 }
 
 /** The proxy's instance with its checks. */
@@ -111,16 +116,17 @@ export class Snapshots {
     let builder: SnapshotBuilder
     // It has no topic, and a restore may change it.
     let trustDomain: string
+    const called = new CalledPeers()
     const gather = () => {
       builder = new SnapshotBuilder()
       trustDomain = context.ca.trustDomain
       const now = view?.()
-      if (now === undefined) return resourcesFor(proxyId, context, builder)
+      if (now === undefined) return resourcesFor(proxyId, context, builder, called)
       if (seen?.view !== now) {
         const missing = new MissingRules(now.authorizer)
         seen = { view: now, context: seenBy(now, missing, proxyId, context), missing }
       }
-      const { found, reading } = resourcesFor(proxyId, seen.context, builder)
+      const { found, reading } = resourcesFor(proxyId, seen.context, builder, called)
       return { found, reading: { ...reading, value: seen.missing.addTo(reading.value) } }
     }
     const amend = (changed: ReadonlySet<string>) => {

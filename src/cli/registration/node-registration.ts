@@ -140,6 +140,11 @@ export class NodeRegistration implements Registration {
     return Promise.resolve(failing && `${failing.checkId} fails: ${failing.output}`)
   }
 
+  readonly isAppDownUnreported = (): boolean =>
+    Boolean(this.#reports?.problem) &&
+    // A check without output has not run yet.
+    this.#checks!.all.some(({ serviceId, status, output }) => serviceId !== this.proxyId && status === 'critical' && output !== '')
+
   again(): void {
     this.#reports?.changed()
   }

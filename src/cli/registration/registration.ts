@@ -31,6 +31,8 @@ export interface Registration {
   onRegisteredAgain?: () => void
   /** Deregisters the service. Never throws. */
   end(): Promise<void>
+  /** True while the app fails a check that this process runs, and no server accepts the report. */
+  isAppDownUnreported?: (() => boolean) | undefined
   /** Takes a report of the app about a TTL check. */
   report?: ((checkId: string, status: CheckStatus, output: string) => void) | undefined
 }

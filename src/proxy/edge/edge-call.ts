@@ -75,6 +75,11 @@ export class EdgeCall implements OutboundOptions, Admission {
   #router = noRouter
   /** What the request needed and showed. */
   #proof: { needed: readonly JwtRequirement[]; carried: Carried } | undefined
+  /** The request, the routes that admitted it, and its URL before a rewrite. */
+  #head: AdmittedHead | undefined
+  #routes: EdgeRoutes | undefined
+  #authority = ''
+  #url = ''
 
   constructor(port: EdgePort, client: EdgeClient) {
     this.#port = port
@@ -106,6 +111,10 @@ export class EdgeCall implements OutboundOptions, Admission {
       head.retarget(path + head.target.slice(head.path.length))
     }
     this.#nameClient(head)
+    this.#head = head
+    this.#routes = port.routes
+    this.#authority = authority
+    this.#url = head.target
     const rule = port.routes.rule(authority, head)
     const target = (this.#target = rule && chooseTarget(rule, Math.random()))
     if (target === undefined) return unrouted
@@ -131,7 +140,20 @@ export class EdgeCall implements OutboundOptions, Admission {
   }
 
   stillAdmits(): boolean {
-    return this.#proof === undefined || tokenRefusal(this.#proof.needed, this.#proof.carried) === undefined
+    return tokenRefusal(this.#changedRequirements() ?? this.#proof?.needed ?? [], this.#proof?.carried) === undefined
+  }
+
+  /** What the present routes require of the request. Undefined if that has not changed, or if they have no rule for it. */
+  #changedRequirements(): readonly JwtRequirement[] | undefined {
+    if (this.#routes === undefined || this.#routes === this.#port.routes) return undefined
+    const { method, headers } = this.#head!
+    const facts = { method, headers, authority: this.#authority, target: this.#url, path: this.#url.split('?')[0]! }
+    // Filters may have edited the headers since, so the former routes are asked about the same facts.
+    const [before, now] = [this.#routes, this.#port.routes].map(routes => {
+      const rule = routes.rule(facts.authority, facts)
+      return rule && routes.requirements(rule, facts.authority, facts)
+    })
+    return JSON.stringify(before) === JSON.stringify(now) ? undefined : now
   }
 
   admitsUntilMs(): number {

@@ -14,7 +14,7 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import { resetSocket } from '../io/socket-reset.ts'
 import type { ProxyMetrics, RefusalReason, RequestTallies } from '../metrics.ts'
 import { serveOutboundTcp } from '../outbound/outbound-tcp.ts'
-import { drainMs } from '../outbound/upstreams.ts'
+import { retire } from '../io/retire.ts'
 import type { Recorder } from '../records/recorder.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
@@ -90,7 +90,7 @@ export class OpenPort implements EdgePort {
       if (problems.length > 0) this.logger.warn({ port: plan.port, problems }, 'ignored invalid parts of a listener')
     }
     this.updateCertificates(JSON.stringify(plan.tls) !== JSON.stringify(before?.tls) || plan.protocol !== before?.protocol)
-    if (before && kindOf(before) !== kindOf(plan)) this.#end()
+    if (before && kindOf(before) !== kindOf(plan)) this.#end(before)
     this.reauthorize()
   }
 
@@ -114,13 +114,15 @@ export class OpenPort implements EdgePort {
   close(): void {
     this.listener.close()
     this.routes = new EdgeRoutes({ hosts: [] }, [])
-    this.#end()
+    this.#end(this.#plan!)
   }
 
-  #end(): void {
-    const sockets = [...this.#connections.keys()]
-    this.drain()
-    setTimeout(() => sockets.forEach(socket => socket.destroy()), drainMs).unref()
+  get hasConnections(): boolean {
+    return this.#connections.size > 0
+  }
+
+  #end({ protocol }: EdgeListener): void {
+    for (const [socket, served] of this.#connections) retire(socket, served, isHttpLike(protocol))
   }
 
   #accept(raw: Socket): void {
@@ -201,7 +203,11 @@ export class OpenPort implements EdgePort {
     const record = recorder.connection('outbound', name, socket).recordAtClose()
     const unreachable = () => this.failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
     const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, metrics.unanswered(name))
-    return { drain: () => {}, reauthorize: () => (tcpServiceOf(this.#plan!) === name ? served.reauthorize() : void socket.destroy()) }
+    const reauthorize = () => {
+      served.reauthorize()
+      if (tcpServiceOf(this.#plan!) !== name) retire(socket, served, false)
+    }
+    return { drain: () => {}, reauthorize }
   }
 
   #refuse(socket: Socket, reason: RefusalReason): void {

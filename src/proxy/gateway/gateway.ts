@@ -24,6 +24,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { Recorder } from '../records/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
+import { retireLimits } from '../io/retire.ts'
 
 export interface GatewayLimits {
   /** Time for a complete ClientHello, and for a PROXY protocol header before it. */
@@ -40,11 +41,6 @@ export interface GatewayLimits {
   drainLimitMs: number
   /** The same for a tunnel with requests, whose ends close it themselves. */
   requestsLimitMs: number
-  /**
-   * The same for a tunnel that is in use and whose TLS should end at this gateway from now on. An isthmus sidecar asks its callers to leave
-   * such a tunnel, and pooled connections of isthmus proxies are not older than this.
-   */
-  changeLimitMs: number
 }
 export const gatewayLimits: GatewayLimits = {
   peekMs: 5000,
@@ -53,9 +49,8 @@ export const gatewayLimits: GatewayLimits = {
   tunnelIdleMs: Infinity,
   maxConnections: 16_384,
   drainQuietMs: 1000,
-  drainLimitMs: 10_000,
-  requestsLimitMs: 60_000,
-  changeLimitMs: 300_000,
+  drainLimitMs: retireLimits.connectionMs,
+  requestsLimitMs: retireLimits.requestsMs,
 }
 
 /** How long a connection waits for the certificate that a gateway asks for with its first router or splitter. */
@@ -80,6 +75,7 @@ interface ForwardedConnection {
   lookUp: LookUp
   sni: string
   scope: GatewayRoute['scope']
+  peer: string
   hasRequests: boolean
   endpoint: Endpoint | undefined
   tunnel: Tunnel
@@ -172,7 +168,7 @@ export class Gateway {
       if (!route && connection.scope === 'server') this.#drainLater(connection)
       else if (!route && isWithdrawn(connection, plan)) connection.tunnel.destroy()
       else if (!route) this.#drainConnection(connection)
-      else if (route.upstream !== undefined) connection.tunnel.drain(this.#limits.requestsLimitMs, this.#limits.changeLimitMs)
+      else if (route.upstream !== undefined) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
       else if (!hasEndpoint(route, connection.endpoint)) this.#drainConnection(connection)
     }
     if (this.#terminator.ready) for (const resume of this.#waiting) resume()
@@ -297,16 +293,16 @@ export class Gateway {
     if (route.upstream !== undefined) return this.#terminate(client, hello)
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service) : undefined
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
-    const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client)) ?? {})
+    const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client, hello)) ?? {})
     if (client.destroyed) return void stream?.destroy()
     if (!stream) return this.#refuse(client, 'no-endpoint', sni)
     // The plan may have changed while the endpoint was dialed.
     const now = lookUp(sni)
     if (!now || !hasEndpoint(now, endpoint)) {
       stream.destroy()
-      return this.#refuse(client, 'unknown-server-name', sni)
+      return this.#forward(client, lookUp, hello, sni)
     }
-    stream.write(hello)
+    opened?.write(hello)
     // The peer or partition of an exported service is its caller.
     const upstream = now.scope === 'exported' ? now.service : names.of(now)
     this.#options.recorder.connection('gateway', upstream, client, { serverName: sni }).recordAtClose().endpoint = endpoint
@@ -316,6 +312,7 @@ export class Gateway {
       lookUp,
       sni,
       scope: now.scope,
+      peer: now.peer,
       hasRequests: now.hasRequests === true,
       endpoint,
       tunnel,
@@ -368,7 +365,11 @@ export class Gateway {
 }
 
 /** The name is gone although its endpoint is not: it may be called no longer. Otherwise its last endpoint is leaving, and calls may end there. */
-function isWithdrawn({ scope, endpoint }: ForwardedConnection, plan: GatewayPlan): boolean {
+function isWithdrawn({ scope, peer, endpoint, hasRequests }: ForwardedConnection, plan: GatewayPlan): boolean {
+  // The exporter enforces its exports. Here the name also disappears with its last caller or instance.
+  if (scope === 'imported') return peer !== '' && ![...plan.roots.values()].some(roots => roots.peer === peer)
+  // Other partitions dial the targets of a chain, whose names disappear with a route. The sidecar enforces the export.
+  if (scope === 'exported' && peer === '' && hasRequests) return false
   return scope === 'peer-server' || (endpoint !== undefined && plan.isListed(endpoint))
 }
 

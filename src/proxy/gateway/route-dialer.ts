@@ -23,6 +23,9 @@ interface Connected {
   endpoint: Endpoint
 }
 
+/** How many instances may turn a connection away, and how long each is watched for that. */
+const refusals = { max: 8, waitMs: 1000 } as const
+
 export class RouteDialer {
   readonly #metrics: ProxyMetrics
   readonly #limits: { attempts: number; connectMs: number }
@@ -53,10 +56,25 @@ export class RouteDialer {
     this.#healthy = healthy
   }
 
-  /** Undefined if no endpoint is reached. Of the gateways of another cluster the nearest are preferred, and their dials are raced. */
-  async dial(route: GatewayRoute, client: Client): Promise<Connected | undefined> {
-    const { attempts, connectMs } = this.#limits
+  /**
+   * Connects and sends the ClientHello. Undefined if no endpoint is reached. A sidecar whose app is down closes the connection before its
+   * handshake; the hello then goes to another instance.
+   */
+  async dial(route: GatewayRoute, client: Client, hello: Buffer): Promise<Connected | undefined> {
     const tried = new Set<string>()
+    for (let left = isRemote(route) ? 0 : refusals.max; ; left -= 1) {
+      const connected = await this.#dialAny(route, client, tried)
+      connected?.stream.write(hello)
+      if (!connected || left === 0 || tried.size >= route.picker.size || !(await isTurnedAway(connected.stream))) return connected
+      connected.stream.destroy()
+      if (client.destroyed) return undefined
+    }
+  }
+
+  /** Of the gateways of another cluster the nearest are preferred, and their dials are raced. */
+  #dialAny(route: GatewayRoute, client: Client, tried: Set<string>): Promise<Connected | undefined> {
+    const { connectMs } = this.#limits
+    const attempts = tried.size + this.#limits.attempts
     const distances = route.scope === 'imported' ? this.#distances : undefined
     const leastLoaded = leastConnections(route, address => this.#loads.get(address) ?? 0)
     const picker = distances?.nearest(leastLoaded, route.endpoints) ?? leastLoaded
@@ -117,6 +135,7 @@ export class RouteDialer {
     let counted = true
     const release = () => {
       if (counted) this.#addLoad(address, -1)
+      client.off('end', release).off('close', release)
       counted = false
     }
     client.once('end', release)
@@ -136,6 +155,23 @@ export class RouteDialer {
     }
     return dials
   }
+}
+
+/** True if the server closes the connection before its first byte. Leaves the socket paused, with all bytes unread. */
+function isTurnedAway(server: Socket): Promise<boolean> {
+  return new Promise(resolve => {
+    const finish = (isClosed: boolean, first?: Buffer) => {
+      clearTimeout(timer)
+      server.pause().off('data', heard).off('end', closed).off('close', closed)
+      if (first) server.unshift(first)
+      resolve(isClosed)
+    }
+    const heard = (first?: Buffer) => finish(false, first)
+    const closed = () => finish(true)
+    const timer = setTimeout(heard, refusals.waitMs).unref()
+    server.on('error', () => {})
+    server.on('data', heard).on('end', closed).on('close', closed)
+  })
 }
 
 function isRemote({ scope }: GatewayRoute): boolean {

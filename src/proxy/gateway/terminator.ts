@@ -142,7 +142,7 @@ export class Terminator {
     this.#forgetRoute(servername)
     // Their next request would find no route.
     for (const { socket, served } of this.#tlsServer.callers)
-      if (normalizedServerName(socket.servername) === servername) served.closeIfIdle?.()
+      if (normalizedServerName(socket.servername) === servername) served.closeWhenIdle?.()
     this.update(this.#plan!, this.#identity)
   }
 

@@ -71,16 +71,15 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   private clientPaused = false
   private consuming = false
   private tunnel: UpgradeTunnel | undefined
-  /** When the tunnel has to be authorized again (wall clock). */
-  private tunnelUntilMs = Infinity
   /** When the current phase times out; 0 means never. */
   private deadline: number
   private hasMoved = true
   private movedAt = 0
   private lingered = 0
   private lingerEndsMs = 0
-  /** The client has ended its half and waits for its responses. */
+  /** The client has ended its half, and may wait for its responses. */
   private halfClosed = false
+  private closesWhenIdle = false
   /** Start of the head in `pending`, and the number of empty lines before it. */
   private headAt = 0
   private emptyLines = 0
@@ -107,7 +106,8 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     this.draining = true
   }
 
-  closeIfIdle(): void {
+  closeWhenIdle(): void {
+    this.closesWhenIdle = true
     if (this.phase === idle) this.expire()
   }
 
@@ -118,10 +118,12 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   }
 
   reauthorize(): void {
-    if (this.tunnel === undefined) return
+    if (this.tunnel === undefined && this.phase !== exchanging) return
     // Read before authorizing, so that a token that expires in between is noticed.
-    this.tunnelUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
-    if (!this.stillAllowed()) this.tunnel.close('denied')
+    this.exchange.allowedUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
+    if (this.stillAllowed()) return
+    if (this.tunnel === undefined) this.exchange.deny()
+    else this.tunnel.close('denied')
   }
 
   private stillAllowed(): boolean {
@@ -203,7 +205,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     this.consuming = false
     if (at >= end || this.phase >= tunnelling) {
       if (at < end && this.phase === tunnelling) this.tunnel!.clientData(buffer.subarray(at))
-      else if (this.halfClosed && this.phase === idle) this.linger()
+      else if (this.halfClosed && this.phase <= readingHead) this.linger()
       else if (this.phase <= exchanging && !this.clientPaused && this.heldData === undefined && this.stream.isPaused()) this.stream.resume()
       return
     }
@@ -257,7 +259,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
 
   exchangeDone(keep: boolean): void {
     if (this.phase === disconnected) return
-    if (!keep) {
+    if (!keep || this.closesWhenIdle) {
       this.linger()
       return
     }
@@ -294,6 +296,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (rest.length > 0) tunnel.upstreamData(rest)
     const heldData = this.takeHeldData()
     if (heldData !== undefined) tunnel.clientData(heldData)
+    if (this.halfClosed) tunnel.clientEnd()
     if (this.stream.isPaused() && !upstream.stream.writableNeedDrain) this.stream.resume()
   }
 
@@ -332,18 +335,17 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     }
   }
 
-  /**
-   * The client has ended its half. TCP does not tell whether it still reads, so only a client that did this right after its request gets
-   * the response.
-   */
+  /** The client has ended its half. It may still read (RFC 9112 9.6), so each complete request gets its response. */
   private ended(): void {
-    if (this.phase === tunnelling) this.tunnel!.clientEnd()
-    else if (this.phase === exchanging && this.exchange.isAwaited(this.nowMs())) this.halfClosed = true
-    else if (this.phase !== exchanging) this.linger()
-    else {
-      this.exchange.abort('downstream', 'client-abort')
-      this.stream.destroy()
-    }
+    if (this.phase === tunnelling) return this.tunnel!.clientEnd()
+    if (this.phase !== exchanging && this.heldData === undefined) return this.linger()
+    this.halfClosed = this.hasMoved = true
+    if (this.isAbandoned) this.stream.destroy()
+  }
+
+  /** For a half-closed client: it is known to be gone, or its request can never be completed. */
+  private get isAbandoned(): boolean {
+    return this.stream.isPeerClosed === true || (!this.exchange.hasWholeRequest && this.heldData === undefined)
   }
 
   private closed(): void {
@@ -375,13 +377,16 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (this.phase !== exchanging && this.phase !== tunnelling) return
     const idleMs = this.exchange.idleLimitMs
     const isIdle = idleMs > 0 && nowMs - this.movedAt >= idleMs
-    if (this.phase === exchanging) {
-      if (isIdle) this.exchange.timeout()
-      else this.exchange.retryIfStranded()
-      return
+    if (this.timers.clock.nowMs() >= this.exchange.allowedUntilMs) this.reauthorize()
+    else if (this.phase === tunnelling) {
+      if (isIdle) this.tunnel?.close('timeout')
+    } else if (isIdle) this.exchange.timeout()
+    else if (this.halfClosed && this.isAbandoned) this.stream.destroy()
+    else {
+      // Only after a quiet tick, so that a prompt response arrives in one piece.
+      if (this.halfClosed && nowMs > this.movedAt) this.exchange.probeClient()
+      this.exchange.retryIfStranded()
     }
-    if (this.timers.clock.nowMs() >= this.tunnelUntilMs) this.reauthorize()
-    if (isIdle) this.tunnel?.close('timeout')
   }
 
   private expire(): void {

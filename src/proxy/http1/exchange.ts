@@ -8,6 +8,7 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import { BodyReader } from './body.ts'
 import type { AttemptEnd } from '../../mesh/balance/request-attempts.ts'
 import {
+  denied,
   internalErrorFailure,
   internalErrorRefusal,
   type ConnectFailure,
@@ -53,6 +54,8 @@ const closeLine = 'connection: close\r\n'
 
 export class Exchange implements UpstreamOwner, ResponseReceiver {
   readonly request: RequestHead
+  /** When the request or its tunnel has to be authorized again (wall clock). */
+  allowedUntilMs = Infinity
   private readonly requestBody: BodyReader
   private readonly relay: ResponseRelay
   private readonly owner: ExchangeOwner
@@ -73,8 +76,6 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   /** Incremented for each attempt, to ignore a `connect` that completes too late. */
   private generation = 0
   private startedAt = 0
-  /** When the request was complete; 0 if it is not yet. */
-  private completeAt = 0
   private opened: Opened | undefined
   private upstream: UpstreamStream | undefined
   private listeners: StreamListeners | undefined
@@ -106,7 +107,6 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.startedAt = this.owner.nowMs()
     this.requestBody.begin(request.framing, request.contentLength, true)
     this.sent = this.mayHaveRun = false
-    this.completeAt = 0
     this.replay.begin()
     this.relay.begin()
     outcome.status = outcome.requestBytes = outcome.responseBytes = 0
@@ -117,6 +117,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     const opened = this.authorize()
     if (!opened.ok) return this.refuse(opened, buffer, at, end)
     this.opened = opened
+    this.allowedUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
     if (this.requestBody.done) this.requestComplete(this.startedAt)
     const got = this.connect(false)
     if (!isPromise(got)) return this.sendRequest(got, buffer, base, at, end)
@@ -173,9 +174,20 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return opened.attempts.idleLimitMs(this.limits.bodyIdleTimeoutMs, stalls)
   }
 
-  /** The client half-closed right after its request, so it waits for the response. */
-  isAwaited(nowMs: number): boolean {
-    return this.completeAt > 0 && nowMs - this.completeAt <= this.limits.halfCloseMs
+  get hasWholeRequest(): boolean {
+    return this.requestBody.done
+  }
+
+  /** Makes the stream of a half-closed client fail if that client is gone. Nothing reads it any more, so only a write reveals a reset. */
+  probeClient(): void {
+    const { stream } = this.owner
+    this.relay.probeClient()
+    if (stream.writable && stream.writableLength === 0) stream.write(nothing)
+  }
+
+  /** The request has lost its permission. */
+  deny(): void {
+    if (this.active) this.fail(denied.status, denied.body, 'internal', denied.reason)
   }
 
   clientDrain(): void {
@@ -313,7 +325,6 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   /** The timeout for the response starts now. */
   private requestComplete(nowMs: number): void {
-    this.completeAt = nowMs
     this.owner.setDeadline(this.opened!.attempts.startTimeout(this.limits.requestTimeoutMs, nowMs))
   }
 
@@ -348,7 +359,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     outcome.source = source
     outcome.reason = reason
     outcome.responseBytes = this.request.method === 'HEAD' ? 0 : body.length
-    owner.stream.write(localReply(status, body, this.connectionLine(), this.request.method === 'HEAD', headers), 'latin1')
+    owner.stream.write(
+      this.relay.unsent(localReply(status, body, this.connectionLine(), this.request.method === 'HEAD', headers)),
+      'latin1',
+    )
     this.finish()
     owner.exchangeDone(!this.closesConnection)
   }
@@ -461,7 +475,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.handler.editResponse?.(head)
     this.outcome.status = 101
     this.outcome.upgradeMs = this.owner.nowMs() - this.startedAt
-    this.owner.stream.write(head.forwarded(`connection: upgrade\r\nupgrade: ${head.upgrade}\r\n`), 'latin1')
+    this.owner.stream.write(this.relay.unsent(head.forwarded(`connection: upgrade\r\nupgrade: ${head.upgrade}\r\n`)), 'latin1')
     this.upstream = this.listeners = undefined
     this.owner.startTunnel(upstream!, listeners!, rest)
   }

@@ -41,8 +41,6 @@ export interface Http1Limits {
   lingerMs: number
   lingerTotalMs: number
   lingerBytes: number
-  /** A client that half-closes within this time after its request waits for the response. One that does so later has given up. */
-  halfCloseMs: number
   /** Bytes of a request body that are buffered until the response begins, to repeat the request elsewhere if no app was reached. */
   replayBytes: number
   /** Up to so many body bytes are copied behind the head and written with it. Larger pieces are written separately without a copy. */
@@ -65,7 +63,6 @@ export const defaultHttp1Limits: Readonly<Http1Limits> = {
   lingerMs: 2_000,
   lingerTotalMs: 30_000,
   lingerBytes: 64 * 1024 * 1024,
-  halfCloseMs: 20,
   replayBytes: 64 * 1024,
   coalesceBytes: 4 * 1024,
 }

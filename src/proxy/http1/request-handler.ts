@@ -16,7 +16,7 @@ export interface RequestHandler {
   open(head: RequestHead, startedMs: number): Opened | Refused
   /** Called before the final response head is forwarded. May edit it. */
   editResponse?(head: ResponseHead): void
-  /** Returns whether the tunnel of the current request (an upgrade) is still allowed. Called when the plan has changed. */
+  /** Returns whether the current request or its tunnel is still allowed. Called when the plan has changed. */
   stillAllowed?(): boolean
   /** Wall clock at which `stillAllowed` must be called even if the plan stays. */
   allowedUntilMs?(): number
@@ -24,7 +24,7 @@ export interface RequestHandler {
   finished(outcome: Outcome): void
   /** Called for a message that could not be parsed. */
   malformed?(status: number, reason: string): void
-  /** Called when `open`, `connect` or `stillAllowed` has thrown. The request is answered 500, or its tunnel is closed. */
+  /** Called when `open`, `connect` or `stillAllowed` has thrown. The request fails. */
   internalError?(error: unknown): void
 }
 
@@ -105,6 +105,9 @@ export interface Outcome {
   /** There was more than one attempt. */
   retried: boolean
 }
+
+/** The same 19 bytes as Envoy's. */
+export const denied: Refused = { ok: false, status: 403, body: 'RBAC: access denied', reason: 'denied' }
 
 /** Answers a request whose handler has thrown, in `open` or in `connect`. */
 export const internalErrorRefusal: Refused = { ok: false, status: 500, body: 'internal error', reason: 'internal-error' }

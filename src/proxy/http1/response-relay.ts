@@ -44,6 +44,8 @@ export class ResponseRelay {
   /** The body ends with the upstream connection and is sent to the client in chunks. */
   private rechunk = false
   private interims: InterimRate | undefined
+  /** The first byte of the next head was sent by `probeClient`. */
+  private isAhead = false
 
   constructor(request: RequestHead, client: ByteStream, receiver: ResponseReceiver, limits: Http1Limits) {
     this.request = request
@@ -67,6 +69,20 @@ export class ResponseRelay {
   /** For the client, the end of the connection marks the end of the body. */
   get endsWithConnection(): boolean {
     return this.request.version === 0 && (this.head.framing === 'until-close' || this.head.framing === 'chunked')
+  }
+
+  /** Sends the byte that every response starts with. A client that has closed its socket resets the connection; others see the same response. */
+  probeClient(): void {
+    if (this.headDone || this.isAhead) return
+    this.isAhead = true
+    this.client.write('H', 'latin1')
+  }
+
+  /** The part of a head that remains to be written. */
+  unsent(head: string): string {
+    if (!this.isAhead) return head
+    this.isAhead = false
+    return head.slice(1)
   }
 
   /** Handles bytes from the upstream, and pauses it while the client does not read. */
@@ -122,7 +138,7 @@ export class ResponseRelay {
         return
       }
       // HTTP/1.0 knows no interim responses (RFC 9110 15.2).
-      if (verdict === 'forward' && this.request.version === 1) this.client.write(head.forwarded(''), 'latin1')
+      if (verdict === 'forward' && this.request.version === 1) this.client.write(this.unsent(head.forwarded('')), 'latin1')
       head.begin()
       at = after
     }
@@ -158,11 +174,11 @@ export class ResponseRelay {
     let room: boolean
     if (this.rechunk) {
       client.cork()
-      room = client.write(head.forwarded(more), 'latin1')
+      room = client.write(this.unsent(head.forwarded(more)), 'latin1')
       if (to > from) room = writeChunk(client, buffer, from, to)
       client.uncork()
-    } else if (more === '' && from === start && head.verbatim) room = client.write(sliceForWrite(client, buffer, base, to))
-    else room = writeHead(client, head.forwarded(more), buffer, from, to, this.limits.coalesceBytes)
+    } else if (more === '' && from === start && head.verbatim && !this.isAhead) room = client.write(sliceForWrite(client, buffer, base, to))
+    else room = writeHead(client, this.unsent(head.forwarded(more)), buffer, from, to, this.limits.coalesceBytes)
     if (!room) upstream.pause()
     this.forward(buffer, at, end, upstream)
   }

@@ -81,9 +81,10 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     else if (this.hasServed) this.session!.close()
   }
 
-  closeIfIdle(): void {
-    this.http1?.closeIfIdle?.()
-    if (!this.hasServed && this.exchanges.size === 0) this.session?.close()
+  closeWhenIdle(): void {
+    this.http1?.closeWhenIdle?.()
+    if (this.http1 === undefined && this.session === undefined) this.socket.destroy()
+    else if (!this.hasServed && this.exchanges.size === 0) this.session?.close()
   }
 
   close(): void {

@@ -14,6 +14,7 @@ import { localReply } from '../http1/writer.ts'
 import { Listener } from '../sockets/listener.ts'
 import { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
+import { retire } from '../io/retire.ts'
 
 const defaultLimits = {
   maxConnections: 256,
@@ -27,6 +28,7 @@ type Limits = typeof defaultLimits
 interface Entry {
   listener: Listener
   server: Server
+  /** Closes the listener. */
   close(): void
 }
 
@@ -35,6 +37,8 @@ export class Expose {
   readonly #sockets: ListeningSockets
   readonly #limits: Limits
   readonly #entries = new Map<string, Entry>()
+  /** Open connections with their path, also those of closed listeners. */
+  readonly #connections = new Map<Duplex, string>()
 
   constructor(logger: Logger, sockets = new ListeningSockets(), limits: Partial<Limits> = {}) {
     this.#logger = logger
@@ -54,6 +58,7 @@ export class Expose {
       this.#entries.delete(key)
       entry.close()
     }
+    for (const [socket, path] of this.#connections) if (!expose.some(each => each.path === path)) socket.destroy()
     const tried: Promise<void>[] = []
     for (const [key, { path, listenerPort, target }] of wanted) {
       if (this.#entries.has(key)) continue
@@ -67,6 +72,7 @@ export class Expose {
   close(): void {
     for (const entry of this.#entries.values()) entry.close()
     this.#entries.clear()
+    for (const socket of this.#connections.keys()) socket.destroy()
   }
 
   #open(path: string, target: string, at: { address: string; port: number }): Entry {
@@ -98,6 +104,7 @@ export class Expose {
       })
     })
     const serve = (request: IncomingMessage, response: ServerResponse) => {
+      if (!listener.listening) response.shouldKeepAlive = false
       if (!isPath(path, request.url)) return void response.writeHead(404, { 'content-type': 'text/plain' }).end('not found')
       delete request.headers[xfccHeader]
       // Node has answered it, and http-proxy leaves out `proxyReq` for such requests.
@@ -128,7 +135,7 @@ export class Expose {
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     let open = 0
-    const sockets = new Set<Duplex>()
+    const sockets = new Set<Socket>()
     const listener = new Listener({
       at,
       purpose: `exposed path ${path}`,
@@ -139,9 +146,11 @@ export class Expose {
         if (open >= maxConnections) return void socket.destroy()
         open += 1
         sockets.add(socket)
+        this.#connections.set(socket, path)
         socket.once('close', () => {
           open -= 1
           sockets.delete(socket)
+          this.#connections.delete(socket)
         })
         server.emit('connection', socket)
       },
@@ -150,7 +159,8 @@ export class Expose {
       listener.close()
       server.close()
       proxy.close()
-      for (const socket of sockets) socket.destroy()
+      const served = { reauthorize() {}, drain() {}, closeWhenIdle: () => server.closeIdleConnections() }
+      for (const socket of sockets) retire(socket, served, true)
     }
     return { listener, server, close }
   }

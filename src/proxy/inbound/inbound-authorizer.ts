@@ -8,18 +8,19 @@ import { randomUUID } from 'node:crypto'
 import { forwardedUri, isOwnGateway, toldOf, type Authorizer, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { SidecarBinding } from '../control/binding.ts'
-import type { Refused } from '../http1/request-handler.ts'
+import { denied, type Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../metrics.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import type { Carried, TokenHead } from '../../wire/tokens.ts'
 import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../records/request-record.ts'
+import type { FormerCallers } from './former-callers.ts'
+import { asSent } from './outside-service.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
   binding: () => SidecarBinding
-  /** Has the present intentions, and still knows peers whose routes led here a moment ago. Asked only about callers behind a gateway. */
-  formerAuthorizer?: () => Authorizer | undefined
+  former?: Pick<FormerCallers, 'ofNew' | 'ofOpen'>
   /** The proxy runs in the process of its app. */
   isInApp?: boolean
   /** Counts a decision and returns its metric label. */
@@ -44,8 +45,6 @@ export interface RequestAuthorization {
   record?: RequestRecord
 }
 
-/** The same 19 bytes as Envoy's. */
-export const denied: Refused = { ok: false, status: 403, body: 'RBAC: access denied', reason: 'denied' }
 const malformed: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
 /** Names the rule that denied a request. Sent to callers of the own partition only. */
 export const denyHeader = 'x-isthmus-deny'
@@ -99,11 +98,14 @@ export class InboundAuthorizer {
     if (head.get('x-forwarded-proto') === undefined) head.append('x-forwarded-proto', 'http')
     request.head = head
     request.tokens = tokens?.read(head, () => binding().tokens)
-    const decision = this.#decide(principal, request)
+    const decision = this.#decide(principal, request, 'ofNew')
     request.decision = countDecision(decision, request.xfcc)
     if (decision.malformed === true) return malformed
     if (!decision.allow) return refusalOf(decision)
-    if (request.tokens !== undefined) tokens!.pass(request.tokens, head)
+    if (request.tokens !== undefined) {
+      request.head = asSent(head)
+      tokens!.pass(request.tokens, head)
+    }
     if (plan.self.hidesClientCert === true) {
       if (this.#options.isInApp) nameCaller(head, identity.uri, request.xfcc === undefined ? tlsPeer.uri : forwardedUri(request.xfcc))
       return undefined
@@ -123,10 +125,13 @@ export class InboundAuthorizer {
 
   stillAllows(request: RequestAuthorization): boolean {
     const { tlsPeer, binding } = this.#options
-    return this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), request).allow
+    const { headers } = request.head
+    // The header that this proxy has added was no part of the first decision.
+    const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
+    return this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'ofOpen').allow
   }
 
-  #decide(principal: Principal | undefined, request: RequestAuthorization): Decision {
+  #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'ofNew' | 'ofOpen'): Decision {
     const { binding, tlsPeer } = this.#options
     const { authorizer } = binding().plan
     const { xfcc, head, tokens, record } = request
@@ -135,8 +140,11 @@ export class InboundAuthorizer {
       : Date.now() < tlsPeer.validUntilMs
         ? unknownCaller
         : expiredCaller
-    if (decision.reason === 'identity' && principal !== undefined && xfcc !== undefined)
-      decision = this.#options.formerAuthorizer?.()?.authorizeForwarded(principal, xfcc, head, tokens) ?? decision
+    if (decision.reason === 'identity' && decision !== expiredCaller) {
+      const former = this.#options.former?.[stage]
+      const known = former?.identify(tlsPeer.uri)
+      if (known) decision = former!.authorizeForwarded(known, xfcc, head, tokens)
+    }
     if (record !== undefined) {
       record.decision = decision
       record.xfcc = xfcc

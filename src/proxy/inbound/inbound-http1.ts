@@ -32,7 +32,7 @@ export class InboundHttp1 implements RequestHandler {
   readonly #attempts = new RequestAttempts()
   readonly #record: RequestRecord
   readonly #opened: Opened
-  /** The current request, kept to authorize its tunnel again. The head is valid until `finished`. */
+  /** The current request, kept to authorize it again. The head is valid until `finished`. */
   readonly #request: RequestAuthorization = {
     head: { method: '', path: '', headers: [] },
     xfcc: undefined,
@@ -67,7 +67,7 @@ export class InboundHttp1 implements RequestHandler {
   #enter(outside: OutsideService, head: RequestHead): Refused | undefined {
     const refused = outside.enter(this.#attempts, head, this.#record)
     if (outside.host === undefined) return refused
-    this.#request.head = asSent(head)
+    this.#request.head = asSent(this.#request.head)
     head.set('host', outside.host)
     return refused
   }

@@ -86,7 +86,7 @@ class InboundRequest implements HandledRequest, RequestAuthorization {
     if (outside === undefined || this.refused !== undefined) return
     this.refused = outside.enter(this.attempts, fields, this.record)
     if (outside.host === undefined) return
-    this.head = asSent(fields)
+    this.head = asSent(this.head)
     fields.authority = outside.host
   }
 

@@ -9,8 +9,7 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Authorizer, Decision, Principal } from '../../mesh/authorize.ts'
-import type { SidecarPlan } from '../../mesh/plan.ts'
+import type { Decision, Principal } from '../../mesh/authorize.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { FailureLog } from '../failure-log.ts'
@@ -36,6 +35,8 @@ import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../records/recorder.ts'
 import type { RecordedConnection } from '../records/request-record.ts'
+import { retire } from '../io/retire.ts'
+import { FormerCallers, isForeignCaller } from './former-callers.ts'
 
 /** Minimum interval between log lines about the same audited rule. */
 const auditLogIntervalMs = 10_000
@@ -45,11 +46,10 @@ export const maxHandshakes = 1024
 
 /** Time for the gateway to get a change of routes, and the certificate that it needs for it. */
 const gatewayChangeMs = 1000
-/** Time for requests that the gateway has sent by a route that is gone. */
-const formerPeersMs = 2000
+const healthWatchMs = 1000
 
 interface InboundCaller extends Caller {
-  /** Protocol of the service when the connection began. When it changes, the connection is closed. */
+  /** Protocol of the service when the connection began. When it changes, the connection is drained. */
   protocol: string
   /** When its server name leads elsewhere, the connection is drained. */
   outside: OutsideService | undefined
@@ -71,6 +71,8 @@ export interface InboundOptions {
   dialApp?: DialApp | undefined
   /** At a terminating gateway, in place of an app: where a server name leads. */
   outsideOf?: (serverName: string) => OutsideService | undefined
+  /** Like `Self.refusesCallers`, for a proxy that runs the checks of its app itself. */
+  refusesCallers?: (() => boolean) | undefined
   /** No intention matches a caller: the default has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
 }
@@ -93,13 +95,14 @@ export class Inbound {
   readonly #auditLoggedMs = new Map<string, number>()
   readonly #limits: Http1Limits
   readonly #http2Limits: Http2Limits
+  readonly #healthWatch: NodeJS.Timeout | undefined
   #muxSessions = 0
   #muxStreams = 0
   /** Sessions that carry TCP connections. Only their streams count towards the limit. */
   #tcpSessions = 0
   /** The binding that was applied last. */
   #binding: SidecarBinding | undefined
-  #formerAuthorizer: Authorizer | undefined
+  readonly #former = new FormerCallers(() => this.#review(true))
   #appAddress = ''
   #hasLoggedError = false
   #closed = false
@@ -119,6 +122,9 @@ export class Inbound {
     this.#requests = { ...requests, none: metrics.requests('inbound', '') }
     // A terminating gateway counts the connections of all its services.
     if (!options.outsideOf) metrics.gauges.open.set('inbound', () => this.#sockets.size)
+    // No plan announces this state, and open sessions would keep carrying new calls.
+    if (options.refusesCallers)
+      this.#healthWatch = setInterval(() => options.refusesCallers!() && this.#drainCallers(), healthWatchMs).unref()
     this.#tlsServer = new TlsServer<InboundCaller>({
       direction: 'inbound',
       recorder: options.recorder,
@@ -151,7 +157,8 @@ export class Inbound {
     const binding = this.#options.binding()
     raw.on('error', () => {})
     if (!binding || this.#closed || this.#binding === undefined) return this.#reject(raw, 'not-ready')
-    const { maxInboundConnections } = binding.plan.self
+    const { maxInboundConnections, refusesCallers } = binding.plan.self
+    if (refusesCallers || this.#options.refusesCallers?.()) return this.#reject(raw, 'not-ready')
     if (maxInboundConnections > 0 && this.#connections >= maxInboundConnections) return this.#reject(raw, 'limit')
     if (this.#handshakes.size >= maxHandshakes) {
       // Anyone who can reach the gateway can leave handshakes unfinished. An honest one takes milliseconds, so the oldest is closed.
@@ -284,7 +291,7 @@ export class Inbound {
     const authorizer = new InboundAuthorizer({
       tlsPeer,
       binding,
-      formerAuthorizer: () => this.#formerAuthorizer,
+      former: this.#former,
       isInApp: this.#options.dialApp !== undefined,
       countDecision: (decision, xfcc) => this.#countDecision(decision, tlsPeer, xfcc),
     })
@@ -300,7 +307,8 @@ export class Inbound {
   /** Authorizes a TCP connection, which has no requests. */
   #authorizeTcp(tlsPeer: PeerIdentity): Decision {
     if (Date.now() >= tlsPeer.validUntilMs) return expiredCaller
-    const { authorizer } = this.#options.binding()!.plan
+    const former = this.#former.ofOpen
+    const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
     const decision = principal ? authorizer.authorize(principal, undefined) : unknownCaller
     this.#noteDefault(decision, tlsPeer)
@@ -348,38 +356,39 @@ export class Inbound {
     this.#tlsServer.setIdentity(binding.identity, binding.inboundPems, binding.plan.self.incomingTls)
     const before = this.#binding
     this.#binding = binding
-    if (before) this.#keepFormerPeers(before.plan, binding.plan)
-    const { app, protocol, draining } = binding.plan.self
-    const appAddress = JSON.stringify(app)
+    const hadFormer = this.#former.ofOpen !== undefined
+    this.#former.update(binding.plan)
+    const appAddress = JSON.stringify(binding.plan.self.app)
     if (appAddress !== this.#appAddress) {
       this.#appPool.setKey(appAddress)
       this.#appHttp2Pool.setKey(appAddress)
     }
     this.#appAddress = appAddress
-    const rootsChanged = before === undefined || trustOf(before) !== trustOf(binding)
-    for (const caller of this.#tlsServer.callers) {
-      const trusted = !rootsChanged || this.#tlsServer.isStillTrusted(caller)
-      if (!trusted || caller.protocol !== protocol) caller.socket.destroy()
-      else caller.served.reauthorize()
-      if (draining || caller.outside !== this.#outsideOf(caller.socket)) caller.served.drain()
-    }
+    this.#review(before === undefined || hadFormer || trustOf(before) !== trustOf(binding))
     if (before && before.plan.self.peerRoutes !== binding.plan.self.peerRoutes) this.#drainPeers(binding.plan.self.trustDomain)
   }
 
-  /**
-   * When the last route from an exported name to this service goes, the gateway may still send requests by it. Their peers stay known for
-   * `formerPeersMs`, unless the intentions change. The gateway itself refuses a peer to which the name is exported no longer.
-   */
-  #keepFormerPeers({ self, authorizer, rulesVersion }: SidecarPlan, next: SidecarPlan): void {
-    if (rulesVersion !== next.rulesVersion) return void (this.#formerAuthorizer = undefined)
-    if (self.peerRoutes === undefined || self.inboundPeers.every(peer => next.self.inboundPeers.includes(peer))) return
-    this.#formerAuthorizer = authorizer
-    const forget = () => {
-      if (this.#formerAuthorizer !== authorizer) return
-      this.#formerAuthorizer = undefined
-      for (const { served } of this.#tlsServer.callers) served.reauthorize()
+  /** Closes the connections that have lost their permission, and drains those that are obsolete. */
+  #review(hasOtherTrust: boolean): void {
+    const { protocol, draining } = this.#binding!.plan.self
+    const { ofOpen, ofNew } = this.#former
+    for (const caller of this.#tlsServer.callers) {
+      const { socket, served, tlsPeer } = caller
+      const isFormer = isForeignCaller(ofOpen, tlsPeer.uri)
+      if (hasOtherTrust && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
+        socket.destroy()
+        continue
+      }
+      served.reauthorize()
+      if (caller.protocol !== protocol || (isFormer && !isForeignCaller(ofNew, tlsPeer.uri))) {
+        retire(socket, served, isHttpLike(caller.protocol))
+        served.closeWhenIdle?.()
+      } else if (draining || caller.outside !== this.#outsideOf(socket)) served.drain()
     }
-    setTimeout(forget, formerPeersMs).unref()
+  }
+
+  #drainCallers(): void {
+    for (const { served } of this.#tlsServer.callers) served.drain()
   }
 
   /** Their connections pass through the gateway unread, so only this end can tell them to connect again. */
@@ -397,6 +406,8 @@ export class Inbound {
 
   close(): void {
     this.#closed = true
+    clearInterval(this.#healthWatch)
+    this.#former.close()
     this.#tlsServer.close()
     for (const raw of this.#sockets) raw.destroy()
     this.#appPool.close()

@@ -19,7 +19,7 @@ export interface OutsideService {
   dial(record: RequestRecord): Promise<ByteStream | undefined>
 }
 
-/** A copy of a head whose Host is about to be replaced, so that an open stream is authorized again by what the caller has sent. */
+/** A copy of a head that is about to be edited, so that an open stream is authorized again by what the caller has sent. */
 export function asSent({ method, path, headers, authority }: HttpFacts): HttpFacts {
   return { method, path, headers: [...headers], ...(authority !== undefined && { authority }) }
 }

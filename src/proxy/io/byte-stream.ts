@@ -9,6 +9,8 @@ export interface ByteStream {
   readonly copies?: boolean
   /** The other side has reset it, possibly after its end. A socket reports that as an error of the next write. */
   readonly wasReset?: boolean
+  /** The other side has closed both directions. Only a connection in memory can tell this from a half-close. */
+  readonly isPeerClosed?: boolean
   /** `close` was emitted. */
   readonly closed: boolean
   readonly writable: boolean

@@ -4,6 +4,6 @@ export interface ServedConnection {
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */
   drain(): void
-  /** For protocols in which a drained client is told nothing before its next request. */
-  closeIfIdle?(): void
+  /** Closes a drained connection once it has no request. For protocols in which an idle client is not told of a drain. */
+  closeWhenIdle?(): void
 }

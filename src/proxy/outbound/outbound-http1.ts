@@ -20,10 +20,7 @@ export class OutboundHttp1 implements RequestHandler {
     this.#opened = {
       ok: true,
       connect: fresh => request.connect(fresh),
-      resume: stream => {
-        request.stream = stream
-        return request.upstream?.resume(stream, request.attempts) === true
-      },
+      resume: stream => request.upstream?.resume(stream, request.attempts) === true,
       attempts: request.attempts,
       reportUnreached: client.isIsthmus,
     }
@@ -37,10 +34,8 @@ export class OutboundHttp1 implements RequestHandler {
     this.#request.editResponse(head)
   }
 
-  /** A tunnel may stay open while the identity of its server is still accepted. */
   stillAllowed(): boolean {
-    const { upstream, stream } = this.#request
-    return this.#request.stillAllowed() && (stream === undefined || upstream === undefined || upstream.accepts(stream.stream))
+    return this.#request.stillAllowed()
   }
 
   allowedUntilMs(): number {

@@ -71,7 +71,7 @@ export interface Admission {
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
   editResponse(head: EditableHead): void
-  /** Whether the tokens that let the request in still count, and until when by the wall clock. */
+  /** Whether the request has the tokens that the present rules ask for, and until when by the wall clock. */
   stillAdmits(): boolean
   admitsUntilMs(): number
 }
@@ -105,8 +105,6 @@ export class OutboundRequest<S extends { stream: unknown }> {
   readonly attempts = new RequestAttempts()
   /** The target of the current or last attempt. */
   upstream: Upstream | undefined
-  /** Stream of the current attempt, once there is one. */
-  stream: S | undefined
   private readonly options: OutboundOptions
   private readonly acquire: Acquire<S>
   private readonly client: Client
@@ -170,7 +168,6 @@ export class OutboundRequest<S extends { stream: unknown }> {
   /** Acquires a stream for the next attempt. `fresh`: the previous attempt broke, or got a response that is retried. */
   connect(fresh: boolean): MaybePromise<S> {
     const { attempts } = this
-    this.stream = undefined
     if (attempts.isFailover) return this.failover()
     if (!fresh) return this.acquireStream(false)
     const { attemptId } = attempts
@@ -179,7 +176,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     })
   }
 
-  /** The identity of the server is not asked here: when it is no longer accepted, its connection is closed. */
+  /** The identity of the server is not asked here: when it is no longer trusted, its connection is closed. */
   stillAllowed(): boolean {
     return this.options.admission?.stillAdmits() !== false
   }
@@ -212,7 +209,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
-    this.stream = this.tried = this.routed = this.head = undefined
+    this.tried = this.routed = this.head = undefined
     this.attempts.end(outcome)
     recordRequest(this.options.requests, outcome)
   }
@@ -248,7 +245,6 @@ export class OutboundRequest<S extends { stream: unknown }> {
 
   private withStream(made: S | ConnectFailure): MaybePromise<S> {
     if (!('stream' in made)) return made === overflow ? made : this.nextTarget(made)
-    this.stream = made
     return made
   }
 

@@ -11,9 +11,8 @@ import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
 import type { RequestRecord } from '../records/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
+import { retireLimits } from '../io/retire.ts'
 
-/** A tunnel to an endpoint that has left the plan is closed after this time. Not before: one that waits for the result of a query looks idle. */
-const drainMs = 10_000
 /** How long a connection that cannot be served is kept for an app that has not sent anything. */
 const firstBytesMs = 500
 
@@ -44,8 +43,10 @@ export function serveOutboundTcp(
     countIfUnanswered(socket, stream, unanswered)
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     reauthorize = () => {
-      if (!upstream.accepts(stream)) tunnel.destroy()
-      else if (!upstream.hasEndpoint(dialled.endpoint)) tunnel.drain(Infinity, drainMs)
+      const verdict = upstream.verdict(stream, dialled.endpoint)
+      if (verdict === 'close') tunnel.destroy()
+      // Not when it is quiet: a tunnel that waits for the result of a query looks idle.
+      else if (verdict === 'drain') tunnel.drain(Infinity, retireLimits.connectionMs)
     }
   })
   return { drain: () => {}, reauthorize: () => reauthorize?.() }

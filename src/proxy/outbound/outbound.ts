@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
-import { isHttp2 } from '../../mesh/protocol.ts'
+import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../failure-log.ts'
 import type { SidecarPlan } from '../../mesh/plan.ts'
 import type { ChainResource } from '../../mesh/snapshot.ts'
@@ -24,9 +24,10 @@ import type { Client } from './outbound-request.ts'
 import { serveOutboundTcp } from './outbound-tcp.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
-import { drainMs, Upstreams } from './upstreams.ts'
+import { Upstreams } from './upstreams.ts'
 import type { Recorder } from '../records/recorder.ts'
 import type { RequestRecord } from '../records/request-record.ts'
+import { retire } from '../io/retire.ts'
 
 export interface OutboundOptions {
   metrics: ProxyMetrics
@@ -122,14 +123,12 @@ export class Outbound {
   async update({ plan, identity }: SidecarBinding): Promise<void> {
     const releaseOld = this.#upstreams.update(plan, identity)
     const planned = this.#listenerPlans(plan)
-    const gone: OpenListener[] = []
     for (const [name, open] of this.#listeners) {
       const next = planned.get(name)
       if (next && keyOf(next) === open.key) continue
       this.#listeners.delete(name)
       stopListening(open)
-      if (!next && plan.roots.has(open.realm)) gone.push(open)
-      else cut(open)
+      this.#ending.add(open)
       if (next) continue
       const text =
         'closed the port of an upstream: it was removed from the registration, or its peer exports it no longer, or has no instance of it or no mesh gateway'
@@ -144,12 +143,12 @@ export class Outbound {
         for (const connection of open.connections.values()) connection.reauthorize()
       } else tried.push(this.#add(next).tried)
     }
-    for (const open of this.#ending) {
-      const next = planned.get(open.name)
-      if (next && keyOf(next) === open.key) open.router = next.router
-    }
     releaseOld()
-    for (const open of gone) this.#letEnd(open)
+    for (const open of this.#ending) {
+      if (open.connections.size === 0) this.#ending.delete(open)
+      else if (plan.roots.has(open.realm)) drainListener(open, planned.get(open.name))
+      else cut(open)
+    }
     await Promise.all(tried)
   }
 
@@ -219,15 +218,6 @@ export class Outbound {
     return open
   }
 
-  #letEnd(open: OpenListener): void {
-    this.#ending.add(open)
-    for (const connection of open.connections.values()) {
-      connection.reauthorize()
-      connection.drain()
-    }
-    setTimeout(() => this.#ending.delete(open) && cut(open), drainMs).unref()
-  }
-
   /** Returns the function that serves the connections of a listener, by the protocol of its upstream. */
   #serverFor({ name, protocol }: ListenerPlan, router: () => Router): (socket: Socket) => ServedConnection {
     const { logger, metrics, recorder } = this.#options
@@ -266,6 +256,16 @@ function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
 function stopListening({ listener, spareListener }: OpenListener): void {
   listener.close()
   spareListener?.close()
+}
+
+/** `next` is the listener that its upstream has now. */
+function drainListener(open: OpenListener, next: ListenerPlan | undefined): void {
+  if (next?.protocol === open.protocol) open.router = next.router
+  for (const [socket, served] of open.connections) {
+    served.reauthorize()
+    retire(socket, served, isHttpLike(open.protocol))
+    if (next && next.protocol !== open.protocol) served.closeWhenIdle?.()
+  }
 }
 
 function cut({ connections }: OpenListener): void {

@@ -1,9 +1,8 @@
 /**
  * Holds the upstreams and chains of a plan, and the router of each name. Objects are reused as long as the plan has them. An upstream that has left the
- * plan is closed after 10 s, so that requests can end: its last endpoint may be draining. It is closed at once if its cluster is trusted no longer.
+ * plan is closed when its requests have ended, or at once if its cluster is trusted no longer.
  */
 import type { Logger } from '../../lib/log.ts'
-import { RoundRobin } from '../../mesh/balance/round-robin.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
@@ -11,16 +10,14 @@ import type { ProxyMetrics } from '../metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstream } from '../upstream/upstream.ts'
 import { ChainRouter, SingleRoute, type Router } from './router.ts'
-
-/** Time for requests in progress to an upstream that has left the plan. */
-export const drainMs = 10_000
+import { retireLimits } from '../io/retire.ts'
 
 export interface RoutedPlan {
   self: Pick<Self, 'outgoingTls' | 'outageToleranceMs'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
   /** By realm. */
-  roots: ReadonlyMap<string, unknown>
+  roots: ReadonlyMap<string, { pems: readonly string[] }>
 }
 
 interface Held {
@@ -36,7 +33,7 @@ export class Upstreams {
   readonly #held = new Map<string, Held>()
   readonly #chains = new Map<string, ChainRouter>()
   /** Upstreams that have left the plan and wait for their requests to end. */
-  readonly #draining = new Set<Held>()
+  readonly #draining = new Map<Held, NodeJS.Timeout>()
   #outageToleranceMs: number | undefined
 
   constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger) {
@@ -57,31 +54,28 @@ export class Upstreams {
   update(plan: RoutedPlan, identity: ProxyIdentity): () => void {
     this.#contexts.setLimits(plan.self.outgoingTls)
     this.#outageToleranceMs = plan.self.outageToleranceMs
+    for (const held of this.#draining.keys()) this.#drain(held, plan, identity)
     const gone: Held[] = []
     for (const [name, held] of this.#held) {
       const next = plan.upstreams.get(name)
       if (next !== undefined && next.resource.protocol === held.upstream.plan.resource.protocol) continue
       this.#held.delete(name)
-      // Another protocol needs a new upstream. The old one is closed first, because both have the same name in the metrics.
-      if (next !== undefined) held.upstream.close()
+      // Another protocol needs a new upstream. The old one is retired first, because both have the same name in the metrics.
+      if (next !== undefined) this.#drain(held, plan, identity)
       else gone.push(held)
     }
     for (const [name, upstream] of plan.upstreams) this.#updateUpstream(name, upstream, identity)
     this.#updateChains(plan.chains)
     return () => {
-      for (const held of gone) {
-        if (plan.roots.has(held.upstream.plan.realm)) this.#drain(held, identity)
-        else held.upstream.close()
-      }
+      for (const held of gone) this.#drain(held, plan, identity)
     }
   }
 
   close(): void {
     for (const chain of this.#chains.values()) chain.close()
-    for (const held of [...this.#held.values(), ...this.#draining]) held.upstream.close()
+    for (const held of [...this.#held.values(), ...this.#draining.keys()]) this.#close(held)
     this.#chains.clear()
     this.#held.clear()
-    this.#draining.clear()
   }
 
   #updateUpstream(name: string, plan: UpstreamPlan, identity: ProxyIdentity): void {
@@ -106,12 +100,22 @@ export class Upstreams {
     }
   }
 
-  #drain(held: Held, identity: ProxyIdentity): void {
+  #drain(held: Held, { roots }: RoutedPlan, identity: ProxyIdentity): void {
     const { upstream } = held
-    upstream.update({ ...upstream.plan, endpoints: [], picker: new RoundRobin([]) }, identity)
-    this.#draining.add(held)
-    setTimeout(() => {
-      if (this.#draining.delete(held)) upstream.close({ hasSuccessor: this.#held.has(upstream.plan.name) })
-    }, drainMs).unref()
+    const trusted = roots.get(upstream.plan.realm)
+    if (trusted === undefined) return this.#close(held)
+    upstream.retire(identity, trusted.pems)
+    if (this.#draining.has(held)) return
+    const endsMs = performance.now() + retireLimits.requestsMs
+    const check = () => {
+      if (!upstream.hasRequests || performance.now() >= endsMs) this.#close(held)
+    }
+    this.#draining.set(held, setInterval(check, retireLimits.connectionMs).unref())
+  }
+
+  #close(held: Held): void {
+    clearInterval(this.#draining.get(held))
+    this.#draining.delete(held)
+    held.upstream.close()
   }
 }

@@ -7,8 +7,8 @@ import type { Plan, UpstreamPlan } from '../../mesh/plan.ts'
 import type { CallFacts, Reason } from '../../mesh/records/request-facts.ts'
 import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
 import { names } from '../../mesh/snapshot.ts'
-import { noWebSockets } from '../http1/request-handler.ts'
-import { callerOf, denied, denyHeader } from '../inbound/inbound-authorizer.ts'
+import { denied, noWebSockets } from '../http1/request-handler.ts'
+import { callerOf, denyHeader } from '../inbound/inbound-authorizer.ts'
 import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
 /** Descriptions that are kept, and how many of them for one endpoint and kind of connection. */

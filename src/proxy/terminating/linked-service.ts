@@ -19,6 +19,7 @@ import type { ProxyMetrics } from '../metrics.ts'
 import type { Recorder } from '../records/recorder.ts'
 import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
+import { retireLimits } from '../io/retire.ts'
 
 export interface LinkedServiceOptions {
   proxyId: string
@@ -31,9 +32,6 @@ export interface LinkedServiceOptions {
   /** Called when `missing` may have changed. */
   onProgress: () => void
 }
-
-/** Time for the requests under way at a subset that was removed. */
-const removedSubsetMs = 60_000
 
 export class LinkedService {
   readonly inbound: Inbound
@@ -155,6 +153,6 @@ export class LinkedService {
       this.#removed.delete(subset)
       if (!this.#abort.signal.aborted) subset.close(this.subsets.has(name))
     }
-    setTimeout(close, removedSubsetMs).unref()
+    setTimeout(close, retireLimits.requestsMs).unref()
   }
 }

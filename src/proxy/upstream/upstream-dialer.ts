@@ -111,9 +111,14 @@ export class UpstreamDialer {
   }
 
   /** True if the present plan accepts the server of this stream. */
-  accepts(stream: ByteStream | Socket): boolean {
+  accepts(stream: ByteStream | Socket, target = this.target): boolean {
     const socket = stream instanceof MuxStream ? stream.session.socket : stream
-    return this.#outside !== undefined || !(socket instanceof TLSSocket) || serverIdentity(socket, this.target) !== undefined
+    return this.#outside !== undefined || !(socket instanceof TLSSocket) || serverIdentity(socket, target) !== undefined
+  }
+
+  /** True if the present roots verify the server of this stream, whichever service it is. */
+  trusts(stream: ByteStream | Socket): boolean {
+    return this.accepts(stream, { ...this.target, spiffeIds: { has: () => true } })
   }
 
   get multiplexesTcp(): boolean {

@@ -1,7 +1,7 @@
 /**
  * One upstream of a sidecar: its endpoints, its limits and the connections to it. The dialer (upstream-dialer.ts) opens connections, and the pool
- * (connection-pool.ts) assigns them to requests. With a new leaf or new roots, connections are replaced. They are closed at once if their server is no
- * longer accepted.
+ * (connection-pool.ts) assigns them to requests. With a new leaf or new roots, connections are replaced. They are closed at once only if their server is no
+ * longer trusted.
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -16,7 +16,7 @@ import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts
 import type { ProxyMetrics } from '../metrics.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { Probes } from './probes.ts'
-import { ConnectionPool, type Opened, type PoolDialer } from './connection-pool.ts'
+import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
 import { Http1Connection } from './http1-connection.ts'
 import { MuxConnection } from './mux-connection.ts'
 import { Channel } from '../http2/channel.ts'
@@ -28,6 +28,7 @@ import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
 import { gatewayPoolLimits, tcpPoolLimits } from './pool-limits.ts'
 import { TcpSession, type TcpLease } from './tcp-session.ts'
 import type { Cause } from '../records/request-record.ts'
+import { RoundRobin } from '../../mesh/balance/round-robin.ts'
 
 const unusable: ConnectFailure = { reset: 'remote connection failure' }
 const noneTried: ReadonlySet<string> = new Set()
@@ -54,6 +55,10 @@ export class Upstream {
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
   #plan: UpstreamPlan
+  /** Of the plan's endpoints; built on demand. */
+  #addresses: ReadonlySet<string> | undefined
+  /** It has left the plan, and a successor may have its name in the metrics. */
+  #isRetired = false
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
     const { metrics, logger, http2Limits, outageToleranceMs } = parts
@@ -118,15 +123,12 @@ export class Upstream {
     this.#plan = plan
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
-    const addresses = new Set(plan.endpoints.map(addressOf))
+    this.#addresses = undefined
     this.limits.update(plan)
     this.#showTier()
     this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
     this.#redeal.update(plan.instances)
-    this.#pool.update((socket, endpoint) => {
-      if (!this.accepts(socket)) return 'close'
-      return addresses.has(addressOf(endpoint)) ? 'keep' : 'drain'
-    })
+    this.#pool.update((socket, endpoint) => this.verdict(socket, endpoint))
     // The limits may be higher now.
     this.#pool.dialForWaiting()
   }
@@ -139,13 +141,22 @@ export class Upstream {
     for (const ms of leaveAfterMs) setTimeout(() => this.#pool.update(() => 'drain'), ms).unref()
   }
 
-  accepts(stream: ByteStream | Socket): boolean {
-    return this.#dialer.accepts(stream)
+  /** What becomes of an open connection under the present plan. */
+  verdict(stream: ByteStream | Socket, endpoint: Endpoint): Verdict {
+    if (!this.#dialer.accepts(stream)) return this.#dialer.trusts(stream) ? 'drain' : 'close'
+    this.#addresses ??= new Set(this.#plan.endpoints.map(addressOf))
+    return this.#addresses.has(addressOf(endpoint)) ? 'keep' : 'drain'
   }
 
-  hasEndpoint(endpoint: Endpoint): boolean {
-    const address = addressOf(endpoint)
-    return this.#plan.endpoints.some(each => addressOf(each) === address)
+  get hasRequests(): boolean {
+    return this.#pool.busyCount > 0
+  }
+
+  /** Accepts no more requests. Those in flight continue while `rootPems` verify their servers. */
+  retire(identity: ProxyIdentity, rootPems: readonly string[]): void {
+    if (this.#isRetired && rootPems === this.#plan.rootPems) return
+    this.#releaseGauges()
+    this.update({ ...this.#plan, rootPems, endpoints: [], picker: new RoundRobin([]) }, identity)
   }
 
   /** True unless every endpoint, or its app, is known to be unreachable. */
@@ -187,7 +198,12 @@ export class Upstream {
   close({ hasSuccessor = false } = {}): void {
     this.#probes.close()
     this.#pool.close()
-    if (hasSuccessor) return
+    if (!hasSuccessor) this.#releaseGauges()
+  }
+
+  #releaseGauges(): void {
+    if (this.#isRetired) return
+    this.#isRetired = true
     this.#gauges.ejected.delete(this.#plan.name)
     this.#gauges.locality.delete(this.#plan.name)
   }
@@ -225,6 +241,7 @@ export class Upstream {
 
   /** The gauge of the locality tier in use; only for upstreams that prefer near endpoints. */
   #showTier(): void {
+    if (this.#isRetired) return
     const { locality } = this.#gauges
     const { name, picker } = this.#plan
     if (picker.tier === undefined) locality.delete(name)
@@ -237,7 +254,7 @@ export class Upstream {
     const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
     if (!dialled.ok) return { ok: false, failure: { reset: dialled.reset } }
     const { stream } = dialled
-    if (!this.#canPool(stream) || (target !== this.#dialer.target && !this.accepts(stream))) {
+    if (!this.#canPool(stream) || (target !== this.#dialer.target && !this.#dialer.accepts(stream))) {
       stream.destroy()
       return { ok: false, failure: unusable }
     }

@@ -3,7 +3,7 @@ import { createServer, type Socket } from 'node:net'
 import t from 'tap'
 import { behind, get, ok, raw } from './apps.ts'
 import { eventually } from '../../support/until.ts'
-import { limits, listen, once, RawClient, serve, type Served } from './harness.ts'
+import { listen, once, RawClient, serve, type Served } from './harness.ts'
 import { slowClients } from './slow-clients.ts'
 
 t.test('an upstream that cannot be reached, or breaks off, is a 503 in the words of Envoy', async t => {
@@ -159,8 +159,7 @@ t.test('a client that goes away takes its upstream with it', async t => {
   })
   for (const [path, leave] of [
     ['/wait', (client: RawClient) => client.socket.resetAndDestroy()],
-    // Right after its request it would be one that awaits its answer.
-    ['/wait', (client: RawClient) => setTimeout(() => client.socket.end(), 5 * limits.halfCloseMs)],
+    ['/wait', (client: RawClient) => client.socket.destroy()],
     ['/stream', (client: RawClient) => client.socket.resetAndDestroy()],
   ] as const) {
     const before = served.handler.outcomes.length
@@ -181,6 +180,38 @@ t.test('a client that goes away takes its upstream with it', async t => {
     ],
   )
   t.equal(served.pool.released, 0)
+})
+
+t.test('a client that half-closes gets its response, however late both come', async t => {
+  const waiting: Socket[] = []
+  const served = await raw(t, socket => void waiting.push(socket))
+  for (const [version, response, expected] of [
+    ['1.1', ok('late'), ok('late')],
+    ['1.1', `HTTP/1.1 103 Early Hints\r\n\r\n${ok('late')}`, `HTTP/1.1 103 Early Hints\r\n\r\n${ok('late')}`],
+    ['1.1', 'nonsense\r\n\r\n', 'HTTP/1.1 502 '],
+    ['1.0', ok('late'), 'HTTP/1.1 200 OK\r\n'],
+  ] as const) {
+    const client = new RawClient(served.port)
+    client.send(get().replace('1.1', version))
+    await eventually(() => waiting.length > 0)
+    await new Promise(resolve => setTimeout(resolve, 50))
+    client.socket.end()
+    await eventually(() => client.socket.bytesRead > 0)
+    waiting.pop()!.write(response)
+    t.equal((await client.end()).slice(0, expected.length), expected)
+  }
+})
+
+t.test('a half-close that arrives with the request completes a whole body, and aborts a truncated one', async t => {
+  const served = await behind(t, (request, response) => request.resume().on('end', () => response.end('done')))
+  for (const [body, expected] of [
+    ['order', /done$/],
+    ['ord', /^$/],
+  ] as const) {
+    const client = new RawClient(served.port)
+    client.socket.end(`POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 5\r\n\r\n${body}`)
+    t.match(await client.end(), expected)
+  }
 })
 
 t.test('timeouts: a slow head, a slow app, an idle connection, a slow body', async t => {

@@ -236,16 +236,6 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
     client.socket.destroy()
   },
 
-  async halfCloseMs(t) {
-    const served = await raw(t, socket => void setTimeout(() => socket.write(ok('late')), 300), { limits: { halfCloseMs: 100 } })
-    const client = new RawClient(served.port)
-    client.send('GET / HTTP/1.1\r\nHost: api\r\n\r\n')
-    await pause(200)
-    client.socket.end()
-    t.equal(await client.end(), '', 'it has given up')
-    t.match(served.handler.outcomes, [{ source: 'downstream', reason: 'client-abort' }])
-  },
-
   async lingerBytes(t) {
     const served = await plain(t, { lingerMs: 60_000, lingerBytes: 10_000 })
     const within = new RawClient(served.port)

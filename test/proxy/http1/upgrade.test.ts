@@ -21,7 +21,6 @@ t.test('what is no longer allowed when the 101 comes becomes no tunnel', async t
   client.send('GET /ws HTTP/1.1\r\nHost: api\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nframe')
   await eventually(() => heard !== '')
   served.handler.allowed = false
-  for (const connection of served.connections) connection.reauthorize()
   answer()
   t.notMatch(await client.end(), 'secret')
   t.notMatch(heard, 'frame')

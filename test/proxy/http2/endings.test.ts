@@ -240,14 +240,16 @@ t.test('endings', async t => {
     app.server.off('session', onSession)
   })
 
-  await t.test('a server that the plan accepts no longer loses its streams at once', async t => {
+  await t.test('a server that the plan no longer names keeps its streams, and loses them with its roots', async t => {
     const { stream } = await echo()
     const closed = new Promise(resolve => stream.once('close', resolve))
     scene.east.tell('web-sidecar-proxy', [
       ['upstream', 'api?peer=west', { ...upstreamOf('api', 'http2', apiSni, dbId), spiffeIds: [dbId] }],
     ])
+    await until(async () => (await post('/call')).status === 503)
+    t.notOk(stream.closed)
+    scene.east.tell('web-sidecar-proxy', [['roots', 'west', null]])
     await closed
     t.not(stream.rstCode, 0)
-    t.equal((await post('/call')).status, 503)
   })
 })

@@ -29,7 +29,6 @@ import {
   upstreamOf,
   webId,
   westDomain,
-  westGatewayId,
   westResources,
   type Scene,
 } from '../../support/proxy-scene.ts'
@@ -305,12 +304,12 @@ t.test('an endpoint that is removed keeps what is under way and gets nothing new
   await until(async () => (await sessionsOf(scene.web)) === 0)
 })
 
-t.test('a plan that no longer accepts the server closes at once, whatever is under way', async t => {
+t.test('a plan that no longer trusts the server closes at once, whatever is under way', async t => {
   const { scene } = await start(t)
   const long = slow(apiPort(scene))
   await long.begun
   scene.east.tell('web-sidecar-proxy', [
-    ['upstream', 'api?peer=west', { ...upstreamOf('api', 'http', apiSni, apiId), spiffeIds: [westGatewayId] }],
+    ['roots', 'west', { trustDomain: westDomain, peer: 'west', exportedPartition: '', pems: [scene.eastRoot.certPem] }],
   ])
   t.equal(await long.outcome, 'broken')
   t.equal(await sessionsOf(scene.web), 0)

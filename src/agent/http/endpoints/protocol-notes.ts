@@ -1,4 +1,4 @@
-/** Warns of a change of config entries that gives a service another protocol: its proxies then close their open connections at once. */
+/** Warns of a change of config entries that gives a service another protocol: its proxies then drain their open connections. */
 import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from '../../../mesh/config/config-entry.ts'
 import { chainProtocol, protocolOf } from '../../../mesh/protocol.ts'
 import type { Tables } from '../../catalog/tables.ts'
@@ -10,7 +10,7 @@ export function protocolNotes(tables: Tables, { kind, name }: { kind: string; na
   const defaultsOf = (service: string) => tables.configEntry('service-defaults', service).value
   const hasProxies = (service: string) => tables.connectInstances(service).value.some(each => each.service.kind)
   const note = (what: string, from: string, to: string) => [
-    `the protocol of ${what} changes from ${from} to ${to}, which closes the open connections to its proxies`,
+    `the protocol of ${what} changes from ${from} to ${to}, which drains the open connections to its proxies`,
   ]
   if (kind === 'service-defaults') {
     const own = entry as ServiceDefaults | undefined

@@ -148,7 +148,7 @@ t.test('a change of the protocol of a service with proxies is answered with a no
   const defaults = (Name: string, Protocol: string) => ({ Kind: 'service-defaults', Name, Protocol })
   t.equal(
     await noteOf(defaults('api', 'HTTP')),
-    'the protocol of "api" changes from tcp to http, which closes the open connections to its proxies',
+    'the protocol of "api" changes from tcp to http, which drains the open connections to its proxies',
   )
   t.same([await noteOf(defaults('api', 'http')), await noteOf(defaults('absent', 'http'))], [undefined, undefined])
   t.equal((await ask(a, '/v1/config?cas=1', defaults('api', 'grpc'))).headers['x-isthmus-note'], undefined)

@@ -1,0 +1,106 @@
+/**
+ * Peers and partitions that reached this service only by a route of another exported name, after that route was removed. Nothing was revoked, so
+ * their in-flight requests may finish under the present intentions. A change of their exports or roots ends that.
+ */
+import { compileIntentions, type Authorizer } from '../../mesh/authorize.ts'
+import type { RootsPlan, SidecarPlan } from '../../mesh/plan.ts'
+import { names } from '../../mesh/snapshot.ts'
+import { retireLimits } from '../io/retire.ts'
+
+/** Time for requests that were sent by the route before it was removed. */
+const arrivalMs = 2000
+
+interface Former {
+  /** Those of this cluster for a partition. */
+  roots: RootsPlan
+  partition?: string
+  version: string
+  mayBegin: boolean
+  timer: NodeJS.Timeout
+}
+
+export class FormerCallers {
+  /** Decide about their open and their new requests. Undefined while no such caller may have any. */
+  ofOpen: Authorizer | undefined
+  ofNew: Authorizer | undefined
+  /** Keyed like `Self.exportVersions`. */
+  readonly #callers = new Map<string, Former>()
+  readonly #onChange: () => void
+  #plan: SidecarPlan | undefined
+
+  /** `onChange` is called when a time limit has passed. */
+  constructor(onChange: () => void) {
+    this.#onChange = onChange
+  }
+
+  update(plan: SidecarPlan): void {
+    const before = this.#plan
+    this.#plan = plan
+    if (before?.self.exportVersions === undefined) return
+    const present = callersOf(plan)
+    for (const [key, caller] of callersOf(before)) {
+      const version = before.self.exportVersions[key]
+      if (version === undefined || present.has(key)) continue
+      this.#callers.set(key, { ...caller, version, mayBegin: true, timer: setTimeout(() => this.#expire(key), arrivalMs).unref() })
+    }
+    for (const [key, { version, roots }] of this.#callers) {
+      const hasOtherRoots = roots.peer === '' && plan.roots.get(roots.realm)?.version !== roots.version
+      if (present.has(key) || plan.self.exportVersions?.[key] !== version || hasOtherRoots) this.#forget(key)
+    }
+    this.#compile()
+  }
+
+  close(): void {
+    for (const key of this.#callers.keys()) this.#forget(key)
+  }
+
+  #expire(key: string): void {
+    const caller = this.#callers.get(key)!
+    if (caller.mayBegin) caller.timer = setTimeout(() => this.#expire(key), retireLimits.requestsMs).unref()
+    else this.#forget(key)
+    caller.mayBegin = false
+    this.#compile()
+    this.#onChange()
+  }
+
+  #forget(key: string): void {
+    clearTimeout(this.#callers.get(key)!.timer)
+    this.#callers.delete(key)
+  }
+
+  #compile(): void {
+    const all = [...this.#callers.values()]
+    this.ofOpen = authorizerOf(this.#plan!, all)
+    this.ofNew = authorizerOf(
+      this.#plan!,
+      all.filter(each => each.mayBegin),
+    )
+  }
+}
+
+function callersOf({ self, roots, inboundRoots }: SidecarPlan): Map<string, Pick<Former, 'roots' | 'partition'>> {
+  const callers = new Map<string, Pick<Former, 'roots' | 'partition'>>()
+  for (const each of inboundRoots.values()) if (each.peer !== '') callers.set(each.peer, { roots: each })
+  const local = roots.get(self.trustDomain)
+  if (local)
+    for (const partition of self.inboundPartitions ?? []) callers.set(names.partitionSource(partition), { roots: local, partition })
+  return callers
+}
+
+function authorizerOf({ self, intentions, l7 }: SidecarPlan, callers: readonly Former[]): Authorizer | undefined {
+  if (callers.length === 0) return undefined
+  return compileIntentions(intentions, {
+    localTrustDomain: self.trustDomain,
+    localPartition: self.partition,
+    partitions: callers.flatMap(({ partition }) => partition ?? []),
+    peers: new Map(callers.map(({ roots }) => [roots.peer, roots])),
+    defaultAction: 'deny',
+    httpLike: l7,
+  })
+}
+
+/** True if `authorizer` knows this identity as that of a peer or another partition. */
+export function isForeignCaller(authorizer: Authorizer | undefined, uri: string): boolean {
+  const principal = authorizer?.identify(uri)
+  return principal !== undefined && (principal.peer !== '' || principal.partition !== undefined)
+}

@@ -30,7 +30,7 @@ import { measureLink } from './client/link-metrics.ts'
 import { Membership } from './client/membership.ts'
 import { NodeAuthority } from './client/node-authority.ts'
 import { ProxySnapshots } from './client/proxy-snapshots.ts'
-import { RegistrationTokens } from './client/registration-tokens.ts'
+import { RegistrationTokens } from './local/registration-tokens.ts'
 import { adoptSidecarToken } from './client/sidecar-token.ts'
 import { ReadCache } from './client/read-cache.ts'
 import { Relay } from './client/relay.ts'
@@ -70,6 +70,7 @@ export interface WiredClient {
   ca: NodeAuthority
   relay: RelayRequest
   names: RemoteNames
+  dnsToken: () => string
   left: Promise<void>
 }
 
@@ -173,6 +174,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
       logger,
       sidecarPorts,
+      exposePorts: config.exposePorts,
       checkUpdateIntervalMs,
       apiPrograms: apiPrograms(store, acl.resolver),
     }),
@@ -266,11 +268,14 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     }),
     each => each.close(),
   )
-  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken, metrics, clock, logger }), each => each.close())
+  const dnsToken = () => acl.agentTokens.forDns()
+  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }), each =>
+    each.close(),
+  )
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')
     const { updates } = names
-    closing.keep(new KeptNames({ updates, path, secret, defaultToken, clock, logger }), each => each.close())
+    closing.keep(new KeptNames({ updates, path, secret, defaultToken: dnsToken, clock, logger }), each => each.close())
   }
   // What began with the former one would be judged by it when ACLs are enforced.
   acl.agentTokens.onChange(() => {
@@ -284,7 +289,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     if (!isForwarded(request.headers) && snapshots.serve(request, response)) return 'stream'
     return reads.relay(request, response)
   }
-  return { parts, ca: new NodeAuthority(membership), relay: relayRequest, names, left }
+  return { parts, ca: new NodeAuthority(membership), relay: relayRequest, names, dnsToken, left }
 }
 
 const leaveTimeoutMs = 5000

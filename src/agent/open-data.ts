@@ -31,6 +31,7 @@ import { Servers } from './servers/servers.ts'
 import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { Upkeep } from './store/upkeep.ts'
+import { newerMembersFormat } from './catalog/open-store.ts'
 
 export interface DataOptions {
   logger: Logger
@@ -126,7 +127,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     importing: new Catalog({ store: upkeep, tables, datacenter }),
     shared,
     recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
-    ...openWriters(config, { store, upkeep, tables, shared, clock, logger }, closing),
+    ...openWriters(config, { store, upkeep, servers, tables, shared, clock, logger }, closing),
   }
 }
 
@@ -135,6 +136,7 @@ export interface WriterOptions {
   upkeep: Store
   tables: Tables
   shared: ProxySightings | undefined
+  servers: Pick<Servers, 'olderThan'>
   clock: Clock
   logger: Logger
 }
@@ -146,7 +148,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
   return {
     catalog,
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, shared, clock, logger }), each => each.close()),
-    configEntries: new ConfigEntries({ store, tables, datacenter }),
+    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: () => options.servers.olderThan(newerMembersFormat) }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, upkeep, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
     transactions: new Transactions({ store, tables, datacenter }),

@@ -34,6 +34,7 @@ const fileKeys: Partial<Record<keyof AgentConfig, string>> = {
   encryptKey: 'ports.server and encrypt',
   etcd: 'store.etcd',
   leavesOn: 'leave_on_terminate and skip_leave_on_interrupt',
+  exposePorts: 'ports.expose_min_port and ports.expose_max_port',
   sidecarPorts: 'ports.sidecar_min_port and ports.sidecar_max_port',
 }
 

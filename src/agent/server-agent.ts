@@ -13,6 +13,7 @@ import { Backup, reportUnfinishedRestore } from './catalog/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
+import { RegistrationTokens } from './local/registration-tokens.ts'
 import { LocalAgent } from './local/local-agent.ts'
 import { apiPrograms } from './local/script-proofs.ts'
 import { TokenCatalog } from './local/token-catalog.ts'
@@ -56,7 +57,7 @@ import { dataPlace } from './config/data-place.ts'
 
 export async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
   const { parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(config, context)
-  const { tables, metrics, resolver, defaultToken, ca, nodes } = parts
+  const { tables, metrics, resolver, acl, ca, nodes } = parts
   const data = dataPlace(config)
   if (ca.isNew && data !== undefined) {
     context.logger.warn(
@@ -68,7 +69,7 @@ export async function openServer(config: AgentConfig, context: WiringOptions): P
     ...names,
     tables,
     resolver,
-    defaultToken,
+    defaultToken: () => acl.agentTokens.forDns(),
     metrics,
     logger: context.logger,
     datacenter: config.datacenter,
@@ -170,12 +171,14 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       tables,
       catalog: ownCatalog,
       node,
+      tokens: await RegistrationTokens.open(store),
       data: localNode.data,
       trustsCatalog: localNode.isFirst,
       ...(!servers.isAlone && { others: servers }),
       clock,
       logger,
       sidecarPorts: config.sidecarPorts,
+      exposePorts: config.exposePorts,
       serverService: {
         // Consul registers its RPC port here. isthmus has no such RPC, so this is the port at which other machines reach the server.
         port: grpcTlsPort ?? 0,
@@ -192,7 +195,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const files = new ConfiguredServices(localAgent)
     await files.apply(config)
     const peers = config.peering.enabled && config.connect.enabled
-    const olderServers = () => servers.list().value.flatMap(({ node: name, dataFormat }) => (dataFormat < partitionsFormat ? name : []))
+    const olderServers = () => servers.olderThan(partitionsFormat)
     const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), olderServers, clock })
     const partitions = new Partitions({ records, tables, clock, logger })
     const duties = [

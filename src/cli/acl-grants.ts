@@ -1,10 +1,11 @@
 /** Shared by the acl commands: flags that give policies, roles and identities to tokens and roles, and abbreviated ids. */
 import type { Command } from 'commander'
 import { anonymousAccessorId } from '../mesh/acl/authorizer.ts'
-import type { Link, NodeIdentity, ServiceIdentity } from './acl-text.ts'
+import type { Link, NodeIdentity, ServiceIdentity, TemplatedPolicy } from './acl-text.ts'
 import type { AgentClient } from './client.ts'
 import { collectTexts } from './command.ts'
 import { CliError } from './context.ts'
+import { refuseFlag } from './consul-names.ts'
 
 export interface GrantFlags {
   policyId?: string[]
@@ -13,6 +14,8 @@ export interface GrantFlags {
   roleName?: string[]
   serviceIdentity?: string[]
   nodeIdentity?: string[]
+  templatedPolicy?: string[]
+  var?: string | undefined
 }
 
 export interface Grants {
@@ -20,6 +23,7 @@ export interface Grants {
   Roles?: Link[]
   ServiceIdentities?: ServiceIdentity[]
   NodeIdentities?: NodeIdentity[]
+  TemplatedPolicies?: TemplatedPolicy[]
 }
 
 /** Adds the flags. The prefix `append-` is for flags that add to the existing grants instead of replacing them. */
@@ -32,7 +36,14 @@ export function withGrants(command: Command, { roles, prefix = '' }: { roles: bo
     add('role-name <name>', 'name of a role')
   }
   add('service-identity <name>', 'identity of a service: NAME or NAME:DATACENTER1,DATACENTER2')
-  return add('node-identity <name>', 'identity of a node: NAME:DATACENTER')
+  add('node-identity <name>', 'identity of a node: NAME:DATACENTER')
+  add('templated-policy <name>', 'a templated policy, such as builtin/dns')
+  refuseFlag(
+    command,
+    `--${prefix}templated-policy-file <file>`,
+    'files of templated policies are not supported; use --templated-policy and --var.',
+  )
+  return prefix === '' ? command.option('--var <name:value>', 'variable of the templated policy, such as name:web') : command
 }
 
 /** Reads the grants from the flags. Kinds without any are absent from the result. */
@@ -46,6 +57,7 @@ export async function grantsOf(client: AgentClient, flags: GrantFlags): Promise<
     Roles: await links('role', flags.roleId, flags.roleName),
     ServiceIdentities: (flags.serviceIdentity ?? []).map(serviceOf),
     NodeIdentities: (flags.nodeIdentity ?? []).map(nodeOf),
+    TemplatedPolicies: (flags.templatedPolicy ?? []).map(TemplateName => ({ TemplateName, TemplateVariables: variablesOf(flags.var) })),
   }
   return Object.fromEntries(Object.entries(found).filter(([, list]) => list.length > 0)) as Grants
 }
@@ -62,6 +74,13 @@ function nodeOf(text: string): NodeIdentity {
   const [NodeName = '', Datacenter = '', ...more] = text.split(':')
   if (NodeName === '' || Datacenter === '' || more.length > 0) throw malformed('node', text)
   return { NodeName, Datacenter }
+}
+
+export function variablesOf(text: string | undefined): TemplatedPolicy['TemplateVariables'] {
+  if (text === undefined) return undefined
+  const Name = /^name[:=](.+)$/i.exec(text)?.[1]
+  if (Name === undefined) throw new CliError(`Malformed variable ${JSON.stringify(text)}; write name:VALUE`)
+  return { Name }
 }
 
 function malformed(kind: string, text: string): CliError {

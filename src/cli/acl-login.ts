@@ -1,7 +1,7 @@
 /** `isthmus acl auth-method` and `isthmus acl binding-rule`. */
 import type { Command } from 'commander'
 import { messageOf } from '../lib/errors.ts'
-import { wholeId } from './acl-grants.ts'
+import { variablesOf, wholeId } from './acl-grants.ts'
 import { fields, metaRows, show } from './acl-text.ts'
 import { apiPath } from './agent-path.ts'
 import { agentCommand, checkFormat, doing, durationText, readTextValue, say, withFormat } from './command.ts'
@@ -28,6 +28,7 @@ interface RuleView extends Stored {
   Description: string
   BindType: string
   BindName: string
+  BindVars?: { Name: string }
   Selector: string
 }
 
@@ -46,6 +47,7 @@ interface Flags {
   method?: string
   bindType?: string
   bindName?: string
+  bindVars?: string
   selector?: string
   merge: boolean
   meta?: boolean
@@ -183,6 +185,7 @@ const ruleRows = (rule: RuleView, meta?: boolean): [string, string | undefined][
   ['Description', rule.Description],
   ['BindType', rule.BindType],
   ['BindName', rule.BindName],
+  ['BindVars', rule.BindVars && `name=${rule.BindVars.Name}`],
   ['Selector', rule.Selector],
   ...metaRows(rule, meta),
 ]
@@ -192,8 +195,9 @@ function withRule(command: Command): Command {
   return withMeta(command)
     .option('--description <text>', 'description')
     .option('--selector <expression>', 'which logins it applies to; default: all')
-    .option('--bind-type <type>', 'what a login gets: service, node or role')
-    .option('--bind-name <name>', 'name of the service, node or role; ${...} inserts properties of the login')
+    .option('--bind-type <type>', 'what a login gets: service, node, role, policy or templated-policy')
+    .option('--bind-name <name>', 'its name; ${...} inserts properties of the login')
+    .option('--bind-vars <name=value>', 'variable of the templated policy, such as name=${value.service}')
 }
 
 export function registerBindingRules(acl: Command, context: CliContext): void {
@@ -253,7 +257,7 @@ async function ruleWithId(client: Parameters<typeof wholeId>[0], flags: Flags): 
   return client.parse(answer.body) as RuleView
 }
 
-function ruleOf({ description, selector, bindType, bindName }: Flags): Partial<RuleView> {
-  const given = { Description: description, Selector: selector, BindType: bindType, BindName: bindName }
+function ruleOf({ description, selector, bindType, bindName, bindVars }: Flags): Partial<RuleView> {
+  const given = { Description: description, Selector: selector, BindType: bindType, BindName: bindName, BindVars: variablesOf(bindVars) }
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== undefined))
 }

@@ -120,8 +120,12 @@ export function registerAclRoles(acl: Command, context: CliContext): void {
       const id = await wholeId(client, 'role', flags.id)
       const current = await doing('when retrieving current role', client.json<RoleView>('GET', apiPath`/v1/acl/role/${id}`))
       const named = await grantsOf(client, flags)
-      const kinds = ['Policies', 'ServiceIdentities', 'NodeIdentities'] as const
-      const grants = Object.fromEntries(kinds.map(kind => [kind, [...(flags.merge ? (current[kind] ?? []) : []), ...(named[kind] ?? [])]]))
+      const kinds = ['Policies', 'ServiceIdentities', 'NodeIdentities', 'TemplatedPolicies'] as const
+      const grants = Object.fromEntries(
+        kinds
+          .filter(kind => current[kind] ?? named[kind])
+          .map(kind => [kind, [...(flags.merge ? (current[kind] ?? []) : []), ...(named[kind] ?? [])]]),
+      )
       const Description = flags.description ?? (flags.merge ? current.Description : '')
       const body = { ID: id, Name: flags.name ?? current.Name, Description, ...grants }
       const written = await doing(

@@ -14,6 +14,11 @@ export interface NodeIdentity {
   NodeName: string
   Datacenter: string
 }
+export interface TemplatedPolicy {
+  TemplateName: string
+  TemplateVariables?: { Name: string } | undefined
+  Datacenters?: string[]
+}
 
 export interface Holder {
   /** Absent in `default`. */
@@ -22,6 +27,7 @@ export interface Holder {
   Policies?: Link[]
   ServiceIdentities?: ServiceIdentity[]
   NodeIdentities?: NodeIdentity[]
+  TemplatedPolicies?: TemplatedPolicy[]
   Hash?: string
   CreateIndex?: number
   ModifyIndex?: number
@@ -67,6 +73,11 @@ function listed(title: string, lines: readonly string[] | undefined, indent: str
 const linkText = ({ ID, Name }: Link) => `${ID} - ${Name}`
 const serviceText = ({ ServiceName, Datacenters = [] }: ServiceIdentity) =>
   `${ServiceName} (Datacenters: ${Datacenters.length === 0 ? 'all' : Datacenters.join(', ')})`
+const templatedLines = ({ TemplateName, TemplateVariables, Datacenters = [] }: TemplatedPolicy) => [
+  TemplateName,
+  ...(TemplateVariables ? [`   Name: ${TemplateVariables.Name}`] : []),
+  `   Datacenters: ${Datacenters.join(', ') || 'all'}`,
+]
 
 /** The linked policies and roles, and the identities. */
 function grants(holder: Holder & { Roles?: Link[] }, indent = ''): string[] {
@@ -79,6 +90,7 @@ function grants(holder: Holder & { Roles?: Link[] }, indent = ''): string[] {
       holder.NodeIdentities?.map(each => `${each.NodeName} (Datacenter: ${each.Datacenter})`),
       indent,
     ),
+    ...listed('Templated Policies', holder.TemplatedPolicies?.flatMap(templatedLines), indent),
   ]
 }
 

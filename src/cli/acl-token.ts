@@ -34,6 +34,8 @@ interface Flags extends GrantFlags, Partial<Record<Merge, boolean>> {
   appendRoleName?: string[]
   appendServiceIdentity?: string[]
   appendNodeIdentity?: string[]
+  appendTemplatedPolicy?: string[]
+  replaceTemplatedPolicy?: string
 }
 
 const withMeta = (command: Command) => withFormat(command).option('--meta', 'show the hash and the indexes as well')
@@ -145,8 +147,11 @@ function registerUpdate(token: Command, context: CliContext): void {
       roleName: flags.appendRoleName ?? [],
       serviceIdentity: flags.appendServiceIdentity ?? [],
       nodeIdentity: flags.appendNodeIdentity ?? [],
+      templatedPolicy: flags.appendTemplatedPolicy ?? [],
+      var: flags.var,
     }
     const replacing: GrantFlags = { ...flags }
+    if (flags.replaceTemplatedPolicy) replacing.templatedPolicy = [flags.replaceTemplatedPolicy]
     for (const merge of Object.keys(merges) as Merge[]) {
       if (!flags[merge]) continue
       for (const kind of merges[merge]) {
@@ -172,6 +177,7 @@ function registerUpdate(token: Command, context: CliContext): void {
     '--description <text>',
     'description',
   )
+  update.addOption(new Option('--replace-templated-policy <name>', "Consul's name of --templated-policy").hideHelp())
   for (const each of ['policies', 'roles', 'service-identities', 'node-identities'])
     update.addOption(new Option(`--merge-${each}`, 'former way to append').hideHelp())
 }

@@ -4,6 +4,7 @@ import { registerAuthMethods, registerBindingRules } from './acl-login.ts'
 import { registerAclMode } from './acl-mode.ts'
 import { registerAclPolicies, registerAclRoles } from './acl-policy.ts'
 import { show, tokenText, type TokenView } from './acl-text.ts'
+import { registerAclTemplates } from './acl-template.ts'
 import { registerAclTokens } from './acl-token.ts'
 import { agentCommand, checkFormat, doing, readTextValue, say, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
@@ -14,6 +15,7 @@ const agentTokens: Record<string, string> = {
   agent: 'agent',
   recovery: 'agent_recovery',
   master: 'agent_recovery',
+  dns: 'dns',
   replication: 'replication',
   'config-file-registration': 'config_file_service_registration',
   config_file_service_registration: 'config_file_service_registration',
@@ -55,6 +57,7 @@ export function registerAcl(program: Command, context: CliContext): void {
   registerAclTokens(acl, context)
   registerAclPolicies(acl, context)
   registerAclRoles(acl, context)
+  registerAclTemplates(acl, context)
   registerAuthMethods(acl, context)
   registerBindingRules(acl, context)
 }

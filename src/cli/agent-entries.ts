@@ -16,6 +16,7 @@ const kinds = [
   'proxy-defaults',
   'exported-services',
   'jwt-provider',
+  'mesh',
 ] as const
 
 export interface AgentEntries {

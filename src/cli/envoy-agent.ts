@@ -23,7 +23,10 @@ export interface AgentSelf {
 
 export function withGrpcFlags(command: Command, hasTls: boolean): void {
   const over = hasTls ? ', or with https:// its ports.grpc_tls' : ''
-  command.option('--grpc-addr <host:port>', `the agent's ports.grpc${over}; default: $CONSUL_GRPC_ADDR, or as the agent says`)
+  command.option(
+    '--grpc-addr <host:port>',
+    `the agent's ports.grpc${over}, or unix://PATH of a socket that leads there; default: $CONSUL_GRPC_ADDR, or as the agent says`,
+  )
   if (!hasTls) return
   command
     .option('--grpc-ca-file <file>', 'CA of the certificate at that port; default: $CONSUL_GRPC_CACERT, or the --ca-file of an HTTPS agent')
@@ -36,7 +39,7 @@ export function agentPlace(
   self: AgentSelf | undefined,
   client: AgentClient,
   { env, stderr }: CliContext,
-): { address: string; port: number; caPem?: string } {
+): { address: string; port: number; socketPath?: string; caPem?: string } {
   const given = flags.grpcAddr ?? env['CONSUL_GRPC_ADDR']
   const { url, tls } = client.endpoint
   const ownCa = flags.grpcCaFile || flags.grpcCaPath || env['CONSUL_GRPC_CACERT'] || env['CONSUL_GRPC_CAPATH']
@@ -45,7 +48,12 @@ export function agentPlace(
     port,
     ...(isTls && { caPem: authorities(ownCa || tls?.caFile || tls?.caPath) }),
   })
-  if (given?.startsWith('unix:')) throw new CliError(`${given}: the agent serves xDS only over TCP; give HOST:PORT`)
+  if (given?.startsWith('unix:')) {
+    // Nomad forwards such a socket to the agent. Its path is relative to the directory in which the Envoy runs.
+    const socketPath = given.replace(/^unix:(?:\/\/)?/, '')
+    if (socketPath === '') throw new CliError(`${given} names no socket; write unix://PATH`)
+    return { ...place('', 0, Boolean(ownCa)), socketPath }
+  }
   if (given) {
     const { host, port } = parseHostPort(given.replace(/^https?:\/\//, ''))
     return place(host, port, given.startsWith('https:') || (!given.startsWith('http:') && Boolean(ownCa)))

@@ -21,7 +21,7 @@ export interface GrpcFilesOptions {
   /** Those that the registration names. A client cannot learn of a peer later, so these count even before they are peered. */
   peers: readonly string[]
   /** The gRPC port. */
-  agent: { address: string; port: number }
+  agent: { address: string; port: number; socketPath?: string }
   endpoint: AgentAddress
   token: string
   logger: Logger
@@ -103,7 +103,11 @@ export class GrpcFiles {
     const { agent, proxyId, token } = this.#options
     return {
       xds_servers: [
-        { server_uri: hostPort(agent.address, agent.port), channel_creds: [{ type: 'insecure' }], server_features: ['xds_v3'] },
+        {
+          server_uri: agent.socketPath ? `unix:${agent.socketPath}` : hostPort(agent.address, agent.port),
+          channel_creds: [{ type: 'insecure' }],
+          server_features: ['xds_v3'],
+        },
       ],
       // grpc-js demands a locality.
       node: {

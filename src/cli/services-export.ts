@@ -1,7 +1,7 @@
-/** `isthmus services export`: adds consumers of a service to the exported-services entry, which has the name of its partition. */
+/** `isthmus services export`: adds consumers of a service to the exported-services entry, which has the name of its partition. `exported-services` lists them. */
 import type { Command } from 'commander'
 import type { AgentClient } from './client.ts'
-import { agentCommand, commaSeparated, doing, say } from './command.ts'
+import { agentCommand, checkFormat, commaSeparated, doing, say, table, withFormat } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { KnownNames, printNotes } from './known-names.ts'
 import { ownPartition } from './own-partition.ts'
@@ -24,6 +24,7 @@ interface Flags {
 }
 
 export function registerExport(services: Command, context: CliContext): void {
+  registerList(services, context)
   agentCommand<Flags>(services, 'export', 'Export a service to peers or to other partitions', context, async ({ client, flags }) => {
     const { name, consumerPeers: peers = [] } = flags
     const partitions = (flags.consumerPartitions ?? []).map(each => each.toLowerCase())
@@ -56,4 +57,28 @@ async function exportService(client: AgentClient, name: string, consumers: reado
   const body = { Kind: 'exported-services', Name: entry.Name, Services: [...others, { Name: name, Consumers: [...own, ...added] }] }
   const written = await client.json<boolean>('PUT', '/v1/config', { query: { cas: entry.ModifyIndex ?? 0 }, body })
   if (!written) throw new CliError('config entry was changed while attempting to update; run the command again')
+}
+
+function registerList(services: Command, context: CliContext): void {
+  const list = agentCommand<{ format: string }>(
+    services,
+    'exported-services',
+    'List the exported services',
+    context,
+    async ({ client, flags }) => {
+      type Row = { Service: string; Consumers: { Peers?: string[]; Partitions?: string[] } }
+      const found = await doing('reading exported services', client.json<Row[]>('GET', '/v1/exported-services'))
+      if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(found, undefined, 4))
+      const rows = found.map(({ Service, Consumers: { Peers = [], Partitions = [] } }) => [
+        Service,
+        Peers.join(', '),
+        Partitions.join(', '),
+      ])
+      say(
+        context,
+        rows.length === 0 ? 'No exported services found' : table([['Service', 'Consumer Peers', 'Consumer Partitions'], ...rows]),
+      )
+    },
+  )
+  withFormat(list)
 }

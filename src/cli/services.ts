@@ -2,13 +2,13 @@
 import type { Command } from 'commander'
 import { apiPath } from './agent-path.ts'
 import { decode, encode } from '../lib/shape.ts'
-import { isDefaultNamespace } from '../mesh/partition-name.ts'
 import { checkServiceDefinition } from '../mesh/registration.ts'
 import { FileService } from '../mesh/service.ts'
 import { agentCommand, collectPairs, collectTexts, doing, readText, say, warnOf, wholeNumber } from './command.ts'
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
 import { registerExport } from './services-export.ts'
+import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
 
 export type Definition = Record<string, unknown>
 
@@ -110,11 +110,11 @@ export async function definitionsOf(
 
 /** Checks a definition as the agent does, so that nothing is registered if one of several is invalid. */
 function refuseInvalid(definition: Definition, file: string): void {
-  const decoded = decode(FileService, definition, { blocks: true, ignores: isDefaultNamespace })
+  const decoded = decode(FileService, definition, { blocks: true, ignores: asksNothing })
   const problem = decoded.ok
     ? // Only the agent knows whether it takes checks that run a program.
       checkServiceDefinition(decoded.value, 'api')?.trimEnd()
-    : decoded.issues.map(({ path, message }) => `${path}: ${message}`).join('; ')
+    : decoded.issues.map(describeIssue).join('; ')
   if (problem === undefined) return
   const name = textOf(definition, 'name')
   throw new CliError(`${file}: service ${JSON.stringify(name)}: ${problem}\nNothing was registered.`)
@@ -122,7 +122,7 @@ function refuseInvalid(definition: Definition, file: string): void {
 
 /** HCL cannot tell a list with one block from a single block, so lists are restored by the schema. Invalid definitions are left for the agent to report. */
 function withLists(definition: Definition): Definition {
-  const decoded = decode(FileService, definition, { blocks: true, ignores: isDefaultNamespace })
+  const decoded = decode(FileService, definition, { blocks: true, ignores: asksNothing })
   return decoded.ok ? (encode(FileService, decoded.value) as Definition) : definition
 }
 

@@ -80,6 +80,8 @@ interface WireMeta {
   aliases?: string[]
   /** A pointer to a struct in Go: written only if it is not empty. */
   sparse?: boolean
+  /** A pointer to a number in Go: 0 differs from unset, and is written. */
+  keepsZero?: boolean
 }
 
 const codecs = new WeakMap<z.core.$ZodType, Codec>()
@@ -94,11 +96,13 @@ const usesBeforeCompiling = 20
 export function decode<S extends z.ZodType>(
   schema: S,
   input: unknown,
-  options: { weak?: boolean; blocks?: boolean; ignores?: (key: string, value: unknown) => boolean } = {},
+  options: { weak?: boolean; blocks?: boolean; ignores?: (key: string, value: unknown, path: string) => boolean } = {},
 ): Decoded<z.output<S>> {
   const found: DecodeIssue[] = []
   const candidate = codecOf(schema).decode(input, '', found, options.weak ? 'everything' : options.blocks ? 'blocks' : 'nothing')
-  const issues = found.filter(each => each.unknownKey === undefined || !options.ignores?.(each.unknownKey, unknownValues.get(each)))
+  const issues = found.filter(
+    each => each.unknownKey === undefined || !options.ignores?.(each.unknownKey, unknownValues.get(each), each.path),
+  )
   if (issues.length > 0) return { ok: false, issues }
   const result = schema.safeParse(candidate, isRarelyUsed(schema) ? { jitless: true } : undefined)
   if (result.success) return { ok: true, value: result.data }
@@ -283,7 +287,7 @@ function objectCodec(schema: z.ZodObject): Codec {
       wire: meta.wire ?? wireName(key),
       aliases: meta.aliases ?? [],
       sparse: meta.sparse ?? false,
-      optional: isOptional(type),
+      optional: isOptional(type) && !meta.keepsZero,
       map: isRecord(type),
       codec: codecOf(type),
     }

@@ -2,9 +2,10 @@
  * The intention sources that apply to one service, from its service-intentions entry and that of `*`, by descending precedence. Sent to
  * sidecars, and used by tests of intentions.
  */
-import type { ServiceIntentions } from './config/intention-entry.ts'
+import type { Permission, ServiceIntentions } from './config/intention-entry.ts'
 import { precedenceOf } from './config/intention.ts'
 import { names, type Intentions } from './snapshot.ts'
+import { plainHeaderMatch } from './match/header-match.ts'
 
 type Source = Intentions['sources'][number]
 
@@ -28,11 +29,17 @@ function sourceOf({ partition, ...source }: ServiceIntentions['sources'][number]
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
+    ...(source.permissions && { permissions: source.permissions.map(withPlainHeaders) }),
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
     ...(entry.meta?.[auditMeta] === 'true' ? { audit: true } : {}),
   }
+}
+
+function withPlainHeaders(permission: Permission): Permission {
+  const { http } = permission
+  return http?.header ? { ...permission, http: { ...http, header: http.header.map(plainHeaderMatch) } } : permission
 }
 
 /** Names of the JWT providers that the intentions refer to, without duplicates. */

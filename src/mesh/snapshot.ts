@@ -15,6 +15,7 @@ import { DiscoveryChain } from './routing/discovery-chain.ts'
 import { peerWays } from './peer-way.ts'
 import { Locality } from './node.ts'
 import { Tracing } from './records/tracing-settings.ts'
+import { RequestNormalization } from './match/normalization.ts'
 
 export { JwtProviderResource }
 
@@ -49,6 +50,8 @@ export const Self = z.object({
   /** The app: an address, or a unix socket. */
   app: z.object({ address: z.string(), port: z.number().int(), socketPath: z.string().optional() }).optional(),
   expose: z.array(ExposePath).default([]),
+  /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */
+  exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
   /** For local callers that no intention matches. Callers of peers are always denied by default. */
   defaultAction: z.enum(['allow', 'deny']),
   /** Tell the agent of callers that no intention matches. */
@@ -97,6 +100,7 @@ export const Self = z.object({
   outageToleranceMs: z.number().optional(),
   /** The app gets no X-Forwarded-Client-Cert. */
   hidesClientCert: z.boolean().optional(),
+  requestNormalization: RequestNormalization.optional(),
   /** Absent if none is set. The proxies of isthmus ignore them. */
   envoy: EnvoySettings.optional(),
 })
@@ -155,6 +159,8 @@ export const UpstreamResource = z.object({
   requestTimeoutMs: z.number().optional(),
   /** False gives each TCP connection a TLS connection of its own. */
   tcpMultiplexing: z.boolean().optional(),
+  /** At a terminating gateway: requests keep their Host, even if the instance has a host name. */
+  keepsHost: z.boolean().optional(),
   /** Name of the `endpoints` resource. */
   endpoints: z.string(),
   /** Absent if not configured: the plan has the defaults. */

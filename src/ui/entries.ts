@@ -7,8 +7,10 @@ export interface Jwt {
   Providers?: { Name: string; VerifyClaims?: { Path: string[]; Value: string }[] }[]
 }
 
-export const headerTests = ['Exact', 'Prefix', 'Suffix', 'Regex'] as const
-export type HeaderMatch = { Name: string; Present?: boolean; Invert?: boolean } & Partial<Record<(typeof headerTests)[number], string>>
+export const headerTests = ['Exact', 'Prefix', 'Suffix', 'Contains', 'Regex'] as const
+export type HeaderMatch = { Name: string; Present?: boolean; Invert?: boolean; IgnoreCase?: boolean } & Partial<
+  Record<(typeof headerTests)[number], string>
+>
 
 export const pathTests = ['PathPrefix', 'PathExact', 'PathRegex'] as const
 export type HttpMatch = { Methods?: string[]; Header?: HeaderMatch[]; QueryParam?: HeaderMatch[] } & Partial<
@@ -67,8 +69,8 @@ export function callerOf({ Name, Peer = '', Partition }: Source, own: string): S
 /** `GET /items*, x-user = a`; empty if every request matches. */
 export function matchText({ Methods = [], PathExact, PathPrefix, PathRegex, Header = [], QueryParam = [] }: HttpMatch = {}): string {
   const path = PathExact || (PathPrefix && `${PathPrefix}*`) || (PathRegex && `~ ${PathRegex}`) || ''
-  const test = ({ Name, Invert, Exact, Prefix, Suffix, Regex }: HeaderMatch) =>
-    `${Invert ? 'not ' : ''}${Name} ${Exact ? `= ${Exact}` : Prefix ? `= ${Prefix}*` : Suffix ? `= *${Suffix}` : Regex ? `~ ${Regex}` : 'present'}`
+  const test = ({ Name, Invert, Exact, Prefix, Suffix, Contains, Regex, IgnoreCase }: HeaderMatch) =>
+    `${Invert ? 'not ' : ''}${Name} ${Exact ? `= ${Exact}` : Prefix ? `= ${Prefix}*` : Suffix ? `= *${Suffix}` : Contains ? `= *${Contains}*` : Regex ? `~ ${Regex}` : 'present'}${IgnoreCase ? ' (any case)' : ''}`
   return [`${Methods.join('|')} ${path}`.trim(), ...Header.map(test), ...QueryParam.map(each => `?${test(each)}`)]
     .filter(Boolean)
     .join(', ')

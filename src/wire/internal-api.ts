@@ -9,6 +9,12 @@ import { peerWays } from '../mesh/peer-way.ts'
 /** Query parameter with the node of the proxy. */
 export const proxyNode = 'proxy-node'
 
+/** In the snapshot request of a proxy that serves `self.exposedChecks`. Checks bypass the sidecars of earlier releases. */
+export const exposesChecksHeader = 'x-isthmus-exposes-checks'
+
+/** A client agent adds the token that registered a proxy to the proxy's requests for its snapshot and certificates. */
+export const registrationTokenHeader = 'x-isthmus-registration-token'
+
 export const internalApi = {
   /**
    * GET, chunked application/x-ndjson, one SnapshotLine a line: first all resources and a `sync`, then changes, each group ended by a

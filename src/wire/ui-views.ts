@@ -294,6 +294,7 @@ export interface TokenJson {
   Roles?: { ID: string; Name: string }[]
   ServiceIdentities?: { ServiceName: string }[]
   NodeIdentities?: { NodeName: string }[]
+  TemplatedPolicies?: { TemplateName: string; TemplateVariables?: { Name: string } }[]
   ExpirationTime?: string
   ModifyIndex: number
 }

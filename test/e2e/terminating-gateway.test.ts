@@ -260,6 +260,9 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   await fails('(SELF_SIGNED|UNABLE_TO)')
   copyFileSync(root.certPath, CAFile)
   await answers(ports.secure, 'secure.test name.test DNS:client.test')
+  await link(...['secure', 'rpc', 'mail'].map(Name => ({ Name, ...files, DisableAutoHostRewrite: Name === 'secure' })))
+  await answers(ports.secure, `127.0.0.1:${ports.secure} name.test DNS:client.test`)
+  await link(...['secure', 'rpc', 'mail'].map(Name => ({ Name, ...files })))
 
   await until('a server that speaks first is heard', async () => (await connect(ports.mail, '127.0.0.1').toArray()).join() === 'hello')
   await until('the files are read again', async () => (await call(ports.rpc, '/')).status === 200)

@@ -73,7 +73,7 @@ t.test('a gateway warns of the rules that its token lacks, with which a peering 
   const { ID } = await put('/v1/acl/policy', { Name: 'gateway', Rules })
   const { SecretID: token } = await put('/v1/acl/token', { Policies: [{ ID }] })
   const [port] = await freePorts(1)
-  await put('/v1/agent/service/register', { Kind: 'mesh-gateway', Name: 'mesh-gateway', Port: port, Address: '127.0.0.1' })
+  await put('/v1/agent/service/register', { Kind: 'mesh-gateway', Name: 'mesh-gateway', Token: token, Port: port, Address: '127.0.0.1' })
   await put('/v1/config', { Kind: 'mesh', Peering: { PeerThroughMeshGateways: true } })
 
   const lines: { msg: string; rules?: string[] }[] = []

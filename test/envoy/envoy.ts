@@ -33,7 +33,7 @@ export async function startEnvoy(
   t: Test,
   { grpcPort }: EnvoyHost,
   id: string,
-  { token = '', isDelta = true, waits = true } = {},
+  { token = '', isDelta = true, waits = true, drains = false } = {},
 ): Promise<Envoy> {
   const [admin] = (await freePorts(1)) as [number]
   const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
@@ -56,6 +56,7 @@ export async function startEnvoy(
     '--concurrency',
     '1',
     '--disable-hot-restart',
+    ...(drains ? ['--drain-strategy', 'immediate'] : []),
     '-l',
     'warn',
   ])

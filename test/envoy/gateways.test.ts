@@ -227,6 +227,9 @@ t.test('an ingress gateway reaches services behind a terminating gateway', { ski
   for (const path of ['/admin', '//admin']) t.equal((await ask(path)).status, 403, path)
   t.equal(await exchange(tcp, 'x'), 'X')
 
+  await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ ...link, DisableAutoHostRewrite: true }, { Name: 'db' }] })
+  await until('the Host is kept', async () => (await ask()).seen?.headers.host === `billing.ingress.consul:${port}`)
+
   const changes = () => envoys[1].count('listener_manager.listener_(modified|removed)')
   const before = await changes()
   await cluster.restartAgent()

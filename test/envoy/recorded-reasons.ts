@@ -109,7 +109,10 @@ export const reasons: Record<string, Row[]> = {
     [/^09 tp-sidecar listener\[outbound_listener:/, any, lacking],
     [/^09 tp-sidecar cluster\[(?:original-destination\]|\w+\.default\.(?:dc1\.internal|cluster-two\.external)\.)/, any, lacking],
   ],
-  'Expose.Checks has no effect.': [[/^09 tp-sidecar listener\[exposed_path_health:/, any, lacking]],
+  'The exposed check has other ports here than in the recording; exposed-checks.test.ts runs one.': [
+    [/^09 tp-sidecar listener\[exposed_path_health:/, any, lacking],
+    [/^09 tp-sidecar (?:listener\[exposed_path_health:127\.0\.0\.1:21500|cluster\[exposed_cluster_\d+_http)\]/, lacking, any],
+  ],
 }
 
 export function explains([at, consul, ours]: Row, difference: Difference): boolean {

@@ -31,7 +31,17 @@ t.test(
       timeout: 60_000,
     }).catch((error: { stdout: string; stderr: string }) => error)
     t.same(stderr, '')
-    t.same(stdout.trim().split('\n'), ['services', 'entries', 'locks', 'transactions', 'queries', 'peers', 'intentions', 'operations'])
+    t.same(stdout.trim().split('\n'), [
+      'services',
+      'entries',
+      'locks',
+      'transactions',
+      'queries',
+      'peers',
+      'intentions',
+      'operations',
+      'read back',
+    ])
   },
 )
 

@@ -8,18 +8,31 @@ import { start, until } from '../support/processes.ts'
 import type { Host } from './hosts.ts'
 
 const marker = 'ISTHMUS_OWN_NETWORK'
-const enter = ['--user', '--map-root-user', '--net', '--pid', '--fork', '--kill-child', '--mount-proc']
+/** `needsRoot`: for a program that uses other user ids, which a user namespace lacks. */
+const enter = (needsRoot: boolean) => [
+  ...(needsRoot ? [] : ['--user', '--map-root-user']),
+  '--net',
+  '--pid',
+  '--fork',
+  '--kill-child',
+  '--mount-proc',
+]
 
 /** Why no such network can be made here. */
-export function missingForNetwork(): string | undefined {
+export function missingForNetwork({ needsRoot = false } = {}): string | undefined {
   const tools = ['ip', 'nft', 'unshare', 'nsenter'].filter(tool => spawnSync(tool, ['--version']).error !== undefined)
   if (tools.length > 0) return `it needs ${tools.join(', ')}`
-  return spawnSync('unshare', [...enter, 'true']).status === 0 ? undefined : 'no network namespace can be made here'
+  return spawnSync('unshare', [...enter(needsRoot), 'true']).status === 0 ? undefined : 'no network namespace can be made here'
 }
 
 /** Runs a program of Node in a network of its own. It ends with this process, and all that it starts with it. Resolves with its exit code. */
-export async function inOwnNetwork(program: string, args: string[], onOutput: (text: string) => void): Promise<number> {
-  const child = spawn('unshare', [...enter, process.execPath, program, ...args], {
+export async function inOwnNetwork(
+  program: string,
+  args: string[],
+  onOutput: (text: string) => void,
+  { needsRoot = false } = {},
+): Promise<number> {
+  const child = spawn('unshare', [...enter(needsRoot), process.execPath, program, ...args], {
     env: { ...process.env, [marker]: '1' },
     stdio: ['pipe', 'pipe', 'inherit'],
   })

@@ -7,6 +7,7 @@ import type { Resolver } from './resolver.ts'
 /** The tokens, by their names in the configuration and in the API, with what fails without them. */
 const used = [
   { name: 'default', key: 'default', effect: 'requests without a token are refused and DNS answers SERVFAIL' },
+  { name: 'dns', key: 'dns', effect: 'DNS answers SERVFAIL' },
   {
     name: 'configFileServiceRegistration',
     key: 'config_file_service_registration',

@@ -21,6 +21,7 @@ const names: Record<string, AgentTokenName> = {
   agent_recovery: 'agentRecovery',
   agent_master: 'agentRecovery',
   acl_agent_master_token: 'agentRecovery',
+  dns: 'dns',
   replication: 'replication',
   acl_replication_token: 'replication',
   config_file_service_registration: 'configFileServiceRegistration',
@@ -52,6 +53,10 @@ export class AgentTokens {
   /** Returns an empty text if the token is not set. */
   get(name: AgentTokenName): string {
     return this.#given[name] ?? this.#configured[name] ?? ''
+  }
+
+  forDns(): string {
+    return this.get('dns') || this.get('default')
   }
 
   /** Names of configured tokens that are replaced by others from the API. */
@@ -119,9 +124,9 @@ function readTokens(file: string, seal: Seal): Secrets {
 
 function writeTokens(
   file: string,
-  { default: byDefault, agent, agentRecovery, replication, configFileServiceRegistration }: Secrets,
+  { default: byDefault, agent, agentRecovery, dns, replication, configFileServiceRegistration }: Secrets,
   seal: Seal,
 ): void {
-  const tokens = JSON.stringify({ default: byDefault, agent, agentRecovery, replication, configFileServiceRegistration })
+  const tokens = JSON.stringify({ default: byDefault, agent, agentRecovery, dns, replication, configFileServiceRegistration })
   replaceFile(file, sealRecord(seal, fileName, Buffer.from(tokens), 'all'), 0o600)
 }

@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { isIdentityName } from '../../mesh/acl/names.ts'
 import type { AclLink, Grants, NodeIdentity, ServiceIdentity } from '../../mesh/acl/records.ts'
+import { templateProblem } from '../../mesh/acl/templates.ts'
 
 export function invalid(message: string): MeshError {
   return new MeshError('invalid', message)
@@ -39,10 +40,10 @@ const allowed = "Only lowercase alphanumeric characters, '-' and '_' are allowed
 
 /** Checks identities and merges duplicates. `holder` is what errors say has them. */
 export function storedIdentities(
-  { serviceIdentities = [], nodeIdentities = [] }: Grants,
+  { serviceIdentities = [], nodeIdentities = [], templatedPolicies = [] }: Grants,
   holder: 'token' | 'role',
   local = false,
-): { serviceIdentities: ServiceIdentity[]; nodeIdentities: NodeIdentity[] } {
+): Omit<Grants, 'policies'> {
   const services = new Map<string, ServiceIdentity>()
   for (const { serviceName, datacenters = [] } of serviceIdentities) {
     if (serviceName === '') throw invalid(`Service identity is missing the service name field on this ${holder}`)
@@ -54,7 +55,7 @@ export function storedIdentities(
     const everywhere = datacenters.length === 0 || before?.datacenters?.length === 0
     services.set(serviceName, {
       serviceName,
-      datacenters: everywhere ? [] : [...new Set([...(before?.datacenters ?? []), ...datacenters])].sort(),
+      datacenters: everywhere ? [] : [...new Set([...(before?.datacenters ?? []), ...datacenters])],
     })
   }
   const nodes = new Map<string, NodeIdentity>()
@@ -64,7 +65,14 @@ export function storedIdentities(
     if (!isIdentityName(nodeName)) throw invalid(`Node identity has an invalid name. ${allowed}`)
     nodes.set(`${nodeName} ${datacenter}`, { nodeName, datacenter })
   }
-  return { serviceIdentities: [...services.values()], nodeIdentities: [...nodes.values()] }
+  const problem = templatedPolicies.map(templateProblem).find(Boolean)
+  if (problem !== undefined) throw invalid(problem)
+  const templated = new Map(templatedPolicies.map(each => [JSON.stringify(each), each]))
+  return {
+    serviceIdentities: [...services.values()],
+    nodeIdentities: [...nodes.values()],
+    templatedPolicies: templated.size > 0 ? [...templated.values()] : undefined,
+  }
 }
 
 /** The hash by which clients compare the content of records. It has 32 bytes, as in Consul. */

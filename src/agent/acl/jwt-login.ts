@@ -72,8 +72,8 @@ export class JwtLogin {
     const members = (mapping: Record<string, string>, type: z.ZodType) =>
       z.object(Object.fromEntries(Object.values(mapping).map(name => [name, type.meta({ wire: name })])))
     return z.object({
-      value: members(this.#config.claimMappings, z.string()).meta({ wire: 'value' }),
-      list: members(this.#config.listClaimMappings, z.array(z.string())).meta({ wire: 'list' }),
+      value: members(this.#config.claimMappings, z.string()).meta({ wire: 'value', isMap: true }),
+      list: members(this.#config.listClaimMappings, z.array(z.string())).meta({ wire: 'list', isMap: true }),
     })
   }
 
@@ -89,9 +89,8 @@ export class JwtLogin {
   async identify(token: string): Promise<Identity> {
     const claims = await this.#claims(token)
     const { claimMappings, listClaimMappings } = this.#config
-    // Claims that the token lacks are empty.
-    const value: Record<string, string> = Object.fromEntries(Object.values(claimMappings).map(name => [name, '']))
-    const list: Record<string, string[]> = Object.fromEntries(Object.values(listClaimMappings).map(name => [name, []]))
+    const value: Record<string, string> = {}
+    const list: Record<string, string[]> = {}
     for (const [source, name] of Object.entries(claimMappings)) {
       const found = claimAt(claims, source)
       if (found !== undefined && found !== null) value[name] = textOf(found, source)
@@ -101,7 +100,9 @@ export class JwtLogin {
       if (found === undefined || found === null) continue
       list[name] = (Array.isArray(found) ? (found as unknown[]) : [found]).map(each => textOf(each, source)).filter(Boolean)
     }
-    const variables = Object.fromEntries(Object.entries(value).map(([name, text]) => [`value.${name}`, text]))
+    const variables = Object.fromEntries(
+      Object.values(claimMappings).map(name => [`value.${name}`, Object.hasOwn(value, name) ? value[name]! : '']),
+    )
     return { fields: { value, list }, variables }
   }
 

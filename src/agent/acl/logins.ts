@@ -174,10 +174,16 @@ export class Logins {
       serviceIdentities: named('service').map(serviceName => ({ serviceName })),
       nodeIdentities: named('node').map(nodeName => ({ nodeName, datacenter })),
       roles: roles.map(({ id, name }) => ({ id, name })),
+      policies: named('policy').flatMap(name => (records.policyNamed(name) ? { name } : [])),
+      templatedPolicies: bound.bindings
+        .filter(each => each.type === 'templated-policy')
+        .map(each => ({ templateName: each.name, templateVariables: each.variables })),
     }
     if (Object.values(grants).every(each => each.length === 0)) {
-      const missing = named('role')
-      refused(missing.length > 0 ? `no role is named ${missing.join(' or ')}` : 'no binding rule of the auth method matches')
+      const missing = ['role', 'policy']
+        .filter(type => named(type).length > 0)
+        .map(type => `no ${type} is named ${named(type).join(' or ')}`)
+      refused(missing.join(', and ') || 'no binding rule of the auth method matches')
       throw new MeshError('permission-denied', 'Permission denied')
     }
     const about = Object.keys(meta).length === 0 ? '' : `: ${JSON.stringify(meta)}`

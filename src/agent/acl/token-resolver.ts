@@ -24,6 +24,7 @@ import type { Resolved, Resolver } from './resolver.ts'
 import { recoverySource, RuleCompiler, ruleSource, type RuleSource } from './rule-compiler.ts'
 import { isAbout, rulesIn, rulesText } from '../../mesh/acl/partition-rules.ts'
 import { foreignTopic } from '../catalog/topics.ts'
+import { templateRules } from '../../mesh/acl/templates.ts'
 
 export interface TokenResolverOptions {
   records: AclTables
@@ -220,7 +221,7 @@ export class TokenResolver implements Resolver {
     return !datacenters?.length || datacenters.some(each => each.toLowerCase() === this.#options.datacenter)
   }
 
-  #identities({ serviceIdentities = [], nodeIdentities = [] }: Grants): RuleSource[] {
+  #identities({ serviceIdentities = [], nodeIdentities = [], templatedPolicies = [] }: Grants): RuleSource[] {
     return [
       ...serviceIdentities
         .filter(each => this.#counts(each.datacenters))
@@ -228,6 +229,9 @@ export class TokenResolver implements Resolver {
       ...nodeIdentities
         .filter(each => this.#counts([each.datacenter]))
         .map(({ nodeName }) => ruleSource(`node ${nodeName}`, nodeIdentityRules(nodeName))),
+      ...templatedPolicies
+        .filter(each => this.#counts(each.datacenters))
+        .map(each => ruleSource(`${each.templateName} ${each.templateVariables?.name ?? ''}`, templateRules(each))),
     ]
   }
 

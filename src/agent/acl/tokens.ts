@@ -36,7 +36,10 @@ export const tokenTtl = { minMs: 60_000, maxMs: 9_223_372_036_854 } as const
 /** Longest time between two checks for expired tokens: the wall clock may be changed. */
 const lookEveryMs = 15_000
 
-type Content = Pick<AclToken, 'description' | 'policies' | 'roles' | 'serviceIdentities' | 'nodeIdentities' | 'local' | 'hash'>
+type Content = Pick<
+  AclToken,
+  'description' | 'policies' | 'roles' | 'serviceIdentities' | 'nodeIdentities' | 'templatedPolicies' | 'local' | 'hash'
+>
 
 export type TokenFilter = Partial<Record<'policy' | 'role' | 'authMethod' | 'serviceName', string>>
 
@@ -89,7 +92,11 @@ export class Tokens {
         (!policy || token.policies?.some(each => each.id === policy)) &&
         (!role || token.roles?.some(each => each.id === role)) &&
         (!authMethod || token.authMethod?.toLowerCase() === authMethod.toLowerCase()) &&
-        (!serviceName || token.serviceIdentities?.some(named(serviceName))),
+        (!serviceName ||
+          token.serviceIdentities?.some(named(serviceName)) ||
+          token.templatedPolicies?.some(
+            each => each.templateName === 'builtin/service' && each.templateVariables?.name === serviceName.toLowerCase(),
+          )),
     )
     return { ...reading, value: value.map(each => this.#shown(each)).sort((a, b) => b.createIndex - a.createIndex) }
   }
@@ -264,5 +271,9 @@ function expiryOf({ expirationTtlMs = 0, expirationTime }: AclToken, now: number
     throw invalid(`ExpirationTime cannot be more than ${formatDuration(tokenTtl.maxMs)} in the future (was ${formatDuration(left)})`)
   if (left < tokenTtl.minMs)
     throw invalid(`ExpirationTime cannot be less than ${formatDuration(tokenTtl.minMs)} in the future (was ${formatDuration(left)})`)
-  return new Date(end).toISOString()
+  // RFC 3339 reads back as written: Terraform replaces a token whose time differs.
+  const isStandard = isSet && /^\d{4}-\d\d-\d\dT(?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{1,9})?(?:Z|[+-]\d\d:\d\d)$/.test(expirationTime)
+  // Date.parse also accepts a day that its month does not have.
+  const day = isStandard && expirationTime.slice(0, 10)
+  return day && new Date(day).toISOString().startsWith(day) ? expirationTime : new Date(end).toISOString()
 }

@@ -151,8 +151,11 @@ export class CertificateAuthority {
   }
 
   configuration(): CaConfiguration {
-    const { clusterId: _, ...configuration } = this.#state.configuration
-    return configuration
+    const { clusterId: _, implied = [], ...configuration } = this.#state.configuration
+    return {
+      ...configuration,
+      config: Object.fromEntries(Object.entries(configuration.config).filter(([name]) => !implied.includes(name))),
+    }
   }
 
   /**
@@ -161,7 +164,7 @@ export class CertificateAuthority {
    * create its own.
    */
   setConfiguration(input: unknown): Promise<void> {
-    const { configuration: wanted, privateKey, rootCert } = readConfiguration(input)
+    const { configuration: wanted, privateKey, rootCert, implied } = readConfiguration(input)
     return this.#change(async () => {
       const { configuration, active } = this.#state
       const keeps = privateKey === '' && rootCert !== '' && isSamePem(rootCert, active.rootCert)
@@ -174,7 +177,7 @@ export class CertificateAuthority {
       const next = configurationWith(wanted, own || keeps ? rotation.root : undefined, configuration.clusterId)
       return {
         compare: [{ key: keys.caConfiguration(), modRevision: configuration.modifyIndex }, ...rotation.compare],
-        ops: [putConfiguration(next), ...rotation.ops],
+        ops: [putConfiguration({ ...next, implied }), ...rotation.ops],
       }
     })
   }

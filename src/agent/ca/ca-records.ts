@@ -13,6 +13,8 @@ import type { CaConfiguration } from './configuration.ts'
 /** -> ca/configuration. The cluster id is created once and never changes. */
 export interface StoredConfiguration extends CaConfiguration {
   clusterId: string
+  /** Keys of `config` that a write left out. Reads leave them out, too. */
+  implied?: string[]
 }
 
 /** -> ca/ledger. */

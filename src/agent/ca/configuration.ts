@@ -50,6 +50,8 @@ export interface GivenConfiguration {
   /** PEM, empty where none was given. */
   privateKey: string
   rootCert: string
+  /** Keys of `config` that were not given, and have their defaults. */
+  implied: string[]
 }
 
 /** Reads a configuration sent by a client; throws with Consul's error texts. */
@@ -62,15 +64,17 @@ export function readConfiguration(input: unknown): GivenConfiguration {
   const { provider, config } = decoded.value
   if (provider !== 'consul')
     throw new MeshError('invalid', `could not initialize provider: unknown CA provider ${JSON.stringify(provider)}`)
-  const merged: Record<string, unknown> = { ...defaultConfig }
+  const merged: Record<string, unknown> = {}
   for (const [key, value] of Object.entries(config)) {
     const name = wireNames.get(key.toLowerCase().replaceAll('_', ''))
     if (name !== undefined) merged[name] = value
   }
-  const { PrivateKey, RootCert, ...shown } = merged
+  const { PrivateKey, RootCert, ...given } = merged
+  const shown = { ...defaultConfig, ...given }
   readSettings(shown)
   return {
     configuration: { ...decoded.value, config: shown, state: null, createIndex: 0, modifyIndex: 0 },
+    implied: Object.keys(defaultConfig).filter(name => !(name in given)),
     privateKey: pemText('PrivateKey', PrivateKey),
     rootCert: pemText('RootCert', RootCert),
   }

@@ -15,19 +15,26 @@ import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { VirtualIps } from './virtual-ips.ts'
+import { wireName } from '../../lib/shape.ts'
 
 /** Marks stored service-defaults without a protocol that mean tcp, to tell them from those of earlier releases. No API shows it. */
 const saysTcp = { saysTcp: true }
+
+const newerMembers =
+  /"(contains)":"[^"]|"(ignoreCase|caseInsensitive|disableAutoHostRewrite)":true|"(requestNormalization)":\{|"(\w+Timeout)Ms":-/
 
 export class ConfigEntries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
+  /** Names of the servers that do not know `newerMembers`. */
+  readonly #olderServers: (() => string[]) | undefined
   readonly #virtualIps: VirtualIps
   /** Writes that are validated against many other entries run one after another. */
   readonly #locks = new KeyedMutex()
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
+  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: () => string[] }) {
+    this.#olderServers = options.olderServers
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -39,6 +46,7 @@ export class ConfigEntries {
     const normal = normaliseConfigEntry(entry, this.#tables.partitionName)
     const problem = checkConfigEntry(normal, this.#tables.partitionName)
     if (problem !== undefined) throw new MeshError('invalid', problem)
+    this.#refuseIfMisread(normal)
     const next = storedForm(normal)
     const name = configEntryName(next)
     return this.#commit(next.kind, () => {
@@ -60,7 +68,12 @@ export class ConfigEntries {
     const next = storedForm(normaliseConfigEntry(entry, this.#tables.partitionName))
     const current = this.#tables.configEntry(next.kind, configEntryName(next)).value
     if (current === undefined) return 'missing'
-    return isSameRecord(current, next) ? 'same' : 'different'
+    // Earlier releases did not store these marks, which change only how a rule is shown.
+    const unmarked = (each: ConfigEntry) =>
+      each.kind === 'http-route'
+        ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
+        : each
+    return isSameRecord(unmarked(current), unmarked(next)) ? 'same' : 'different'
   }
 
   /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. */
@@ -150,6 +163,12 @@ export class ConfigEntries {
       unchanged(keys.configEntry('service-defaults', next.name), this.#tables.configEntry('service-defaults', next.name).value),
       unchanged(keys.configEntry('proxy-defaults', 'global'), this.#tables.configEntry('proxy-defaults', 'global').value),
     ]
+  }
+
+  #refuseIfMisread(entry: ConfigEntry): void {
+    const older = this.#olderServers?.() ?? []
+    const member = older.length > 0 && newerMembers.exec(JSON.stringify({ ...entry, meta: undefined }))?.findLast(Boolean)
+    if (member) throw new MeshError('invalid', `the servers ${older.join(', ')} would misread ${wireName(member)}; update them first`)
   }
 
   #refuseInUse(provider: string): void {

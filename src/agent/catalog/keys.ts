@@ -75,6 +75,8 @@ export const keys = {
   localEpoch: () => 'local/epoch',
   /** -> { service, token }: the token with which an agent that is not a server registered a service. */
   localToken: (node: string, serviceId: string) => `local-token/${part(node)}/${part(serviceId)}`,
+  /** The same for the proxies of a server's own node. */
+  localProxyToken: (serviceId: string) => `local/@token/${part(serviceId)}`,
   /** -> { services, checks }: ids of those that came from configuration files. */
   localConfigured: () => 'local/configured',
   /** -> { server }, with a lease: the server that does the upkeep of the cluster. */
@@ -138,6 +140,7 @@ const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly str
   ['config/inline-certificate/', ['privateKey']],
   ['check/', ['definition.header', 'definition.body']],
   ['local-token/', 'all'],
+  ['local/@token/', 'all'],
   ['local/', ['definition.header', 'definition.body', 'definition.token']],
 ]
 

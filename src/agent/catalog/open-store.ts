@@ -6,6 +6,8 @@ import { baseFloor, catalogFloors } from './floors.ts'
 
 /** The first format of builds that know admin partitions. */
 export const partitionsFormat = 4
+/** The first that knows the members of config entries that Consul added after 1.16. */
+export const newerMembersFormat = 5
 
 /** A new format is a row here, and one in the table of formats in ARCHITECTURE.md. */
 export const migrations: readonly Migration[] = [
@@ -18,6 +20,8 @@ export const migrations: readonly Migration[] = [
   },
   // Earlier builds would take an intention for a service of another partition as one for their own.
   { format: partitionsFormat, about: 'admin partitions', entry: entry => entry },
+  // Earlier builds would ignore `IgnoreCase` in a denial.
+  { format: newerMembersFormat, about: 'members of Consul 1.17 to 1.22', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

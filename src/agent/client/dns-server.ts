@@ -11,7 +11,7 @@ export interface ClientDnsOptions extends Omit<DnsListenerOptions, 'responders'>
   /** Shared by all listeners. */
   names: RemoteNames
   resolver: Resolver
-  /** The current default token; empty if the agent has none. */
+  /** The current DNS token, or else the default token; empty if the agent has none. */
   defaultToken: () => string
   datacenter: string
 }

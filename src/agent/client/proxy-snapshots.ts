@@ -11,7 +11,7 @@ import { isGranted, refusalOf, type Permission } from '../../mesh/acl/permission
 import { maxExtendedMs } from '../../mesh/acl/settings.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { isSameName } from '../../mesh/service-name.ts'
-import { internalApi, proxyNode } from '../../wire/internal-api.ts'
+import { exposesChecksHeader, internalApi, proxyNode, registrationTokenHeader } from '../../wire/internal-api.ts'
 import { heldSnapshotHeader } from '../../wire/snapshot-digest.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { LocalAgent } from '../local/local-agent.ts'
@@ -28,7 +28,7 @@ export interface ProxySnapshotsOptions {
   partition?: string
   kept: KeptSnapshots
   corrections: Corrections
-  localAgent: Pick<LocalAgent, 'services' | 'runChecksNow'>
+  localAgent: Pick<LocalAgent, 'services' | 'runChecksNow' | 'tokens' | 'followExposure'>
   resolver: Resolver
   /** `acl.down_policy`: while no server answers, tokens keep the permissions that they had. */
   extendsTokens: boolean
@@ -46,7 +46,6 @@ export interface ProxySnapshotsOptions {
 const patience = { keptMs: 300, firstMs: 3000 }
 /** Of one stream whose reader is slow. */
 const maxUnsentBytes = 16 * 1024 * 1024
-const prefix = internalApi.snapshot('')
 
 export class ProxySnapshots {
   readonly #options: ProxySnapshotsOptions
@@ -73,9 +72,11 @@ export class ProxySnapshots {
     })
   }
 
-  /** False if the request is not for a snapshot. */
+  /** False if the request is not for a snapshot, and has to be relayed. One that may name a linked service gets the token of the proxy's registration. */
   serve(request: IncomingMessage, response: ServerResponse): boolean {
-    const owner = this.#ownerOf(request)
+    const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
+    if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
+    const owner = this.#ownerOf(request, 'GET', internalApi.snapshot(''))
     if (!owner) return false
     if (request.headers['x-consul-token'] === undefined) {
       this.#byDefault.set(response, owner.token)
@@ -105,10 +106,10 @@ export class ProxySnapshots {
   }
 
   /** Undefined if another program asks: proxies send their token in one header. */
-  #ownerOf({ method, url = '', headers }: IncomingMessage): SnapshotOwner | undefined {
+  #ownerOf({ method, url = '', headers }: IncomingMessage, wanted: string, prefix: string): SnapshotOwner | undefined {
     const [path, query] = url.split('?') as [string, string | undefined]
     const parameters = new URLSearchParams(query)
-    if (method !== 'GET' || !path.startsWith(prefix) || headers.authorization !== undefined || parameters.has('token')) return undefined
+    if (method !== wanted || !path.startsWith(prefix) || headers.authorization !== undefined || parameters.has('token')) return undefined
     // The proxies of this host are in its partition. A server answers for others.
     const named = parameters.get('partition') || headers['x-consul-partition']?.toString()
     if (otherPartition(named, this.#options.partition ?? defaultPartition) !== undefined) return undefined
@@ -119,6 +120,12 @@ export class ProxySnapshots {
     } catch {
       return undefined
     }
+  }
+
+  #registrationHeader({ node, proxyId }: SnapshotOwner): Record<string, string> {
+    const token = isSameName(node, this.#options.node) && this.#options.localAgent.tokens?.of(proxyId)
+    // A definition may have any text as its token.
+    return token && /^[!-~]{1,1024}$/.test(token) ? { [registrationTokenHeader]: token } : {}
   }
 
   async #answer(owner: SnapshotOwner, response: ServerResponse): Promise<void> {
@@ -146,7 +153,10 @@ export class ProxySnapshots {
     if (denial) return refuse(response, denial.code === 'permission-denied' ? 403 : 500, denial.message)
     if (response.destroyed) return
     response.writeHead(200, { 'Content-Type': 'application/x-ndjson', 'Cache-Control': 'no-store' })
+    const expose = isOwn ? localAgent.followExposure(owner.proxyId) : undefined
     const write = (text: string) => {
+      const hasChecks = feed.snapshot?.resources.get(`self/${owner.proxyId}`)?.text.includes('"exposedChecks":{') === true
+      expose?.(hasChecks && exposesChecksHeader in response.req.headers)
       if (response.writableLength > maxUnsentBytes) response.destroy()
       else response.write(text)
     }
@@ -166,16 +176,22 @@ export class ProxySnapshots {
     const key = keyOf(owner)
     const known = this.#feeds.get(key)
     if (known) return known
-    const { request } = this.#options
+    const { request, localAgent } = this.#options
     const path = `${internalApi.snapshot(owner.proxyId)}?${proxyNode}=${encodeURIComponent(owner.node)}`
     const feed = new SnapshotFeed({
       ...this.#options,
       owner,
-      request: held =>
-        request(path, {
+      request: held => {
+        const sent = request(path, {
+          ...this.#registrationHeader(owner),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
           ...(held !== undefined && { [heldSnapshotHeader]: held }),
-        }),
+        })
+        const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
+          sent.destroy(new Error('registered with another token')),
+        )
+        return sent.once('close', () => watch?.close())
+      },
       isRegisteredHere,
       onEnd: () => this.#end(owner, feed),
     })

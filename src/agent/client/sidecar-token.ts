@@ -5,7 +5,7 @@
 import { MeshError } from '../../lib/errors.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { LocalAgent } from '../local/local-agent.ts'
-import type { RegistrationTokens } from './registration-tokens.ts'
+import type { RegistrationTokens } from '../local/registration-tokens.ts'
 
 export interface SidecarTokenParts {
   localAgent: Pick<LocalAgent, 'services'>
@@ -28,6 +28,6 @@ export async function adoptSidecarToken(
   await resolver.learn?.(former)
   const resolved = resolver.resolve(former)
   if (!(resolved instanceof MeshError) || resolved.code !== 'permission-denied' || tokens.of(app.id) !== former) return false
-  await tokens.keep(app.id, token)
+  await tokens.keep([app, services.get(proxyId)!].filter(({ id }) => tokens.of(id) === former).map(each => [each, token]))
   return true
 }

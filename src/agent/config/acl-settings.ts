@@ -28,6 +28,7 @@ export const AclConfig = z.object({
       agentRecovery: z.string().optional(),
       default: z.string().optional(),
       configFileServiceRegistration: z.string().optional(),
+      dns: z.string().optional(),
       replication: z.string().optional(),
     })
     .prefault({}),

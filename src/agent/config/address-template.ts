@@ -16,7 +16,7 @@ const addressKey = /^(?:bind_?addr|client_?addr|advertise_?addr(?:_?wan)?(?:_?ip
 /** A file's settings with the templates of all its addresses filled in. */
 export function withAddresses(settings: Settings, addresses: () => readonly HostAddress[]): Settings {
   const expand = (value: unknown, key: string): unknown => {
-    if (typeof value === 'string') return expandAddressTemplate(value, key, addresses)
+    if (typeof value === 'string') return withoutBrackets(expandAddressTemplate(value, key, addresses), key)
     // A template in a list may give several addresses. Files made from templates often have an empty text in place of none.
     if (Array.isArray(value)) {
       const all = value.flatMap(each => (isTemplate(each) ? String(expand(each, key)).split(/\s+/) : [expand(each, key)]))
@@ -31,6 +31,11 @@ export function withAddresses(settings: Settings, addresses: () => readonly Host
 /** Leaves out empty addresses to advertise and of single servers, so that their defaults apply. An empty `client_addr` stays: it turns HTTP and DNS off. */
 function withoutEmpty(entries: [string, unknown][]): Settings {
   return Object.fromEntries(entries.filter(([key, value]) => value !== '' || !(/^advertise/i.test(key) || isServer(key))))
+}
+
+/** Consul accepts `[::]` for `::`. Addresses that may have a port keep their brackets. */
+function withoutBrackets(text: string, key: string): string {
+  return /join|recursors/i.test(key) ? text : text.replace(/(?<!\S)\[([\da-f.]*:[\da-f:.]*)\](?!\S)/gi, '$1')
 }
 
 const isServer = (key: string) => /^(?:https?|dns|grpc(?:_?tls)?)$/i.test(key)

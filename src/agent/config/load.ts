@@ -4,7 +4,7 @@
  */
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { decode, isObject, type DecodeIssue } from '../../lib/shape.ts'
-import { defaultPartition, isDefaultNamespace } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import { withPresentAclNames } from './acl-settings.ts'
 import { withAddresses } from './address-template.ts'
 import { checkPartitions, hasScriptChecks } from './definitions.ts'
@@ -22,6 +22,7 @@ import { FileConfig, type AgentSettings } from './schema.ts'
 import { settle, type AgentConfig } from './settle.ts'
 import { tlsKeyHint } from './tls-settings.ts'
 import { UnservedConfig } from './unserved.ts'
+import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
 export type { AgentConfig } from './settle.ts'
 
@@ -142,7 +143,7 @@ function readSources(
   const settings = merged('served')
   const served = decode(FileConfig, settings['secure'] === true ? merge(secureSettings, settings) : settings, {
     blocks: true,
-    ignores: isDefaultNamespace,
+    ignores: asksNothing,
   })
   const unserved = decode(UnservedConfig, merged('unserved'), { blocks: true })
   if (served.ok && unserved.ok) {
@@ -211,12 +212,12 @@ function checked({ path, value, text }: ConfigFile, warnings: string[], mistakes
       delete settings[key]
     }
   }
-  const served = decode(FileConfig, parts.served, { blocks: true, ignores: isDefaultNamespace })
+  const served = decode(FileConfig, parts.served, { blocks: true, ignores: asksNothing })
   const unserved = decode(UnservedConfig, parts.unserved, { blocks: true })
   const issues = [served, unserved].flatMap(each => (each.ok ? [] : each.issues))
   const wrong = issues.map(each => issueText(each, text))
   if (wrong.length > 0) throw new MeshError('invalid', `failed to parse ${path}: ${multiError([...new Set(wrong)])}`)
-  const listed = decode(FileConfig, withLists(parts.served), { blocks: true, ignores: isDefaultNamespace })
+  const listed = decode(FileConfig, withLists(parts.served), { blocks: true, ignores: asksNothing })
   return { ...parts, path, defined: listed.ok ? idsOf(listed.value) : [] }
 }
 
@@ -249,7 +250,10 @@ function issueText({ path, message, unknownKey }: DecodeIssue, text = ''): strin
   if (unknownKey !== undefined) {
     const key = fileKey(path)
     const line = lineOfKey(text, unknownKey)
-    return `invalid config key ${key}${line === undefined ? '' : ` at line ${line}`}${tlsKeyHint(key) || nearKeyHint(key, [FileConfig, UnservedConfig])}`
+    return (
+      newerFeatureProblem(key) ??
+      `invalid config key ${key}${line === undefined ? '' : ` at line ${line}`}${tlsKeyHint(key) || nearKeyHint(key, [FileConfig, UnservedConfig])}`
+    )
   }
   const [, expected = '', received = ''] = /^Invalid input: expected (\w+), received (\w+)$/.exec(message) ?? []
   const [wanted, given] = [forms[expected], forms[received]]

@@ -32,6 +32,11 @@ const httpAddresses = z
     text => splitAddresses(text).every(each => isIP(each) !== 0 || each.startsWith('unix:///')),
     'must be an IP address or unix:///path',
   )
+/** As in Consul, 0 selects the default. */
+const period = (wire: string, defaultMs: number) =>
+  duration(wire)
+    .overwrite(ms => (ms > 0 ? ms : defaultMs))
+    .default(defaultMs)
 const stringMap = z.record(z.string(), z.string())
 const network = z.string().refine(text => parseNetwork(text) !== undefined, 'must be a network such as 10.0.0.0/8')
 /** Maximum size of a value in KV: it is written as base64 in one transaction of the store, which may have 1 MiB. */
@@ -53,7 +58,7 @@ export const DnsConfig = z.object({
   udpAnswerLimit: z.number().int().min(0).default(3),
   aRecordLimit: z.number().int().min(0).default(0),
   disableCompression: z.boolean().default(false),
-  recursorTimeoutMs: duration('recursor_timeout').default(2000),
+  recursorTimeoutMs: period('recursor_timeout', 2000),
   recursorStrategy: z.enum(['sequential', 'random']).default('sequential'),
   enableAdditionalNodeMetaTxt: z.boolean().default(true),
   soa: z
@@ -119,6 +124,8 @@ export const FileConfig = z.object({
       server: port.optional(),
       sidecarMinPort: port.default(21_000),
       sidecarMaxPort: port.default(21_255),
+      exposeMinPort: port.default(21_500),
+      exposeMaxPort: port.default(21_755),
     })
     .prefault({}),
   ...storeKeys,
@@ -175,7 +182,7 @@ export const FileConfig = z.object({
   /** A file, or a directory (ending in `/`) for `isthmus.log`. Lines are also written to standard error. */
   logFile: z.string().optional(),
   logRotateBytes: z.number().int().min(0).default(0),
-  logRotateDurationMs: duration('log_rotate_duration').default(86_400_000),
+  logRotateDurationMs: period('log_rotate_duration', 86_400_000),
   /** Rotated files to keep: 0 for all, -1 for none. */
   logRotateMaxFiles: z.number().int().min(-1).default(0),
   logJson: z.boolean().optional(),
@@ -184,8 +191,8 @@ export const FileConfig = z.object({
   pidFile: z.string().optional(),
   watches: z.array(z.record(z.string(), z.unknown())).default([]),
   /** Default and maximum wait of a blocking query. */
-  defaultQueryTimeMs: duration('default_query_time').default(300_000),
-  maxQueryTimeMs: duration('max_query_time').default(600_000),
+  defaultQueryTimeMs: period('default_query_time', 300_000),
+  maxQueryTimeMs: period('max_query_time', 600_000),
   checkOutputMaxSize: z.number().int().min(1, 'must be positive; discard_check_output keeps none').default(4096),
   discardCheckOutput: z.boolean().default(false),
   sessionTtlMinMs: ofServers(duration('session_ttl_min').default(10_000)),

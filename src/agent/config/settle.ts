@@ -71,6 +71,7 @@ export interface AgentConfig extends Omit<
   moreListeners: { http: HttpAddress[]; https: HttpAddress[]; dns: TcpAddress[]; grpc: TcpAddress[]; grpcTls: TcpAddress[] }
   tls: TlsSettings
   sidecarPorts: { min: number; max: number }
+  exposePorts: { min: number; max: number }
   dev: boolean
   /** For the operator: settings without effect, and choices that the agent made. */
   warnings: string[]
@@ -171,6 +172,7 @@ export function settle(given: FileConfig, unserved: UnservedConfig, dev: boolean
       grpcTls: moreGrpcTls.filter(isThere),
     },
     sidecarPorts: { min: ports.sidecarMinPort, max: ports.sidecarMaxPort },
+    exposePorts: { min: ports.exposeMinPort, max: ports.exposeMaxPort },
     warnings,
   }
 }

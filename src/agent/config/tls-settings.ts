@@ -38,7 +38,7 @@ const peers = 'peers and Envoys show no certificate at the gRPC port'
 /** Keys that are accepted without effect. */
 export const unservedTls = {
   tls: block({
-    defaults: block({ verifyOutgoing: noted(flag, always, true) }),
+    defaults: block({ verifyOutgoing: noted(flag, always, true), verifyServerHostname: noted(flag, always, true) }),
     internalRpc: block({
       tlsMinVersion: noted(text, always, 'tlsv1_3'),
       tlsCipherSuites: noted(text, always),

@@ -1,4 +1,4 @@
-/** The DNS server of a server: answers from the catalog. DNS queries carry no token, so they see what the agent's default token may read. */
+/** The DNS server of a server: answers from the catalog. DNS queries carry no token, so they see what the agent's DNS token may read. */
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
@@ -18,7 +18,7 @@ export interface DnsServerOptions extends DnsPartition {
   address: string
   /** 0 takes any port that is free for both UDP and TCP. */
   port: number
-  /** The current default token; empty if the agent has none. */
+  /** The current DNS token, or else the default token; empty if the agent has none. */
   defaultToken: () => string
   config: DnsSettings
   datacenter: string

@@ -97,7 +97,7 @@ export interface AgentParts {
   partitions?: PartitionList
   /** Set if there may be other servers. */
   others?: OtherServers
-  /** The agent's default token, used for requests without one and for DNS; empty if it has none. */
+  /** The agent's default token, used for requests without one; empty if it has none. */
   defaultToken: () => string
   /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
   centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>

@@ -13,7 +13,7 @@ import { parseJson } from './json.ts'
 import { httpLimits } from './limits.ts'
 import type { Call } from './route.ts'
 import { removePartitions } from './partition-members.ts'
-import { isDefaultNamespace } from '../../mesh/partition-name.ts'
+import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
 /** The query string. Flags are set by their presence: the Go client sends `stale=` with an empty value. */
 export class Query {
@@ -211,14 +211,14 @@ export function decodeBody<S extends z.ZodType>(body: Buffer, schema: S, texts: 
   if (typeof parsed.value !== 'object' || parsed.value === null || Array.isArray(parsed.value) !== list) {
     throw badRequest(`${texts.prefix}: json: cannot unmarshal ${goType(parsed.value)} into ${list ? 'a list' : 'an object'}`)
   }
-  let decoded = decode(schema, parsed.value, { ignores: isDefaultNamespace })
+  let decoded = decode(schema, parsed.value, { ignores: asksNothing })
   // The server has chosen the partition by them.
   if (!decoded.ok && decoded.issues.some(({ unknownKey }) => unknownKey?.toLowerCase() === 'partition')) {
     removePartitions(
       parsed.value,
       decoded.issues.every(({ path }) => !path.includes('.')),
     )
-    decoded = decode(schema, parsed.value, { ignores: isDefaultNamespace })
+    decoded = decode(schema, parsed.value, { ignores: asksNothing })
   }
   if (decoded.ok) return decoded.value
   throw badRequest(`${texts.prefix}: ${decoded.issues.map(issue => issueText(issue, texts)).join('; ')}`)
@@ -228,7 +228,7 @@ function issueText(issue: DecodeIssue, texts: BodyTexts): string {
   if (issue.unknownKey !== undefined) {
     const hint =
       texts.namespaceHint && issue.unknownKey.toLowerCase() === 'namespace' ? ' - Namespaces are a Consul Enterprise feature' : ''
-    return `json: unknown field ${JSON.stringify(issue.unknownKey)}${hint}`
+    return newerFeatureProblem(issue.path) ?? `json: unknown field ${JSON.stringify(issue.unknownKey)}${hint}`
   }
   if (issue.message.startsWith('time: ')) return issue.message
   return `json: cannot unmarshal ${issue.path === '' ? 'the body' : issue.path}: ${issue.message}`

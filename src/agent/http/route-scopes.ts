@@ -10,8 +10,11 @@ const scopes: readonly (readonly [RegExp, Route['scope']])[] = [
   [/^(?:catalog|health)\/(?:service|connect)\//, 'exports'],
   [/^acl\/(?:token\/self|logout)$/, 'token'],
   [/^acl\/login$/, 'login'],
-  [/^acl\/(?:token|polic|role|auth-method|binding-rule|report)/, 'partition'],
-  [/^(?:catalog|health|kv|session|txn|query|config|discovery-chain|peering|event|coordinate|connect\/intentions)/, 'partition'],
+  [/^acl\/(?:token|polic|templated-polic|role|auth-method|binding-rule|report)/, 'partition'],
+  [
+    /^(?:catalog|health|kv|session|txn|query|config|exported-services|discovery-chain|peering|event|coordinate|connect\/intentions)/,
+    'partition',
+  ],
   [/^agent\/(?:members|force-leave|connect\/authorize|connect\/ca\/leaf)/, 'partition'],
   [/^operator\/join-token/, 'partition'],
   [/^internal\/(?:ui|isthmus|acl|service-virtual-ip)/, 'partition'],

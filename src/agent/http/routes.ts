@@ -13,6 +13,7 @@ import { coordinateRoutes } from './endpoints/coordinate.ts'
 import { discoveryChainRoutes } from './endpoints/discovery-chain.ts'
 import { edgeKeyRoutes } from './endpoints/edge-keys.ts'
 import { eventRoutes } from './endpoints/event.ts'
+import { exportRoutes } from './endpoints/exported-services.ts'
 import { federationRoutes } from './endpoints/federation.ts'
 import { healthRoutes } from './endpoints/health.ts'
 import { intentionRoutes } from './endpoints/intentions.ts'
@@ -46,6 +47,7 @@ export const routes: readonly Route[] = [
   ...healthRoutes,
   ...peeringRoutes,
   ...configRoutes,
+  ...exportRoutes,
   ...discoveryChainRoutes,
   ...connectRoutes,
   ...intentionRoutes,

@@ -5,6 +5,7 @@ import { NodeService } from '../../mesh/service.ts'
 import { keys } from '../catalog/keys.ts'
 import { readLocalNode } from './local-node.ts'
 import { readLocal, type StoredLocal } from './local-records.ts'
+import { readTokens } from './registration-tokens.ts'
 
 export interface AgentBackup {
   /** Id of the saved data directory; absent in backups of releases before this record existed. */
@@ -12,6 +13,8 @@ export interface AgentBackup {
   /** Id of the saved node; absent likewise. */
   node: string | undefined
   local: StoredLocal | undefined
+  /** The tokens that registered its proxies, by their ids. */
+  tokens: ReadonlyMap<string, string>
 }
 
 export function readBackup(saved: Iterable<{ key: string; value: Uint8Array }>, node: string): AgentBackup {
@@ -19,7 +22,8 @@ export function readBackup(saved: Iterable<{ key: string; value: Uint8Array }>, 
   const identity = entries.find(({ key }) => key === keys.localNode())
   try {
     const { id, data } = (identity && readLocalNode(identity.value)) ?? {}
-    return { data, node: id, local: data === undefined ? undefined : checked(readLocal(entries, node)) }
+    const tokens = readTokens(entries.filter(({ key }) => key.startsWith(keys.localProxyToken(''))))
+    return { data, node: id, tokens, local: data === undefined ? undefined : checked(readLocal(entries, node)) }
   } catch (error) {
     throw new MeshError('invalid', `failed to restore from snapshot: what the saved agent ran is malformed: ${messageOf(error)}`)
   }

@@ -34,6 +34,8 @@ import { SidecarPorts, type PortHistory } from './sidecar-ports.ts'
 import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from './sidecar.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
+import type { RegistrationTokens } from './registration-tokens.ts'
+import { ExposedChecks } from './exposed-checks.ts'
 
 export interface LocalAgentOptions {
   store: Store
@@ -49,6 +51,7 @@ export interface LocalAgentOptions {
   clock: Clock
   logger: Logger
   sidecarPorts: { min: number; max: number }
+  exposePorts?: { min: number; max: number }
   portHistory?: PortHistory
   /** Port and meta of this server's `consul` service instance. */
   serverService?: { port: number; meta: Record<string, string> }
@@ -56,8 +59,7 @@ export interface LocalAgentOptions {
   checkUpdateIntervalMs?: number
   /** Absent: no check that runs a program is taken over the API. */
   apiPrograms?: ApiPrograms
-  /** Remembers the token of each registration, for an agent that has to show it to a server. */
-  tokens?: { keep(serviceId: string, token: string): Promise<void> }
+  tokens?: RegistrationTokens
 }
 
 export interface RegisterOptions {
@@ -100,6 +102,7 @@ export class LocalAgent {
   /** By service, so that registering and deregistering one never overlap. */
   readonly #locks = new KeyedMutex()
   readonly #ports: SidecarPorts
+  readonly #exposed: ExposedChecks
   readonly #catalogSync: CatalogSync
   readonly #timers = new Map<string, Timer>()
   #closed = false
@@ -115,9 +118,11 @@ export class LocalAgent {
       node: this.#node,
       updateIntervalMs: options.checkUpdateIntervalMs ?? 300_000,
       keepsReports: options.others !== undefined,
+      reroute: (check, definition) => this.#exposed.reroute(check, definition),
       hasService: id => this.#services.has(id),
       proofs: options.apiPrograms?.proofs,
     })
+    this.#exposed = new ExposedChecks({ ...options, services: this.#services, checks: this.#checks, ports: options.exposePorts })
     this.#catalogSync = new CatalogSync({
       ...options,
       services: this.#services,
@@ -147,7 +152,7 @@ export class LocalAgent {
     return () => this.#restored(backup)
   }
 
-  async #restored({ data, node: saved = '', local }: AgentBackup): Promise<void> {
+  async #restored({ data, node: saved = '', local, tokens }: AgentBackup): Promise<void> {
     const { tables, node, others } = this.#options
     // Another server still runs its services by itself.
     const isOfOther = saved !== node.id && others?.isAlive(saved) === true
@@ -156,6 +161,8 @@ export class LocalAgent {
       ...(others && !isOfOther ? formerNodes(tables, { ...node, id: saved }, false) : []),
     ]
     const isOwn = data === undefined ? this.#services.size > 0 && tables.node(node.node).value?.id === node.id : data === this.#options.data
+    for (const service of isOwn || isOfOther ? [] : (local?.services ?? []))
+      if (!this.#services.has(service.id)) await this.tokens?.keep([[service, tokens.get(service.id) ?? '']])
     const added = isOwn || isOfOther ? [] : await this.#adopt(local ?? this.#fromCatalog(former), former)
     await this.#settle(former)
     for (const id of added) this.#checks.run(id)
@@ -194,7 +201,9 @@ export class LocalAgent {
         })
         const wrong = sidecar && checkNodeService(sidecar.service)
         if (wrong !== undefined) throw new MeshError('bad-request', `Failed Validation: ${wrong}`)
-        await this.#options.tokens?.keep(service.id, definition.token || options.token || '')
+        const token = definition.token || options.token || ''
+        const ofSidecar = sidecar ? [[sidecar.service, definition.connect?.sidecarService?.token || token] as const] : []
+        await this.tokens?.keep([[service, token], ...ofSidecar])
         const added = [{ service, checks: definedChecks(definition) }]
         if (sidecar) added.push({ ...sidecar, service: withTaggedAddresses(sidecar.service) })
         const left = await this.#addServices(added, replace, { scripts, authorize })
@@ -211,7 +220,10 @@ export class LocalAgent {
     await this.#locked(id, async () => {
       const [service, sidecar] = [this.#services.get(id), this.#services.get(sidecarId(id))]
       if (!service) throw unknownService(id)
-      await this.#write({ removed: { services: sidecar && isSidecarOf(sidecar, service) ? [id, sidecar.id] : [id] } })
+      const removed = sidecar && isSidecarOf(sidecar, service) ? [service, sidecar] : [service]
+      await this.#write({ removed: { services: removed.map(each => each.id) } })
+      for (const each of removed) this.#exposed.wanted.delete(each.id)
+      await this.tokens?.remove(removed)
       this.#options.logger.debug({ service: id }, 'service deregistered')
     })
   }
@@ -243,6 +255,26 @@ export class LocalAgent {
   /** Runs the checks of a service now, because other evidence suggests that it started or stopped. */
   runChecksNow(id: string): void {
     this.#checks.runChecksNow(id)
+  }
+
+  /** For one snapshot stream of a proxy. Call the result whenever the stream sends something, with whether the proxy serves `Expose.Checks`. */
+  followExposure(proxyId: string): (isWanted: boolean) => void {
+    let applied: boolean | undefined
+    let hasWarned = false
+    return isWanted => {
+      const appId = this.#services.get(proxyId)?.proxy.destinationServiceId
+      if (!appId || (applied === isWanted && this.#exposed.wanted.has(proxyId))) return
+      this.#exposed.wanted.set(proxyId, (applied = isWanted))
+      this.#locked(appId, async () => {
+        const all = this.#checks.ofService(appId).map(check => ({ check, definition: this.#checks.definitionOf(check.checkId) }))
+        const checks = all.filter(({ check, definition }) => this.#exposed.isWanted(check, definition) !== check.exposedPort > 0)
+        if (checks.length > 0) await this.#write({ added: [{ checks }] })
+      }).catch((error: unknown) => {
+        if (!hasWarned) this.#options.logger.warn({ service: appId, err: messageOf(error) }, 'cannot apply Expose.Checks; retrying')
+        hasWarned = true
+        applied = undefined
+      })
+    }
   }
 
   /** Sets how much check output is kept, for future runs. */
@@ -286,6 +318,10 @@ export class LocalAgent {
 
   get store(): Store {
     return this.#options.store
+  }
+
+  get tokens(): RegistrationTokens | undefined {
+    return this.#options.tokens
   }
 
   services(): Map<string, NodeService> {
@@ -364,7 +400,7 @@ export class LocalAgent {
           node,
           skipNodeUpdate: true,
           service,
-          checks: own.map(({ check, definition }) => this.#checks.add(check, definition, { source })),
+          checks: own.map(({ check, definition }) => this.#checks.add(this.#exposed.assign(check, definition), definition, { source })),
         }
       })
       const { ops, written } = this.#records.change(

@@ -61,6 +61,8 @@ export interface LocalChecksOptions {
   logger: Logger
   updateIntervalMs: number
   hasService: (id: string) => boolean
+  /** Points an exposed check at its sidecar. */
+  reroute: (check: HealthCheck, definition: CheckDefinition) => CheckDefinition
   /** The store may be away for a while: a report of a TTL check counts at once, and is written when it is back. */
   keepsReports?: boolean
   /** Without them the API brings no programs. */
@@ -335,7 +337,8 @@ export class LocalChecks {
     const counted = withThresholds(definition, report)
     const probe = probeOf(definition)
     if (probe) {
-      const run = (stop: AbortSignal) => probe({ ...definition, outputMaxSize: this.#maxBytes(definition) }, stop)
+      const run = (stop: AbortSignal) =>
+        probe({ ...this.#options.reroute(local.check, definition), outputMaxSize: this.#maxBytes(definition) }, stop)
       return new Poll({ clock, intervalMs: definition.intervalMs ?? 0, probe: run, report: counted, eager: !isScriptCheck(definition) })
     }
     if (isAliasCheck(definition)) return new Alias(this.#aliasTarget(definition), report)

@@ -55,7 +55,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const within = (engine: Store) => new PartitionStore(engine, partition, () => tables.existsSince)
   const [store, upkeep] = [within(cluster.store), within(cluster.upkeep)]
   const { records, members } = cluster.recordsOf(tables)
-  const writers = openWriters(config, { store, upkeep, tables, shared, clock, logger }, closing)
+  const writers = openWriters(config, { store, upkeep, tables, shared, servers, clock, logger }, closing)
   const { catalog, sessions, queries } = writers
 
   const forAcl = { store, upkeep, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }

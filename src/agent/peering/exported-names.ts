@@ -19,12 +19,13 @@ export function exportable(name: string, instances: readonly CheckServiceNode[])
 /** Sorted service names: those listed by name, registered or not, and for `*` all ordinary ones. `note` receives every table reading. */
 export function exportedNames(
   tables: Tables,
-  peer: string,
+  /** Undefined: for any consumer. */
+  peer: string | undefined,
   note: <T>(reading: Reading<T>) => T,
   isOrdinary: (name: string) => boolean,
 ): string[] {
   const entry = note(tables.configEntry('exported-services', tables.partitionName))
-  const rows = entry?.services.filter(each => each.consumers.some(consumer => consumer.peer === peer)) ?? []
+  const rows = entry?.services.filter(each => peer === undefined || each.consumers.some(consumer => consumer.peer === peer)) ?? []
   const names = new Set<string>()
   for (const { name } of rows) {
     if (name !== '*') names.add(name)

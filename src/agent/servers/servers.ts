@@ -52,6 +52,11 @@ export class Servers {
     return { ...reading, value: [this.own, ...others].sort((a, b) => (a.node < b.node ? -1 : 1)) }
   }
 
+  /** Names of the servers that cannot read this data format. */
+  olderThan(format: number): string[] {
+    return this.list().value.flatMap(({ node, dataFormat }) => (dataFormat < format ? node : []))
+  }
+
   /** The members of the store, if it has any; see `Store.members`. */
   storeMembers(): Promise<StoreMember[]> | undefined {
     return this.#options.store.members?.()

@@ -87,7 +87,12 @@ function addTargets(
     const resource = target && targetOf(target, chain, only, dialled, builder, context)
     if (resource !== undefined) {
       const requestTimeoutMs = only.resolver!.requestTimeoutMs
-      builder.add('upstream', dialledName, { ...resource, protocol, ...at, ...(requestTimeoutMs ? { requestTimeoutMs } : {}) })
+      builder.add('upstream', dialledName, {
+        ...resource,
+        protocol,
+        ...at,
+        ...(requestTimeoutMs ? { requestTimeoutMs: Math.max(0, requestTimeoutMs) } : {}),
+      })
     }
     // A name that leads to a peer has no listener until it is imported, like an upstream of that peer.
     return

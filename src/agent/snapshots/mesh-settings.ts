@@ -7,7 +7,7 @@ import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 export function meshSettingsOf(
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): Pick<Self, 'incomingTls' | 'outgoingTls' | 'hidesClientCert' | 'outageToleranceMs'> {
+): Pick<Self, 'incomingTls' | 'outgoingTls' | 'hidesClientCert' | 'requestNormalization' | 'outageToleranceMs'> {
   const { tls, http } = builder.read(tables.configEntry('mesh', 'mesh')) ?? {}
   const [incomingTls, outgoingTls] = [tlsLimits(tls?.incoming), tlsLimits(tls?.outgoing)]
   const outageToleranceMs = numberOf(builder.read(tables.configEntry('proxy-defaults', 'global'))?.config?.[outageToleranceKey])
@@ -16,5 +16,6 @@ export function meshSettingsOf(
     ...(incomingTls && { incomingTls }),
     ...(outgoingTls && { outgoingTls }),
     ...(http?.sanitizeXForwardedClientCert && { hidesClientCert: true }),
+    ...http?.incoming,
   }
 }

@@ -2,6 +2,8 @@
  * The resources of a sidecar: its identity, who may call it and with which permissions, and its upstreams. It contains only what this
  * service needs, so that a proxy cannot learn about others.
  */
+import { isIP } from 'node:net'
+import { exposedAddress, exposedPaths } from '../../mesh/exposed-check.ts'
 import { aggregateStatus } from '../../mesh/check.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { compileSources, providersAsked } from '../../mesh/intention-sources.ts'
@@ -69,6 +71,9 @@ function sidecarSelf(
     lanNamesOnWan: false,
     app: appOf(instance.service),
     expose: firstPaths(proxy.expose.paths, defaults?.expose.paths, global?.expose.paths),
+    ...([proxy, defaults, global].some(each => each?.expose.checks) && {
+      exposedChecks: exposedChecksOf(instance, builder.read(tables.instances(service))),
+    }),
     defaultAction: typeof defaultAction === 'function' ? builder.read(defaultAction()) : defaultAction,
     ...(context.reportsDefaultCalls && builder.read(context.reportsDefaultCalls()) && { reportsDefaultCalls: true }),
     inboundPeers,
@@ -86,6 +91,13 @@ function sidecarSelf(
     ...meshSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
   }
+}
+
+function exposedChecksOf(sidecar: CheckServiceNode, apps: readonly CheckServiceNode[]): Self['exposedChecks'] {
+  const id = sidecar.service.proxy.destinationServiceId
+  const checks = apps.find(({ node, service }) => node.node === sidecar.node.node && service.id === id)?.checks ?? []
+  const sources = new Set(['127.0.0.1', '::1', sidecar.node.address, exposedAddress(sidecar)])
+  return { paths: exposedPaths(checks.filter(each => each.serviceId === id)), sources: [...sources].filter(each => isIP(each) !== 0) }
 }
 
 export function appOf({ proxy }: NodeService): NonNullable<Self['app']> {

@@ -57,7 +57,7 @@ function addLinked(name: string, gateway: CheckServiceNode, builder: SnapshotBui
   builder.add('linked', service, {
     self,
     jwtProviders: others.filter(({ kind }) => kind === 'jwt-provider').map(each => each.name),
-    serverNames: addSubsets(self, gateway, builder, context),
+    serverNames: addSubsets(self, link, gateway, builder, context),
     ...(caFile && { tls: { caFile, certFile, keyFile, sni } }),
   })
 }
@@ -76,11 +76,15 @@ function asSidecarOf(
   const { app: _, ...self } = resources.find(each => each.kind === 'self')!.value!
   // Only maintenance drains: a service without a healthy instance has none behind the other gateways, either.
   const draining = aggregateStatus(gateway.checks) === 'maintenance'
-  return { self: { ...self, kind: 'terminating-gateway', expose: [], draining }, others: resources.filter(each => each.kind !== 'self') }
+  return {
+    self: { ...self, kind: 'terminating-gateway', expose: [], exposedChecks: undefined, draining },
+    others: resources.filter(each => each.kind !== 'self'),
+  }
 }
 
 function addSubsets(
   { service, protocol, spiffeId, datacenter, trustDomain }: Self,
+  link: TerminatingLink,
   gateway: CheckServiceNode,
   builder: SnapshotBuilder,
   context: SnapshotContext,
@@ -89,7 +93,10 @@ function addSubsets(
   const resolver = builder.read(tables.configEntry('service-resolver', service))
   const client = builder.read(tables.configEntry('service-defaults', gateway.service.service))
   const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
-  const traffic = trafficOf({ upstream, client, resolver, peered: false, locality: undefined })
+  const traffic = {
+    ...trafficOf({ upstream, client, resolver, peered: false, locality: undefined }),
+    ...(link.disableAutoHostRewrite && { keepsHost: true }),
+  }
   const instances = plainInstances(builder.read(tables.instances(service)))
   const upstreamOf = (subset: string) => (subset === '' ? service : names.target(service, subset))
   const own = internalSni(service, datacenter, trustDomain, tables.partitionName)

@@ -36,7 +36,7 @@ type Traffic = Pick<
 
 export function trafficOf({ upstream, client, resolver, peered, locality }: TrafficSources): Traffic {
   const traffic: Traffic = { connectTimeoutMs: connectTimeoutMs(upstream, client, resolver?.connectTimeoutMs) }
-  if (resolver?.requestTimeoutMs) traffic.requestTimeoutMs = resolver.requestTimeoutMs
+  if (resolver?.requestTimeoutMs) traffic.requestTimeoutMs = Math.max(0, resolver.requestTimeoutMs)
   const balance = balanceOf(resolver?.loadBalancer, upstream.config, locality)
   if (balance) traffic.balance = balance
   const { config = {} } = upstream

@@ -6,22 +6,20 @@ import { hostPort } from '../../lib/address.ts'
 import { decode } from '../../lib/shape.ts'
 import type { CheckDefinition } from '../../mesh/check.ts'
 import { checkNodeService, checkServiceDefinition, definedChecks, nodeServiceOf, type ScriptSource } from '../../mesh/registration.ts'
-import { isDefaultNamespace } from '../../mesh/partition-name.ts'
 import { FileService, isTypical, type ServiceDefinition } from '../../mesh/service.ts'
 import { sidecarId } from '../../mesh/service-name.ts'
 import type { HostPort } from '../address.ts'
 import { CliError, type CliContext } from '../context.ts'
 import { definitionsOf } from '../services.ts'
 import type { CheckedService } from './node-checks.ts'
+import { asksNothing, describeIssue } from '../../mesh/config/newer-features.ts'
 
 /** `scripts`: whether its checks may run programs. */
 export async function readService(file: string, context: CliContext, scripts: ScriptSource): Promise<FileService> {
   const found = await definitionsOf([file], context)
   if (found.length !== 1) throw new CliError(`${file} defines ${found.length} services; a proxy is for one: give each a file of its own`)
-  const decoded = decode(FileService, found[0], { blocks: true, ignores: isDefaultNamespace })
-  const problem = decoded.ok
-    ? checkServiceDefinition(decoded.value, scripts)?.trimEnd()
-    : decoded.issues.map(({ path, message }) => `${path}: ${message}`).join('; ')
+  const decoded = decode(FileService, found[0], { blocks: true, ignores: asksNothing })
+  const problem = decoded.ok ? checkServiceDefinition(decoded.value, scripts)?.trimEnd() : decoded.issues.map(describeIssue).join('; ')
   if (!decoded.ok || problem !== undefined) throw new CliError(`${file}: ${problem}`)
   return withDefaults(decoded.value)
 }

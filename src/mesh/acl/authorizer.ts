@@ -55,6 +55,16 @@ export const denyAllAuthorizer: Authorizer = {
   allowsAny: () => false,
 }
 
+/** Allows what either one allows. */
+export function eitherOf(a: Authorizer, b: Authorizer): Authorizer {
+  return {
+    id: `${a.id} or ${b.id}`,
+    allows: (resource, access, name) => a.allows(resource, access, name) || b.allows(resource, access, name),
+    allowsAll: (resource, access, prefix) => a.allowsAll(resource, access, prefix) || b.allowsAll(resource, access, prefix),
+    allowsAny: (resource, access) => a.allowsAny(resource, access) || b.allowsAny(resource, access),
+  }
+}
+
 /**
  * Whether services or nodes that a peer exports to this cluster may be read. No rule names them: they are for tokens of a service (one that
  * may write any), and for those that may read all services or nodes of this cluster.

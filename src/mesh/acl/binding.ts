@@ -1,11 +1,12 @@
 /**
- * Binding rules: decide which service, node and role identities the token of a login gets. Names may contain values of the caller's identity and
+ * Binding rules: decide which identities, roles and policies the token of a login gets. Names may contain values of the caller's identity and
  * are checked afterwards, so that a claim with other characters fails the login.
  */
 import type * as z from 'zod'
 import { compileFilter } from '../filter/filter.ts'
-import { isIdentityName, isRoleName } from './names.ts'
-import type { BindingRule } from './records.ts'
+import { isIdentityName, isRoleName, policyNameProblem } from './names.ts'
+import type { BindingRule, TemplatedPolicy } from './records.ts'
+import { templates } from './templates.ts'
 
 /** What auth methods find out: fields for selectors, and variables for names. */
 export interface Identity {
@@ -13,12 +14,14 @@ export interface Identity {
   variables: Readonly<Record<string, string>>
 }
 
-export const bindTypes = ['service', 'node', 'role'] as const
+export const bindTypes = ['service', 'node', 'role', 'policy', 'templated-policy'] as const
 export type BindType = (typeof bindTypes)[number]
 
 export interface Binding {
   type: BindType
   name: string
+  /** Of a templated policy. */
+  variables?: TemplatedPolicy['templateVariables']
 }
 
 /** `${serviceaccount.name}` becomes its value, in lower case; undefined where a variable is not known, or what comes out is no name. */
@@ -29,8 +32,24 @@ export function boundName(type: BindType, template: string, variables: Identity[
     unknown = true
     return ''
   })
-  const valid = type === 'role' ? isRoleName(name) : isIdentityName(name)
+  const valid = isValidName[type](name)
   return valid && !unknown ? name : undefined
+}
+
+const isValidName: Record<BindType, (name: string) => boolean> = {
+  service: isIdentityName,
+  node: isIdentityName,
+  role: isRoleName,
+  policy: name => policyNameProblem(name.replace(/^builtin\//, '')) === undefined,
+  'templated-policy': name => templates.has(name),
+}
+
+function bindingOf(type: BindType, { bindName, bindVars }: BindingRule, variables: Identity['variables']): Binding | undefined {
+  const name = boundName(type, bindName, variables)
+  if (name === undefined) return undefined
+  if (type !== 'templated-policy' || !templates.get(name)!.needsName) return { type, name }
+  const variable = boundName('service', bindVars?.name ?? '', variables)
+  return variable === undefined ? undefined : { type, name, variables: { name: variable } }
 }
 
 /** What an auth method can find out about a caller. */
@@ -50,7 +69,9 @@ export function bindingRuleProblem(rule: BindingRule, { fields, variables }: Ide
   const type = bindTypes.find(each => each === rule.bindType)
   if (type === undefined) return `Invalid Binding Rule: unknown BindType ${JSON.stringify(rule.bindType)}`
   const filled = Object.fromEntries(variables.map(each => [each, 'fake']))
-  return boundName(type, rule.bindName, filled) === undefined ? 'Invalid Binding Rule: invalid BindName' : undefined
+  if (rule.bindVars?.name && type !== 'templated-policy') return 'Invalid Binding Rule: BindVars needs the BindType templated-policy'
+  if (boundName(type, rule.bindName, filled) === undefined) return 'Invalid Binding Rule: invalid BindName'
+  return bindingOf(type, rule, filled) ? undefined : `Invalid Binding Rule: ${rule.bindName} needs a valid Name in BindVars`
 }
 
 /** Applies the rules whose selector matches an identity. If a name is not valid, the login fails, because its token would lack permissions. */
@@ -60,17 +81,18 @@ export function bindingsOf(
   { fields, variables }: Identity,
 ): { ok: true; bindings: Binding[] } | { ok: false; problem: string } {
   const bindings: Binding[] = []
-  for (const { selector, bindType, bindName } of rules) {
+  for (const rule of rules) {
+    const { selector, bindType, bindName } = rule
     if (selector !== '') {
       const compiled = compileFilter(selector, shape.fields)
       if (!compiled.ok || !compiled.test(fields)) continue
     }
     const type = bindTypes.find(each => each === bindType)
     if (type === undefined) continue
-    const name = boundName(type, bindName, variables)
-    if (name === undefined)
+    const binding = bindingOf(type, rule, variables)
+    if (binding === undefined)
       return { ok: false, problem: `no ${type} can be named by the binding rule ${JSON.stringify(bindName)} for this identity` }
-    bindings.push({ type, name })
+    bindings.push(binding)
   }
   return { ok: true, bindings }
 }

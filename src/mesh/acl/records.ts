@@ -13,15 +13,25 @@ export type ServiceIdentity = z.infer<typeof ServiceIdentity>
 export const NodeIdentity = z.object({ nodeName: z.string().default(''), datacenter: z.string().default('') })
 export type NodeIdentity = z.infer<typeof NodeIdentity>
 
+export const TemplateVariables = z.object({ name: z.string().default('') })
+export const TemplatedPolicy = z.object({
+  templateName: z.string().default(''),
+  templateVariables: TemplateVariables.optional(),
+  datacenters: z.array(z.string()).optional(),
+})
+export type TemplatedPolicy = z.infer<typeof TemplatedPolicy>
+
 /** What tokens and roles alike are made of. */
 const identities = {
   serviceIdentities: z.array(ServiceIdentity).optional(),
   nodeIdentities: z.array(NodeIdentity).optional(),
+  templatedPolicies: z.array(TemplatedPolicy).optional(),
 }
 export interface Grants {
   policies?: AclLink[] | undefined
   serviceIdentities?: ServiceIdentity[] | undefined
   nodeIdentities?: NodeIdentity[] | undefined
+  templatedPolicies?: TemplatedPolicy[] | undefined
 }
 
 export const AclToken = z.object({
@@ -86,6 +96,7 @@ export const BindingRule = z.object({
   selector: z.string().default(''),
   bindType: z.string().default(''),
   bindName: z.string().default(''),
+  bindVars: TemplateVariables.optional(),
   ...indexes,
 })
 export type BindingRule = z.infer<typeof BindingRule>

@@ -34,7 +34,7 @@ export interface AclSettings {
 }
 
 /** Those that can be set while the agent runs. */
-export type AgentTokenName = 'default' | 'agent' | 'agentRecovery' | 'replication' | 'configFileServiceRegistration'
+export type AgentTokenName = 'default' | 'agent' | 'agentRecovery' | 'replication' | 'dns' | 'configFileServiceRegistration'
 
 /** Whether a known token keeps its permissions while no server answers. */
 export function extendsTokens(policy: DownPolicy): boolean {

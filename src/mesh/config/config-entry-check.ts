@@ -13,6 +13,7 @@ import type { Route } from './routing-entry.ts'
 import { checkResolver, checkRouter, checkSplitter } from './routing-entry-check.ts'
 import { partitionProblem, withoutOwnPartition } from './entry-partition.ts'
 import { defaultPartition } from '../partition-name.ts'
+import { normalizationProblem } from '../match/normalization.ts'
 
 /** The problem of an entry that was normalized by `normaliseConfigEntry`; undefined if it is valid in this partition. */
 export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartition): string | undefined {
@@ -190,7 +191,7 @@ function checkMesh(entry: Mesh, partition: string): string | undefined {
     const problem = direction && checkTls(direction)
     if (problem !== undefined) return `error in ${name} TLS configuration: ${problem}`
   }
-  return undefined
+  return normalizationProblem(entry.http?.incoming?.requestNormalization)
 }
 
 function checkTls({

@@ -5,7 +5,7 @@
 import * as z from 'zod'
 import { multiError, type ErrorCode } from '../../lib/errors.ts'
 import { decode, duration, type DecodeIssue } from '../../lib/shape.ts'
-import { indexes, opaque } from './entry-members.ts'
+import { count, indexes, opaque } from './entry-members.ts'
 import { ApiGateway, FileSystemCertificate, HttpRoute, IngressGateway, InlineCertificate, TcpRoute } from './gateway-entry.ts'
 import { ServiceIntentions } from './intention-entry.ts'
 import { JwtProvider } from './jwt-provider.ts'
@@ -13,19 +13,20 @@ import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry
 import { TerminatingGateway } from './terminating-entry.ts'
 import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
 import { isPartitionKey } from './entry-partition.ts'
-import { isDefaultNamespace } from '../partition-name.ts'
+import { asksNothing, newerFeatureProblem } from './newer-features.ts'
+import { RequestNormalization } from '../match/normalization.ts'
 
 export const UpstreamLimits = z.object({
-  maxConnections: z.number().int().optional(),
-  maxPendingRequests: z.number().int().optional(),
-  maxConcurrentRequests: z.number().int().optional(),
+  maxConnections: count,
+  maxPendingRequests: count,
+  maxConcurrentRequests: count,
 })
 export const PassiveHealthCheck = z.object({
   intervalMs: duration('Interval', 'nanoseconds').optional(),
   maxFailures: z.number().int().optional(),
-  enforcingConsecutive5xx: z.number().int().optional(),
-  maxEjectionPercent: z.number().int().optional(),
-  baseEjectionTimeMs: duration('BaseEjectionTime', 'nanoseconds').optional(),
+  enforcingConsecutive5xx: count,
+  maxEjectionPercent: count,
+  baseEjectionTimeMs: duration('BaseEjectionTime', 'nanoseconds').optional().meta({ keepsZero: true }),
 })
 export type PassiveHealthCheck = z.infer<typeof PassiveHealthCheck>
 const upstreamConfig = z.object({
@@ -97,8 +98,14 @@ export const Mesh = z.object({
   kind: z.literal('mesh'),
   transparentProxy: z.object({ meshDestinationsOnly: z.boolean().optional() }).default({}),
   allowEnablingPermissiveMutualTls: z.boolean().optional(),
+  validateClusters: z.boolean().optional(),
   tls: z.object({ incoming: tlsDirection.optional(), outgoing: tlsDirection.optional() }).optional(),
-  http: z.object({ sanitizeXForwardedClientCert: z.boolean().default(false) }).optional(),
+  http: z
+    .object({
+      sanitizeXForwardedClientCert: z.boolean().default(false),
+      incoming: z.object({ requestNormalization: RequestNormalization.optional() }).optional(),
+    })
+    .optional(),
   peering: z.object({ peerThroughMeshGateways: z.boolean().default(false) }).optional(),
   ...indexes,
 })
@@ -182,22 +189,24 @@ export function parseConfigEntry(input: unknown, partition?: string): ParsedConf
   if (typeof named !== 'string') return refuse('bad-request', 'Kind value in payload is not a string')
   if (named === 'sameness-group') return refuse('invalid', 'sameness-groups are an enterprise-only feature')
   if (named === 'bound-api-gateway') return refuse('permission-denied', 'Permission denied: only writeable by controller')
+  if (named === 'rate-limit')
+    return refuse('bad-request', 'isthmus does not support rate limits for its API (the kind rate-limit); remove the entry')
   if (!isConfigEntryKind(named)) return refuse('bad-request', `invalid config entry kind: ${named}`)
   const members = Object.fromEntries(Object.entries(rest).filter(([key, value]) => !isPartitionKey(key, value)))
   // A reference that cannot leave the partition may name it.
-  const ignores = (key: string, value: unknown) =>
-    isDefaultNamespace(key, value) || (isPartitionKey(key, value) && (partition === undefined || value.toLowerCase() === partition))
+  const ignores = (key: string, value: unknown, path: string) =>
+    asksNothing(key, value, path, named) || (isPartitionKey(key, value) && (partition === undefined || value.toLowerCase() === partition))
   const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true, ignores })
   const issues = [...(decoded.ok ? [] : decoded.issues), ...(named === 'exported-services' ? peerNameKeys(rest) : [])]
   if (decoded.ok && issues.length === 0) return { ok: true, value: decoded.value }
-  return { ok: false, code: 'bad-request', text: decodeText(issues), issues }
+  return { ok: false, code: 'bad-request', text: decodeText(issues, named), issues }
 }
 
 function refuse(code: 'bad-request' | 'invalid' | 'permission-denied', text: string): ParsedConfigEntry {
   return { ok: false, code, text, issues: [{ path: '', message: text }] }
 }
 
-function decodeText(issues: readonly DecodeIssue[]): string {
+function decodeText(issues: readonly DecodeIssue[], kind: string): string {
   const wrong = issues.filter(issue => issue.unknownKey === undefined)
   if (wrong.length > 0) {
     return `${wrong.length} error(s) decoding:\n\n${wrong.map(({ path, message }) => `* error decoding '${path}': ${message}`).join('\n')}`
@@ -209,7 +218,7 @@ function decodeText(issues: readonly DecodeIssue[]): string {
         : /\.partition$/i.test(path)
           ? ', which cannot name another partition'
           : ''
-      return `invalid config key ${JSON.stringify(path)}${enterprise}`
+      return newerFeatureProblem(path, kind) ?? `invalid config key ${JSON.stringify(path)}${enterprise}`
     }),
   )
 }

@@ -5,6 +5,9 @@ import { duration, isObject } from '../../lib/shape.ts'
 
 export const opaque = z.record(z.string(), z.unknown())
 
+/** A number for which 0 differs from unset. */
+export const count = z.number().int().meta({ keepsZero: true }).optional()
+
 /** A struct that is only stored and shown. Unset members get the values of `zeros`, as in Consul. */
 export function struct(zeros: Record<string, unknown>) {
   const names = new Map(Object.keys(zeros).map(name => [name.toLowerCase(), name]))
@@ -45,6 +48,9 @@ export const HeaderMatch = z.object({
   invert: z.boolean().optional(),
 })
 export type HeaderMatch = z.infer<typeof HeaderMatch>
+
+export const PermissionHeader = HeaderMatch.extend({ contains: z.string().optional(), ignoreCase: z.boolean().optional() })
+export type PermissionHeader = z.infer<typeof PermissionHeader>
 
 export const HeaderModifiers = z.object({
   add: z.record(z.string(), z.string()).optional(),

@@ -78,21 +78,20 @@ export function notesOfRows(rows: readonly Row[]): string[] {
 const noTransparent = 'there is no transparent proxy; the app calls its upstreams at the ports of their listeners'
 
 /** What entries with defaults and registrations of proxies have in common. */
-export function sharedRows(
-  settings: Partial<Pick<ProxyDefaults, 'mode' | 'transparentProxy' | 'expose'>> & { envoyExtensions?: unknown },
-): Row[] {
-  const { mode, transparentProxy, envoyExtensions, expose } = settings
+export function sharedRows(settings: Partial<Pick<ProxyDefaults, 'mode' | 'transparentProxy'>> & { envoyExtensions?: unknown }): Row[] {
+  const { mode, transparentProxy, envoyExtensions } = settings
   return [
     ['Mode', mode === 'direct' ? '' : mode, noTransparent],
     ['TransparentProxy', transparentProxy, noTransparent],
     ['EnvoyExtensions', envoyExtensions, notForEnvoys],
-    ['Expose.Paths.Protocol', expose?.paths?.some(({ protocol }) => protocol === 'http2'), 'exposed paths speak HTTP/1.1 to both sides'],
-    ['Expose.Checks', expose?.checks, 'checks call the app itself; put a path that others call into Expose.Paths'],
   ]
 }
 
-function meshNotes({ transparentProxy }: Mesh): Row[] {
-  return [['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent]]
+function meshNotes({ transparentProxy, validateClusters }: Mesh): Row[] {
+  return [
+    ['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent],
+    ['ValidateClusters', validateClusters, 'a proxy always gets a cluster before the routes that lead to it'],
+  ]
 }
 
 /** The keys of `Config` in proxy-defaults that take effect, beside those for metrics and traces. */

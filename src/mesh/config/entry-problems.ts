@@ -1,7 +1,7 @@
 /** Checks of parts that occur in several kinds of config entries. They return Consul's texts without their beginnings. */
 import { re2js } from '../../lib/re2js-on-demand.ts'
 import { messageOf, multiError } from '../../lib/errors.ts'
-import type { HeaderMatch } from './entry-members.ts'
+import type { PermissionHeader } from './entry-members.ts'
 
 export const metaLimits = { pairs: 64, keyLength: 128, valueLength: 512 } as const
 
@@ -34,11 +34,17 @@ export function pathProblem({ pathExact, pathPrefix, pathRegex }: PathMatch): st
   return problem === undefined ? undefined : `PathRegex is not a valid regular expression: ${problem}`
 }
 
-export function headerProblem({ name, present, exact, prefix, suffix, regex }: HeaderMatch): string | undefined {
+/** Its regex stays within `matchLimits`. */
+const maxLiteralLength = 1000
+
+export function headerProblem({ name, present, exact, prefix, suffix, regex, contains, ignoreCase }: PermissionHeader): string | undefined {
   if (name === '') return 'missing required Name field'
-  if ([present, exact, prefix, suffix, regex].filter(Boolean).length !== 1) {
-    return 'should only contain one of Present, Exact, Prefix, Suffix, or Regex'
+  if ([present, exact, prefix, suffix, regex, contains].filter(Boolean).length !== 1) {
+    return `should only contain one of Present, Exact, Prefix, Suffix, ${contains ? 'Contains, ' : ''}or Regex`
   }
+  if (ignoreCase && (present || regex)) return 'IgnoreCase needs Exact, Prefix, Suffix, or Contains; begin a Regex with (?i) instead'
+  if ((contains || ignoreCase) && (contains || exact || prefix || suffix)!.length > maxLiteralLength)
+    return `a value with Contains or IgnoreCase may have ${maxLiteralLength} characters at most`
   const problem = regex ? regexProblem(regex) : undefined
   return problem === undefined ? undefined : `Regex is not a valid regular expression: ${problem}`
 }

@@ -17,6 +17,7 @@ import { terminatingProblems, type TerminatingGateway } from './terminating-entr
 import { backendsOf } from '../edge/binding.ts'
 import { dialledName } from '../edge/sources.ts'
 import { partitionProblem } from './entry-partition.ts'
+import { newerFeatureProblems } from './newer-features.ts'
 
 type Checked = IngressGateway | TerminatingGateway | ApiGateway | HttpRoute | TcpRoute | InlineCertificate | FileSystemCertificate
 
@@ -47,7 +48,8 @@ function first(problems: Iterable<string>): string | undefined {
 const noProviders = 'JWT has no Providers, so it would ask for nothing: name one, or leave JWT out'
 const ingressProtocols = new Set(['tcp', 'http', 'http2', 'grpc'])
 
-function* ingressProblems({ listeners, tls }: IngressGateway): Iterable<string> {
+function* ingressProblems({ listeners, tls, defaults }: IngressGateway): Iterable<string> {
+  yield* newerFeatureProblems('Defaults.PassiveHealthCheck', defaults?.passiveHealthCheck)
   for (const each of [tls, ...(listeners ?? []).map(listener => listener.tls)])
     yield* tlsProblems(each?.tlsMinVersion, each?.tlsMaxVersion, each?.cipherSuites)
   const ports = new Set<number>()
@@ -55,6 +57,7 @@ function* ingressProblems({ listeners, tls }: IngressGateway): Iterable<string> 
     const at = `(listener on port ${port})`
     if (ports.has(port)) yield `port ${port} declared on two listeners`
     ports.add(port)
+    for (const each of services) yield* newerFeatureProblems('Listeners.Services.PassiveHealthCheck', each.passiveHealthCheck)
     if (!ingressProtocols.has(protocol)) {
       yield `protocol must be 'tcp', 'http', 'http2', or 'grpc'. '${protocol}' is an unsupported protocol`
     }
@@ -128,13 +131,13 @@ function* routeProblems(route: HttpRoute | TcpRoute): Iterable<string> {
     if (filters.jwt?.providers.length === 0) yield `Rule[${i}], ${noProviders}`
     if (services.some(each => each.filters.jwt?.providers.length))
       yield `Rule[${i}], JWT belongs in the Filters of the rule, not of a service`
-    for (const { retryFilter = {}, timeoutFilter = {} } of [filters, ...services.map(each => each.filters)]) {
+    for (const { retryFilter = {} } of [filters, ...services.map(each => each.filters)]) {
       const problem = retryProblem(retryFilter)
       if (problem !== undefined) yield `Rule[${i}], RetryFilter ${problem}`
-      if (Object.values(timeoutFilter).some(ms => ms < 0)) yield `Rule[${i}], a timeout of TimeoutFilter is negative`
     }
     for (const [j, given] of matches.entries()) {
       const at = `Rule[${i}], Match[${j}]`
+      for (const each of given.headers ?? []) yield* newerFeatureProblems(`Rules[${i}].Matches[${j}].Headers`, each)
       const match = matchOf(given)
       if (match === undefined) {
         yield `${at}, match type should be one of exact, prefix or regex for a path, and also suffix or present for a header`

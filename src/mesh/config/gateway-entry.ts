@@ -1,7 +1,7 @@
 /** The config entries of ingress and API gateways, their routes and their certificates. mesh/edge makes listeners of them. */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
-import { HeaderModifiers, indexes, opaque, opaqueWithDurations, struct } from './entry-members.ts'
+import { count, HeaderModifiers, indexes, opaque, opaqueWithDurations, struct } from './entry-members.ts'
 import { JwtRequirement } from './intention-entry.ts'
 import { RouteDestination } from './routing-entry.ts'
 
@@ -13,9 +13,9 @@ const gatewayTls = z.object({
   cipherSuites: z.array(z.string()).optional(),
 })
 const connectionLimits = {
-  maxConnections: z.number().int().optional(),
-  maxPendingRequests: z.number().int().optional(),
-  maxConcurrentRequests: z.number().int().optional(),
+  maxConnections: count,
+  maxPendingRequests: count,
+  maxConcurrentRequests: count,
   passiveHealthCheck: opaqueWithDurations.optional(),
 }
 
@@ -123,25 +123,34 @@ export const HttpRoute = z.object({
   parents: z.array(parent).nullable().default(null),
   rules: z
     .array(
-      z.object({
-        filters,
-        responseFilters,
-        matches: z
-          .array(
-            z.object({
-              headers: z.array(valueMatch).nullable().default(null),
-              method: z.string().default(''),
-              path: z
-                .object({ match: z.string().default('prefix'), value: z.string().default('/') })
-                .default({ match: 'prefix', value: '/' }),
-              query: z.array(valueMatch).nullable().default(null),
-            }),
-          )
-          .default([]),
-        services: z
-          .array(z.object({ name: z.string().default(''), partition, weight: z.number().int().default(1), filters, responseFilters }))
-          .default([]),
-      }),
+      z
+        .object({
+          filters,
+          responseFilters,
+          matches: z
+            .array(
+              z.object({
+                headers: z.array(valueMatch).nullable().default(null),
+                method: z.string().default(''),
+                path: z
+                  .object({ match: z.string().default('prefix'), value: z.string().default('/') })
+                  .default({ match: 'prefix', value: '/' }),
+                query: z.array(valueMatch).nullable().default(null),
+              }),
+            )
+            .optional(),
+          services: z
+            .array(z.object({ name: z.string().default(''), partition, weight: z.number().int().default(1), filters, responseFilters }))
+            .optional(),
+        })
+        .transform(({ matches, services, ...rule }) => ({
+          ...rule,
+          matches: matches ?? [],
+          services: services ?? [],
+          // An empty list reads back as one, and a missing one as null.
+          ...(!matches && { lacksMatches: true }),
+          ...(!services && { lacksServices: true }),
+        })),
     )
     .nullable()
     .default(null),

@@ -1,6 +1,6 @@
 /** Config entries of kind service-intentions: which services may call a service, and with which requests. */
 import * as z from 'zod'
-import { HeaderMatch, indexes } from './entry-members.ts'
+import { indexes, PermissionHeader } from './entry-members.ts'
 
 export const JwtRequirement = z.object({
   providers: z
@@ -21,7 +21,7 @@ export const Permission = z.object({
       pathExact: z.string().optional(),
       pathPrefix: z.string().optional(),
       pathRegex: z.string().optional(),
-      header: z.array(HeaderMatch).optional(),
+      header: z.array(PermissionHeader).optional(),
       methods: z.array(z.string()).optional(),
     })
     .optional(),

@@ -24,6 +24,8 @@ export const JwtProvider = z.object({
           requestTimeoutMs: z.number().int().optional(),
           cacheDurationMs: duration('CacheDuration', 'nanoseconds').optional(),
           fetchAsynchronously: z.boolean().optional(),
+          /** The host name of the URI is always sent. */
+          useSni: z.boolean().optional(),
           retryPolicy: opaqueWithDurations.optional(),
           jwksCluster: opaqueWithDurations.optional(),
         })

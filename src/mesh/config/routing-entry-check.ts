@@ -29,9 +29,8 @@ export function checkResolver(entry: ServiceResolver, own: string): string | und
   if (entry.prioritizeByLocality !== undefined) return 'Prioritize-by-locality requires Consul Enterprise'
   const problem = subsetsProblem(entry) ?? redirectProblem(entry, own) ?? failoverProblem(entry, own)
   if (problem !== undefined) return problem
-  for (const [name, ms = 0] of Object.entries({ ConnectTimeout: entry.connectTimeoutMs, RequestTimeout: entry.requestTimeoutMs })) {
-    if (ms < 0) return `Bad ${name} '${formatDuration(ms)}', must be >= 0`
-  }
+  const { connectTimeoutMs = 0 } = entry
+  if (connectTimeoutMs < 0) return `Bad ConnectTimeout '${formatDuration(connectTimeoutMs)}', must be >= 0`
   return entry.loadBalancer && checkLoadBalancer(entry.loadBalancer)
 }
 

@@ -59,6 +59,8 @@ export const RouteMatch = z.object({
   pathExact: z.string().optional(),
   pathPrefix: z.string().optional(),
   pathRegex: z.string().optional(),
+  /** For `pathExact` and `pathPrefix`. */
+  caseInsensitive: z.boolean().optional(),
   header: z.array(HeaderMatch).optional(),
   queryParam: z.array(QueryMatch).optional(),
   methods: z.array(z.string()).optional(),
@@ -118,4 +120,9 @@ export type ServiceSplitter = z.infer<typeof ServiceSplitter>
 /** A weight in hundredths of a percent, the precision that counts. */
 export function scaledWeight(weight: number): number {
   return Math.round(weight * 100)
+}
+
+/** In an entry, 0 is the default and a negative timeout is none. In a plan, 0 is none. */
+export function plannedTimeout(ms: number | undefined): number | undefined {
+  return ms ? Math.max(0, ms) : undefined
 }

@@ -13,6 +13,7 @@ export const TerminatingGateway = z.object({
         certFile: z.string().optional(),
         keyFile: z.string().optional(),
         sni: z.string().optional(),
+        disableAutoHostRewrite: z.boolean().optional(),
       }),
     )
     .nullable()

@@ -44,6 +44,6 @@ export function resolverTimeoutNotes(entry: ConfigEntry, stored: () => readonly 
 }
 
 function limitsAllCalls({ match, destination }: Route): boolean {
-  const { pathPrefix = '/', ...others } = match?.http ?? {}
+  const { pathPrefix = '/', caseInsensitive: _, ...others } = match?.http ?? {}
   return Boolean(destination?.requestTimeoutMs) && pathPrefix === '/' && Object.values(others).every(each => !each?.length)
 }

@@ -67,6 +67,7 @@ export class Callers {
       ofConnections: this.#ofConnections(),
       ofRequests: l7 ? ofRequests() : undefined,
       manager: this.#naming(),
+      normalization: normalizationOf(this.#plan.self),
     }
   }
 
@@ -87,7 +88,9 @@ export class Callers {
       extension(scriptFilter, 'filters.http.lua.v3.Lua'),
       extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: {} }),
     ]
-    return [httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...this.#tracing })]
+    return [
+      httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...normalizationOf(this.#plan.self), ...this.#tracing }),
+    ]
   }
 
   #naming(): Json {
@@ -113,6 +116,17 @@ export class Callers {
       { match: anyPath, route, request_headers_to_remove, typed_per_filter_config: { ...script, ...rules('unusual') } },
     ])
   }
+}
+
+function normalizationOf({ requestNormalization: settings }: Self): Json | undefined {
+  return (
+    settings && {
+      normalize_path: !settings.insecureDisablePathNormalization,
+      merge_slashes: settings.mergeSlashes,
+      path_with_escaped_slashes_action: settings.pathWithEscapedSlashesAction || undefined,
+      common_http_protocol_options: { headers_with_underscores_action: settings.headersWithUnderscoresAction || undefined },
+    }
+  )
 }
 
 export function limitOf({ maxInboundConnections: max_connections }: Self): Json[] {

@@ -141,10 +141,14 @@ function domainsOf(name: string, port: number | undefined): string[] {
 
 /** A route has one condition for the path. That of the service becomes one for the header `:path`, which has the query, too. */
 function both(rule: RouteMatch, route: RouteMatch): Json {
-  const { pathExact, pathPrefix, pathRegex } = route
+  const { pathExact, pathPrefix, pathRegex, caseInsensitive } = route
   const [first, second] = [matchOf(rule), matchOf(route)] as { headers: Json[]; query_parameters: Json[] }[]
-  const whole = pathExact ? quoted(pathExact) : pathRegex?.replace(/(?<!\\)\$$/, '')
-  const path = whole ? regex(String.raw`(?:${whole})(?:\?.*)?`) : pathPrefix && pathPrefix !== '/' ? { prefix: pathPrefix } : undefined
+  const whole = pathExact ? quoted(pathExact, caseInsensitive) : pathRegex?.replace(/(?<!\\)\$$/, '')
+  const path = whole
+    ? regex(String.raw`(?:${whole})(?:\?.*)?`)
+    : pathPrefix && pathPrefix !== '/'
+      ? { prefix: pathPrefix, ignore_case: caseInsensitive }
+      : undefined
   return {
     ...first,
     headers: [...first!.headers, ...second!.headers, ...(path ? [{ name: ':path', string_match: path }] : [])],
@@ -153,10 +157,10 @@ function both(rule: RouteMatch, route: RouteMatch): Json {
 }
 
 /** Replaces the prefix that has matched, or the whole path. */
-function rewriteOf({ pathExact, pathRegex, pathPrefix }: RouteMatch, to: string | undefined): Json | undefined {
+function rewriteOf({ pathExact, pathRegex, pathPrefix, caseInsensitive }: RouteMatch, to: string | undefined): Json | undefined {
   if (to === undefined) return undefined
   const start = to.startsWith('/') ? to : `/${to}`
-  const pattern = pathExact || pathRegex ? '^.*$' : `^${quoted(pathPrefix || '/')}${start.endsWith('/') ? '/?' : ''}`
+  const pattern = pathExact || pathRegex ? '^.*$' : `^${quoted(pathPrefix || '/', caseInsensitive)}${start.endsWith('/') ? '/?' : ''}`
   return { pattern: { regex: pattern }, substitution: start.replaceAll('\\', '\\\\') }
 }
 

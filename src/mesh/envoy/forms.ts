@@ -55,10 +55,7 @@ export function regex(pattern: string): Json {
   return { safe_regex: { regex: pattern } }
 }
 
-/** A regex that matches only this text. */
-export function quoted(text: string): string {
-  return text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
-}
+export { literalPattern as quoted } from '../match/text.ts'
 
 export function isIpAddress(host: string): boolean {
   return host.includes(':') || /^\d+(?:\.\d+){3}$/.test(host)

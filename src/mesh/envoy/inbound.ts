@@ -34,15 +34,19 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   const own = readOwn(into, 'envoy_public_listener_json', publicListenerJson, 'listener')
   if (own) into.add('listener', own['name'] as string, () => guarded(own, callers.guards()), callers.from)
   else if (publicListenerJson === undefined) into.add('listener', listenerAt('public_listener', self.listen, {}).name, usual, callers.from)
-  addExposed(into, self)
+  addExposed(into, self, self.expose)
+  if (self.exposedChecks) addExposed(into, self, self.exposedChecks.paths, self.exposedChecks.sources)
 }
 
-function addExposed(into: Configuration, self: Self): void {
-  for (const port of new Set(self.expose.map(each => each.listenerPort))) {
-    const paths = self.expose.filter(each => each.listenerPort === port)
+function addExposed(into: Configuration, self: Self, all: Self['expose'], sources?: readonly string[]): void {
+  const filter_chain_match = sources && {
+    source_prefix_ranges: sources.map(each => ({ address_prefix: each, prefix_len: each.includes(':') ? 128 : 32 })),
+  }
+  for (const port of new Set(all.map(each => each.listenerPort))) {
+    const paths = all.filter(each => each.listenerPort === port)
     const name = paths[0]!.path.replace(/[^A-Za-z0-9]+/g, '')
     const routes = paths.map(({ path, localPathPort, protocol = 'http' }) => {
-      const cluster = `exposed_cluster_${localPathPort}`
+      const cluster = `exposed_cluster_${localPathPort}${sources ? `_${protocol}` : ''}`
       into.add(
         'cluster',
         cluster,
@@ -56,7 +60,10 @@ function addExposed(into: Configuration, self: Self): void {
     const listener = listenerAt(
       `exposed_path_${name}`,
       { ...self.listen, port },
-      { filter_chains: [{ filters: [httpManager(self, `exposed_path_filter_${name}_${port}`, table)] }], traffic_direction: 'INBOUND' },
+      {
+        filter_chains: [{ filter_chain_match, filters: [httpManager(self, `exposed_path_filter_${name}_${port}`, table)] }],
+        traffic_direction: 'INBOUND',
+      },
     )
     into.add('listener', listener.name, () => listener, [self])
   }

@@ -39,9 +39,11 @@ export interface Guards {
   ofRequests: readonly Json[] | undefined
   /** Members of an HTTP connection manager, unless it has its own. */
   manager: Json
+  /** Members that replace its own. */
+  normalization: Json | undefined
 }
 
-export function guarded(listener: Json, { transport_socket, ofConnections, ofRequests, manager }: Guards): Json {
+export function guarded(listener: Json, { transport_socket, ofConnections, ofRequests, manager, normalization }: Guards): Json {
   const managerOf = (filter: Json) => {
     const config = filter['typed_config'] as Json | undefined
     return config?.['@type'] === `type.googleapis.com/${managerType}` ? config : undefined
@@ -54,7 +56,9 @@ export function guarded(listener: Json, { transport_socket, ofConnections, ofReq
     const upgrade_configs = listOf(own['upgrade_configs']).map(each =>
       each['filters'] ? { ...each, filters: before(each['filters']) } : each,
     )
-    return { ...filter, typed_config: { ...manager, ...own, http_filters: before(own['http_filters']), upgrade_configs } }
+    const options = 'common_http_protocol_options'
+    const enforced = normalization && { ...normalization, [options]: { ...(own[options] as Json), ...(normalization[options] as Json) } }
+    return { ...filter, typed_config: { ...manager, ...own, ...enforced, http_filters: before(own['http_filters']), upgrade_configs } }
   }
   const chainOf = (chain: Json): Json => {
     const filters = listOf(chain['filters'])

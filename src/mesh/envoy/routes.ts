@@ -1,7 +1,14 @@
 /** Envoy's routes for a service that is called: its only upstream, or the router, splitters and resolvers of its discovery chain. */
 import type { HashPolicy } from '../balance/config.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
-import { scaledWeight, type QueryMatch, type Route, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
+import {
+  plannedTimeout,
+  scaledWeight,
+  type QueryMatch,
+  type Route,
+  type RouteDestination,
+  type RouteMatch,
+} from '../config/routing-entry.ts'
 import { isEditable } from '../match/header-edit.ts'
 import type { ChainPlan, UpstreamPlan } from '../plan.ts'
 import { routeLimits } from '../routing/routing.ts'
@@ -84,8 +91,8 @@ export class Called {
     return {
       ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
       prefix_rewrite: prefixRewrite || undefined,
-      timeout: seconds(requestTimeoutMs || all.find(each => each.timeoutMs !== undefined)?.timeoutMs),
-      idle_timeout: seconds(idleTimeoutMs || undefined),
+      timeout: seconds(plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs),
+      idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),
       retry_policy: retriesOf(destination),
       hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
     }
@@ -99,14 +106,23 @@ export class Called {
     const targets = chain ? ids.map(id => upstreams.get(chain.targets[id] ?? '')) : [upstreams.get(this.#name)]
     const first = targets.find(each => each !== undefined)?.resource
     // Behind a router or splitter, the timeout of a resolver has no effect.
-    const timeoutMs = chain?.chain.startNode === key ? resolver?.requestTimeoutMs : first?.requestTimeoutMs
+    const timeoutMs = chain?.chain.startNode === key ? plannedTimeout(resolver?.requestTimeoutMs) : first?.requestTimeoutMs
     return { cluster: this.#clusters.of(targets), timeoutMs, hashPolicies: first?.balance?.hashPolicies ?? [] }
   }
 }
 
-export function matchOf({ pathExact, pathPrefix, pathRegex, header = [], methods = [], queryParam = [] }: RouteMatch): Json {
+export function matchOf({
+  pathExact,
+  pathPrefix,
+  pathRegex,
+  caseInsensitive,
+  header = [],
+  methods = [],
+  queryParam = [],
+}: RouteMatch): Json {
   return {
     ...(pathExact ? { path: pathExact } : pathRegex ? regex(pathRegex) : { prefix: pathPrefix || '/' }),
+    ...(caseInsensitive && { case_sensitive: false }),
     headers: [...header.map(headerMatcher), ...(methods.length > 0 ? [methodMatcher(methods)] : [])],
     query_parameters: queryParam.map(queryMatcher),
   }

@@ -24,11 +24,11 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
     for (const { name, upstream: to } of resource.serverNames) {
       const upstream = plan.upstreams.get(to)
       if (upstream === undefined || chains.has(name)) continue
-      const { sni, requestTimeoutMs, balance } = upstream.resource
+      const { sni, requestTimeoutMs, balance, keepsHost } = upstream.resource
       const endpoints = endpointsOf(upstream)
       const action = {
         ...(requestTimeoutMs !== undefined && { timeout: seconds(requestTimeoutMs) }),
-        ...(endpoints.some(hasName) && { auto_host_rewrite: true }),
+        ...(!keepsHost && endpoints.some(hasName) && { auto_host_rewrite: true }),
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
       const cluster = clusters.outside(upstream.resource, endpoints, tlsOf(resource), resource)

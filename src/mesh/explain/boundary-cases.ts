@@ -4,7 +4,7 @@
  * example are reported, so that a missing difference is not mistaken for equality.
  */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
-import type { HeaderMatch } from '../config/entry-members.ts'
+import type { PermissionHeader } from '../config/entry-members.ts'
 import type { EntrySet } from './entry-set.ts'
 import type { CallEnds } from './outcome.ts'
 import { compileRegex } from '../match/header-match.ts'
@@ -33,7 +33,7 @@ export interface BoundaryCases {
   cut: boolean
 }
 
-export type Rule = Pick<RouteMatch, 'pathExact' | 'pathPrefix' | 'pathRegex' | 'header' | 'methods' | 'queryParam'> & {
+export type Rule = Pick<RouteMatch, 'pathExact' | 'pathPrefix' | 'pathRegex' | 'caseInsensitive' | 'header' | 'methods' | 'queryParam'> & {
   jwt?: JwtRequirement | undefined
 }
 type Request = Omit<BoundaryCase, 'source' | 'destination'>
@@ -194,10 +194,12 @@ function methodsOf(rules: readonly Rule[]): string[] {
   return [...named, other]
 }
 
-function pathsOf({ pathExact, pathPrefix, pathRegex }: Rule, unsampled: Set<string>): string[] {
+function pathsOf({ pathExact, pathPrefix, pathRegex, caseInsensitive }: Rule, unsampled: Set<string>): string[] {
   const path = pathExact || pathPrefix
   if (path)
-    return [...new Set([path, `${path}x`, `${path.replace(/\/$/, '')}/x`, path.slice(0, -1) || '/'])].filter(each => each.startsWith('/'))
+    return [
+      ...new Set([path, caseInsensitive ? inOtherCase(path) : path, `${path}x`, `${path.replace(/\/$/, '')}/x`, path.slice(0, -1) || '/']),
+    ].filter(each => each.startsWith('/'))
   if (!pathRegex) return ['/']
   const example = exampleOf(pathRegex, unsampled)
   return example?.startsWith('/') ? [example, `${example}x`, '/'] : ['/']
@@ -222,12 +224,17 @@ function headersOf({ header = [] }: Rule, unsampled: Set<string>): [string, stri
 }
 
 /** A header that matches, or with `miss` one that does not. Undefined stands for no header. */
-function headerFor(match: HeaderMatch, unsampled: Set<string>, miss: boolean): [string, string] | undefined {
-  const { name, present, exact, prefix, suffix, regex, invert = false } = match
+function headerFor(match: PermissionHeader, unsampled: Set<string>, miss: boolean): [string, string] | undefined {
+  const { name, present, exact, prefix, suffix, regex, contains, ignoreCase, invert = false } = match
   const wanted = invert === miss
   if (present) return wanted ? [name, 'x'] : undefined
-  const value = exact || (prefix ? `${prefix}x` : suffix ? `x${suffix}` : regex ? exampleOf(regex, unsampled) : '')
-  return wanted ? [name, value ?? ''] : [name, 'none-of-them']
+  const value =
+    exact || (contains && `x${contains}x`) || (prefix ? `${prefix}x` : suffix ? `x${suffix}` : regex ? exampleOf(regex, unsampled) : '')
+  return wanted ? [name, ignoreCase ? inOtherCase(value!) : (value ?? '')] : [name, 'none-of-them']
+}
+
+function inOtherCase(text: string): string {
+  return text.replace(/[A-Za-z]/g, letter => (letter < 'a' ? letter.toLowerCase() : letter.toUpperCase()))
 }
 
 function claimsFor({ providers }: JwtRequirement): Record<string, Claims> {

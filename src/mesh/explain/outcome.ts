@@ -20,6 +20,7 @@ import { targetName } from './why-route.ts'
 import { relativeTo } from '../config/entry-partition.ts'
 import { otherPartition } from '../partition-name.ts'
 import { shown } from '../service-name.ts'
+import { afterNormalization } from '../match/normalization.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {
@@ -138,12 +139,15 @@ export class Outcomes {
     if (this.#context.isUnlinked?.(service))
       return { target: name, verdict: 'unreachable', rule: '', text: 'it has no sidecar, and no terminating gateway links it' }
     const { authorizer, httpLike } = this.#sidecar(service)
-    const { source, request, tokens } = call
+    const { source, tokens } = call
+    const normalization = this.#entries.get('mesh', 'mesh')?.http?.incoming?.requestNormalization
+    const request = httpLike ? afterNormalization(normalization, call.request) : undefined
+    if (typeof request === 'string') return { target: name, verdict: 'deny', rule: '', text: request }
     const domain = source.peer === '' ? ownDomain : peerDomain(source.peer)
     const principal = authorizer.identify(
       serviceId(domain, 'dc', source.service, source.peer === '' ? (source.partition ?? chain.partition) : undefined),
     )
-    const decision = principal && authorizer.authorize(principal, httpLike ? request : undefined, tokens)
+    const decision = principal && authorizer.authorize(principal, request, tokens)
     if (decision === undefined)
       return { target: name, verdict: 'deny', rule: '', text: `${service} does not accept callers from ${source.partition ?? source.peer}` }
     return { target: name, ...outcomeOf(decision, source) }

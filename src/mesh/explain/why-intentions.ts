@@ -15,6 +15,7 @@ import { shown } from '../service-name.ts'
 import { decisionCode } from './decision-facts.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { partitionOf } from '../partition-name.ts'
+import { afterNormalization } from '../match/normalization.ts'
 
 /** The sidecar of the called service. */
 export interface CalledSidecar {
@@ -40,10 +41,12 @@ interface Entries {
 
 export function explainIntentions(
   { plan, intentions, ...sidecar }: CalledSidecar,
-  { caller, uri, request }: AuthorizedCall,
+  { caller, uri, request: sent }: AuthorizedCall,
   entries: Entries,
 ): WhyStep {
   const { service, protocol } = plan.self
+  const request = isHttpLike(protocol) ? afterNormalization(plan.self.requestNormalization, sent) : sent
+  if (typeof request === 'string') return { step: 'intentions', state: 'failed', code: 'malformed-path', text: request }
   const facts = isHttpLike(protocol) ? request : undefined
   const principal = plan.authorizer.identify(uri)
   const verified = sidecar.tokens(request)

@@ -99,7 +99,7 @@ function routeStep({ entry, via, rewrite, timeoutMs, retry, retriesAsked }: Rout
   const text = caught ? `none of the ${count - 1} routes matches: the default route applies` : `${entry} matches`
   const details = [
     ...(rewrite === undefined ? [] : [`rewrites the path to begin with ${rewrite.to}`]),
-    ...(timeoutMs === undefined ? [] : [`request timeout ${timeoutMs} ms`]),
+    ...(timeoutMs === undefined ? [] : [timeoutMs === 0 ? 'no request timeout' : `request timeout ${timeoutMs} ms`]),
     ...(retry === undefined ? [] : [retryText(retry, retriesAsked)]),
   ]
   return { step: 'route', state: 'ok', text, from: [entry, ...via].flatMap(from), ...(details.length > 0 ? { details } : {}) }

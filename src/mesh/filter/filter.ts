@@ -12,7 +12,7 @@ import { type Expression, FilterRefusal, type Operator, parseFilter } from './gr
 
 type Field =
   | { kind: 'string' | 'number' | 'bool' | 'opaque' }
-  | { kind: 'struct'; members: Map<string, { key: string; field: Field }> }
+  | { kind: 'struct'; members: Map<string, { key: string; field: Field }>; isMap: boolean }
   | { kind: 'list' | 'map'; element: Field }
 
 type Test = (value: unknown) => boolean
@@ -102,6 +102,11 @@ const allowed: Record<Field['kind'], readonly Operator[]> = {
 }
 
 function leafTest(field: Field, operator: Operator, value: string, name: string): Test {
+  if (field.kind === 'struct' && field.isMap) {
+    if ((operator === 'in' || operator === 'not in') && !field.members.has(value))
+      throw new FilterRefusal(`Selector ${JSON.stringify(`${name}.${value}`)} is not valid`)
+    return leafTest({ kind: 'map', element: { kind: 'opaque' } }, operator, value, name)
+  }
   const scalars =
     field.kind !== 'list' || field.element.kind === 'string' || field.element.kind === 'number' || field.element.kind === 'bool'
   const operators = scalars ? allowed[field.kind] : (['is empty', 'is not empty'] as const)
@@ -204,8 +209,10 @@ function buildField(schema: z.core.$ZodType): Field {
     const members = Object.entries(schema.shape as Record<string, z.core.$ZodType>).map(
       ([key, type]) => [wireOf(key, type), { key, field: fieldOf(type) }] as const,
     )
-    return { kind: 'struct', members: new Map(members) }
+    // `isMap`: a map whose possible keys are known.
+    return { kind: 'struct', members: new Map(members), isMap: schema.meta()?.['isMap'] === true }
   }
+  if (schema instanceof z.ZodPipe && schema.def.in instanceof z.ZodObject) return fieldOf(schema.def.in)
   if (schema instanceof z.ZodArray) return { kind: 'list', element: fieldOf(schema.def.element) }
   if (schema instanceof z.ZodRecord) return { kind: 'map', element: fieldOf(schema.def.valueType) }
   if (

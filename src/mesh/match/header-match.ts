@@ -4,8 +4,8 @@
  */
 import type { RE2JS } from 're2js'
 import { re2js } from '../../lib/re2js-on-demand.ts'
-import type { HeaderMatch } from '../config/entry-members.ts'
-import { isAscii, textOf } from './text.ts'
+import type { HeaderMatch, PermissionHeader } from '../config/entry-members.ts'
+import { isAscii, literalPattern, textOf } from './text.ts'
 
 export const matchLimits = { maxRegexLength: 4096 } as const
 
@@ -26,6 +26,15 @@ export function compileRegex(pattern: string): RE2JS | undefined {
 /** `text` is the path as text. A pattern may match either that or the path as sent, with escapes. */
 export function matchesPath(regex: RE2JS, path: string, text: string): boolean {
   return regex.testExact(text) || (text !== path && regex.testExact(path))
+}
+
+/** Expresses `Contains` and `IgnoreCase` as a regex, which Envoys and the proxies of all releases enforce. */
+export function plainHeaderMatch({ contains, ignoreCase, ...match }: PermissionHeader): HeaderMatch {
+  const { exact, prefix, suffix, ...rest } = match
+  const text = contains || (ignoreCase && (exact || prefix || suffix))
+  return text
+    ? { ...rest, regex: `${exact || prefix ? '' : '.*'}${literalPattern(text, ignoreCase)}${exact || suffix ? '' : '.*'}` }
+    : match
 }
 
 /** Exactly one condition each; `invert` negates it, but a condition on the value never matches a missing header. */

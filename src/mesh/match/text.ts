@@ -15,6 +15,12 @@ export function lowerAscii(text: string): string {
   return /[A-Z]/.test(text) ? text.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : text
 }
 
+/** A regex for this text. With `ignoresCase`, ASCII letters match in both cases; `(?i)` would also let the Kelvin sign pass for a k. */
+export function literalPattern(text: string, ignoresCase = false): string {
+  const quoted = text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
+  return ignoresCase ? quoted.replace(/[A-Za-z]/g, letter => `[${letter.toLowerCase()}${letter.toUpperCase()}]`) : quoted
+}
+
 /** Converts bytes to text; returns ASCII unchanged. */
 export function textOf(bytes: string): string {
   return isAscii(bytes) ? bytes : decoded(bytes)

@@ -1,10 +1,10 @@
 /**
  * Finds the first route that matches a request. Exact paths are looked up in a map and prefixes in a radix tree, so that routes with other paths cost
- * nothing. Only routes with a regex or without a path are tested one by one.
+ * nothing. Only routes with a regex, `CaseInsensitive` or no path are tested one by one.
  */
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from '../match/header-match.ts'
 import { byteString } from '../match/path.ts'
-import { isPlainPath, pathText } from '../match/text.ts'
+import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
 import type { HttpFacts } from '../permission.ts'
 import { compileQuery, type TargetMatch } from '../match/query-match.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
@@ -79,8 +79,9 @@ export class RouteTable {
     return best
   }
 
-  #index({ pathExact, pathPrefix }: RouteMatch, route: number): void {
-    if (pathExact) {
+  #index({ pathExact, pathPrefix, caseInsensitive }: RouteMatch, route: number): void {
+    if (caseInsensitive) this.#others.push(route)
+    else if (pathExact) {
       const path = pathText(byteString(pathExact))
       const known = this.#exact.get(path)
       if (known) known.push(route)
@@ -123,9 +124,14 @@ function compileTest(match: RouteMatch): Test | undefined | typeof never {
   const queries = (match.queryParam ?? []).map(compileQuery)
   const regex = match.pathRegex ? compileRegex(match.pathRegex) : undefined
   if (headers.includes(never) || queries.includes(never) || (match.pathRegex && regex === undefined)) return never
-  if (methods === undefined && headers.length === 0 && queries.length === 0 && regex === undefined) return undefined
+  const lowerPath = match.caseInsensitive ? lowerAscii(pathText(byteString(match.pathExact || match.pathPrefix || ''))) : ''
+  if (lowerPath === '' && methods === undefined && headers.length === 0 && queries.length === 0 && regex === undefined) return undefined
   return facts => {
     if (methods !== undefined && !methods.has(facts.method)) return false
+    if (lowerPath !== '') {
+      const path = lowerAscii(pathText(facts.path))
+      if (match.pathExact ? path !== lowerPath : !path.startsWith(lowerPath)) return false
+    }
     if (regex !== undefined && !matchesPath(regex, facts.path, pathText(facts.path))) return false
     for (const header of headers as HeadersMatch[]) if (!header(facts.headers, facts.authority)) return false
     for (const query of queries as TargetMatch[]) if (!query(facts.target)) return false

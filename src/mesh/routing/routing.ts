@@ -8,7 +8,7 @@ import { compileHeaderEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
 import { pathText, sentLength } from '../match/text.ts'
 import { noRoute, RouteTable, type RouteFacts } from './route-table.ts'
-import { scaledWeight, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
+import { plannedTimeout, scaledWeight, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
 
 /** Maximum number of retries, whatever the entry demands. Consul and Envoy have no such limit. */
 export const routeLimits = { mostRetries: 10 } as const
@@ -80,7 +80,7 @@ export function compileRouting(chain: DiscoveryChain, problems: string[]): Routi
   const nextOf = (key: string) => compileNext(chain, key, resolvers, problems)
   const routes = start.routes
     ? start.routes.map((route, i) => compileRoute(`service-router/${chain.serviceName}[${i}]`, route, nextOf(route.nextNode), problems))
-    : [{ ...plainRoute(nextOf(chain.startNode)), via: chain.startVia, timeoutMs: start.resolver?.requestTimeoutMs }]
+    : [{ ...plainRoute(nextOf(chain.startNode)), via: chain.startVia, timeoutMs: plannedTimeout(start.resolver?.requestTimeoutMs) }]
   // The last route is the default that every router has, without an index in the entry.
   if (start.routes && routes.length > 0) routes[routes.length - 1]!.entry = `service-router/${chain.serviceName}`
   const table =
@@ -135,7 +135,7 @@ export type RequestLimits = Pick<RoutePlan, 'timeoutMs' | 'idleTimeoutMs' | 'ret
 
 export function limitsOf(destination: RouteDestination): RequestLimits {
   const { requestTimeoutMs, idleTimeoutMs } = destination
-  return { timeoutMs: requestTimeoutMs || undefined, idleTimeoutMs: idleTimeoutMs || undefined, retry: retryOf(destination) }
+  return { timeoutMs: plannedTimeout(requestTimeoutMs), idleTimeoutMs: plannedTimeout(idleTimeoutMs), retry: retryOf(destination) }
 }
 
 /** A route that changes nothing. */

@@ -11,7 +11,7 @@ import { tlsConnectionOptions } from '../../lib/client-tls.ts'
 import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { ownHandle } from '../../lib/own-handles.ts'
-import { proxyNode } from '../../wire/internal-api.ts'
+import { exposesChecksHeader, proxyNode } from '../../wire/internal-api.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 
@@ -51,7 +51,7 @@ export class AgentClient {
 
   /** Requests a streamed response. The caller reads and closes it. */
   stream(path: string, onAnswer: (answer: IncomingMessage) => void, onFailure: (message: string) => void): ClientRequest {
-    const request = this.#request('GET', path, {}).on('socket', ownHandle)
+    const request = this.#request('GET', path, { [exposesChecksHeader]: '1' }).on('socket', ownHandle)
     request.on('response', onAnswer)
     request.on('error', error => onFailure(messageOf(error)))
     request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))

@@ -22,7 +22,19 @@ function rulesOf(resources: Resources): string {
     incomingTls,
     outgoingTls,
     hidesClientCert,
-  }: Self) => JSON.stringify([defaultAction, inboundPeers, inboundPartitions, protocol, expose, incomingTls, outgoingTls, hidesClientCert])
+    requestNormalization,
+  }: Self) =>
+    JSON.stringify([
+      defaultAction,
+      inboundPeers,
+      inboundPartitions,
+      protocol,
+      expose,
+      incomingTls,
+      outgoingTls,
+      hidesClientCert,
+      requestNormalization,
+    ])
   return [...resources]
     .filter(([, { kind }]) => kind !== 'endpoints')
     .map(([key, each]) => `${key} ${each.kind === 'self' && each.value ? accessOf(each.value) : each.version}`)

@@ -26,6 +26,8 @@ const Line = z.object({
   name: z.string().max(1024),
   version: z.string().max(1024),
   value: z.unknown(),
+  /** See wire/snapshot-text.ts. */
+  current: z.unknown().optional(),
 })
 const Sync = z.object({ kind: z.literal('sync'), revision: z.number(), ageMs: z.number().optional(), asks: Asks.optional() })
 
@@ -39,7 +41,7 @@ export function parseLine(text: string): Resource | SyncMarker | undefined {
   const line = Line.parse(json)
   if (!Object.hasOwn(resourceKinds, line.kind)) return undefined
   const kind = line.kind as ResourceKind
-  const value = line.value === null ? null : resourceKinds[kind].parse(line.value)
+  const value = line.value === null ? null : resourceKinds[kind].parse(line.current ?? line.value)
   return { kind, name: line.name, version: line.version, value } as Resource
 }
 

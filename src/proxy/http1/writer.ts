@@ -4,6 +4,7 @@ import { copyIfShared } from '../io/read-buffer.ts'
 import { readLatin1 } from '../io/latin1.ts'
 
 const phrases: Record<number, string> = {
+  307: 'Temporary Redirect',
   400: 'Bad Request',
   403: 'Forbidden',
   404: 'Not Found',

@@ -15,6 +15,8 @@ import { Listener } from '../sockets/listener.ts'
 import { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { retire } from '../io/retire.ts'
+import { plainAddress } from '../../lib/origin.ts'
+import { withHttp2 } from './expose-http2.ts'
 
 const defaultLimits = {
   maxConnections: 256,
@@ -24,6 +26,15 @@ const defaultLimits = {
   checkMs: 1000,
 }
 type Limits = typeof defaultLimits
+
+interface Exposed {
+  at: { address: string; port: number }
+  path: string
+  target: string
+  isHttp2: boolean
+  /** Addresses of the clients that it serves; undefined for all. */
+  sources: readonly string[] | undefined
+}
 
 interface Entry {
   listener: Listener
@@ -47,22 +58,26 @@ export class Expose {
   }
 
   /** Opens and closes listeners as the plan says. */
-  async update({ expose, app, listen }: Self): Promise<void> {
-    const wanted = new Map<string, { path: string; listenerPort: number; target: string }>()
-    for (const { path, listenerPort, localPathPort } of expose) {
+  async update({ expose, exposedChecks, app, listen }: Self): Promise<void> {
+    const wanted = new Map<string, Exposed>()
+    const all = [...expose, ...(exposedChecks?.paths ?? [])]
+    for (const each of all) {
+      const { path, listenerPort: port, localPathPort, protocol } = each
       const target = `http://${bracketed(app?.address || '127.0.0.1')}:${localPathPort}`
-      wanted.set(JSON.stringify([listen.address, listenerPort, path, target]), { path, listenerPort, target })
+      const sources = expose.includes(each) ? undefined : exposedChecks!.sources
+      const exposed = { at: { address: listen.address, port }, path, target, isHttp2: protocol === 'http2', sources }
+      wanted.set(JSON.stringify(exposed), exposed)
     }
     for (const [key, entry] of this.#entries) {
       if (wanted.has(key)) continue
       this.#entries.delete(key)
       entry.close()
     }
-    for (const [socket, path] of this.#connections) if (!expose.some(each => each.path === path)) socket.destroy()
+    for (const [socket, path] of this.#connections) if (!all.some(each => each.path === path)) socket.destroy()
     const tried: Promise<void>[] = []
-    for (const [key, { path, listenerPort, target }] of wanted) {
+    for (const [key, exposed] of wanted) {
       if (this.#entries.has(key)) continue
-      const entry = this.#open(path, target, { address: listen.address, port: listenerPort })
+      const entry = this.#open(exposed)
       this.#entries.set(key, entry)
       tried.push(entry.listener.firstAttempt())
     }
@@ -75,7 +90,7 @@ export class Expose {
     for (const socket of this.#connections.keys()) socket.destroy()
   }
 
-  #open(path: string, target: string, at: { address: string; port: number }): Entry {
+  #open({ at, path, target, isHttp2, sources }: Exposed): Entry {
     const { maxConnections, requestMs: requestTimeout, headersMs: headersTimeout, checkMs: connectionsCheckingInterval } = this.#limits
     const proxy = httpProxy().createProxyServer({ target, proxyTimeout: requestTimeout, timeout: requestTimeout, xfwd: false })
     const server = createServer({ requestTimeout, headersTimeout, connectionsCheckingInterval })
@@ -134,6 +149,8 @@ export class Expose {
       }
     })
     server.on('clientError', (_error, socket) => socket.destroy())
+    const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)
+    const accept = isHttp2 ? withHttp2({ target, isExposed: url => isPath(path, url), serveHttp1, timeoutMs: requestTimeout }) : serveHttp1
     let open = 0
     const sockets = new Set<Socket>()
     const listener = new Listener({
@@ -143,7 +160,7 @@ export class Expose {
       sockets: this.#sockets,
       onConnection: socket => {
         socket.on('error', () => {})
-        if (open >= maxConnections) return void socket.destroy()
+        if (open >= maxConnections || (sources && !sources.includes(plainAddress(socket.remoteAddress ?? '')))) return void socket.destroy()
         open += 1
         sockets.add(socket)
         this.#connections.set(socket, path)
@@ -152,7 +169,7 @@ export class Expose {
           sockets.delete(socket)
           this.#connections.delete(socket)
         })
-        server.emit('connection', socket)
+        accept(socket)
       },
     })
     const close = () => {

@@ -16,6 +16,7 @@ import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.
 import type { RequestRecord } from '../records/request-record.ts'
 import type { FormerCallers } from './former-callers.ts'
 import { asSent } from './outside-service.ts'
+import { normalize, type RequestNormalization } from '../../mesh/match/normalization.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
@@ -28,6 +29,8 @@ export interface InboundAuthorizerOptions {
 }
 
 export interface EditableRequestHead extends HttpFacts, TokenHead {
+  readonly target: string
+  retarget(target: string): void
   get(name: string): string | undefined
   remove(name: string): void
   append(name: string, value: string): void
@@ -75,6 +78,16 @@ function nameCaller(head: EditableRequestHead, by: string, uri: string | undefin
   if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
 }
 
+function normalizeHead(settings: RequestNormalization, head: EditableRequestHead): Refused | undefined {
+  const { path, dropped, refusal } = normalize(settings, head)
+  const target = path + head.target.slice(head.path.length)
+  if (refusal)
+    return { ...malformed, status: refusal.status, body: refusal.text, ...(refusal.status === 307 && { headers: ['location', target] }) }
+  for (const name of dropped) head.remove(name)
+  if (path !== head.path) head.retarget(target)
+  return undefined
+}
+
 export class InboundAuthorizer {
   readonly #options: InboundAuthorizerOptions
   /** The XFCC element for the TLS peer, and the URI of this proxy that it was built with. */
@@ -93,6 +106,7 @@ export class InboundAuthorizer {
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
     request.xfcc = principal !== undefined && isOwnGateway(principal) ? xfccOf(head.headers) : undefined
     head.remove(xfccHeader)
+    const abnormal = plan.self.requestNormalization && normalizeHead(plan.self.requestNormalization, head)
     // Before the decision, so that an open tunnel is judged again by the same headers.
     if (head.get('x-request-id') === undefined) head.append('x-request-id', randomUUID())
     if (head.get('x-forwarded-proto') === undefined) head.append('x-forwarded-proto', 'http')
@@ -100,6 +114,7 @@ export class InboundAuthorizer {
     request.tokens = tokens?.read(head, () => binding().tokens)
     const decision = this.#decide(principal, request, 'ofNew')
     request.decision = countDecision(decision, request.xfcc)
+    if (abnormal !== undefined) return abnormal
     if (decision.malformed === true) return malformed
     if (!decision.allow) return refusalOf(decision)
     if (request.tokens !== undefined) {

@@ -148,7 +148,7 @@ export class ServiceSubset implements OutsideService {
     })
     const all = [...this.#plan.endpoints.filter(each => !each.healthy), ...healthy]
     const [name = ''] = this.#hosts.keys()
-    this.host = name !== '' && validHost(name) ? name : undefined
+    this.host = name !== '' && validHost(name) && !this.#plan.resource.keepsHost ? name : undefined
     const distinct = [...new Map(all.map(each => [addressOf(each), each])).values()]
     this.upstream.update(withEndpoints(this.#plan, distinct, this.upstream.plan), this.#identity)
     this.#options.onResolved()

@@ -27,6 +27,7 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
   const kept = [
     ['Roles', before?.Roles?.map(each => each.Name).join(', ')],
     ['Node identities', before?.NodeIdentities?.map(each => each.NodeName).join(', ')],
+    ['Templated policies', before?.TemplatedPolicies?.map(each => each.TemplateName).join(', ')],
     ['Expires', before?.ExpirationTime && date(before.ExpirationTime)],
   ] as const
   const run = async () => {

@@ -94,6 +94,7 @@ function HeaderFields({ header, change }: { header: HeaderMatch; change: (member
             ['Exact', 'is'],
             ['Prefix', 'begins with'],
             ['Suffix', 'ends with'],
+            ['Contains', 'contains'],
             ['Regex', 'matches the regex'],
             ['Present', 'is present'],
           ]}
@@ -102,6 +103,9 @@ function HeaderFields({ header, change }: { header: HeaderMatch; change: (member
       </div>
       <Check checked={header.Invert === true} onChange={is => change({ Invert: is || undefined })}>
         Invert the test
+      </Check>
+      <Check checked={header.IgnoreCase === true} onChange={is => change({ IgnoreCase: is || undefined })}>
+        Ignore the case of the value
       </Check>
     </>
   )

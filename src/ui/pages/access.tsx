@@ -43,12 +43,19 @@ export function AccessPage({ get }: Route) {
   )
 }
 
-function grantsOf({ Policies: policies = [], Roles = [], ServiceIdentities = [], NodeIdentities = [] }: TokenJson): string[] {
+function grantsOf({
+  Policies: policies = [],
+  Roles = [],
+  ServiceIdentities = [],
+  NodeIdentities = [],
+  TemplatedPolicies = [],
+}: TokenJson): string[] {
   return [
     ...policies.map(each => each.Name),
     ...Roles.map(each => `role ${each.Name}`),
     ...ServiceIdentities.map(each => `service ${each.ServiceName}`),
     ...NodeIdentities.map(each => `node ${each.NodeName}`),
+    ...TemplatedPolicies.map(each => `${each.TemplateName} ${each.TemplateVariables?.Name ?? ''}`.trim()),
   ]
 }
 

@@ -71,10 +71,15 @@ t.test('endpoints that the token of a proxy may not see are reported', async t =
   const write = async <T>(path: string, body: object) =>
     (await call(agent.server.port, path, { method: 'PUT', body, headers: { 'X-Consul-Token': root } })).json as T
   const Upstreams = [{ DestinationName: 'api', LocalBindPort: 9191 }]
-  await write('/v1/agent/service/register', { Name: 'web', Port: 80, Connect: { SidecarService: { Proxy: { Upstreams } } } })
   await write('/v1/agent/service/register', { Name: 'api', Port: 81, Connect: { SidecarService: {} } })
   await write('/v1/acl/policy', { Name: 'small', Rules: 'service "web" { policy = "write" }' })
   const { AccessorID, SecretID } = await write<Record<string, string>>('/v1/acl/token', { Policies: [{ Name: 'small' }] })
+  await write('/v1/agent/service/register', {
+    Name: 'web',
+    Token: SecretID,
+    Port: 80,
+    Connect: { SidecarService: { Proxy: { Upstreams } } },
+  })
   const ending = new AbortController()
   const { status, body } = await fetch(`${agent.url}/v1/internal/isthmus/snapshot/web-sidecar-proxy`, {
     headers: { 'X-Consul-Token': SecretID! },

@@ -142,7 +142,7 @@ t.test('a rule that could never select, or would select everybody by mistake, is
     ['value.taem != guests', 'service', 'web', 'invalid Binding Rule: Selector is invalid: Selector "value.taem" is not valid'],
     ['', 'service', '${value.nope}', 'Invalid Binding Rule: invalid BindName'],
     ['', 'service', 'UPPER', 'Invalid Binding Rule: invalid BindName'],
-    ['', 'policy', 'x', 'Invalid Binding Rule: unknown BindType "policy"'],
+    ['', 'group', 'x', 'Invalid Binding Rule: unknown BindType "group"'],
   ] as const) {
     await t.rejects(logins.writeRule(rule('sso', selector, type, name)), { message: why })
   }

@@ -67,7 +67,7 @@ void t.test('the key is shown nowhere and lies under the secret prefix alone; wh
   const made = own(dir)
   await ca.setConfiguration({ Config: { ...made, LeafCertTTL: '24h' } })
   const { config } = ca.configuration()
-  t.same(Object.keys(config).sort(), ['IntermediateCertTTL', 'LeafCertTTL', 'RootCert', 'RootCertTTL'])
+  t.same(Object.keys(config).sort(), ['LeafCertTTL', 'RootCert'])
   const { activeRootId } = rootsOf(ca)
   await ca.setConfiguration({ Config: { ...config, LeafCertTTL: '48h' } })
   t.same([rootsOf(ca).activeRootId, ca.configuration().config['LeafCertTTL']], [activeRootId, '48h'])

@@ -94,7 +94,7 @@ async function scene(
       node: 'host-a',
       kept: new KeptSnapshots({ directory, secret: 'of this host', logger: silentLogger(), ...(limits && { limits }) }),
       corrections: { onChange: () => ({ close() {} }), correct: each => each },
-      localAgent: { services: () => services, runChecksNow() {} },
+      localAgent: { services: () => services, tokens: undefined, followExposure: () => () => {}, runChecksNow() {} },
       resolver,
       extendsTokens,
       defaultToken,

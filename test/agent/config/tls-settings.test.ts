@@ -79,8 +79,8 @@ t.test('what cannot work is refused', t => {
     ],
     ['tls { grpc { verify_outgoing = true } }', /invalid config key tls\.grpc\.verify_outgoing/],
     [
-      'tls { defaults { verify_server_hostname = true } }',
-      /invalid config key tls\.defaults\.verify_server_hostname at line 2; it belongs in tls\.internal_rpc$/m,
+      'tls { https { verify_server_hostname = true } }',
+      /invalid config key tls\.https\.verify_server_hostname at line 2; it belongs in tls\.internal_rpc$/m,
     ],
     ['tls { https { use_auto_cert = true } }', /invalid config key tls\.https\.use_auto_cert at line 2; it belongs in tls\.grpc$/m],
   ]

@@ -155,6 +155,7 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/health/state/*', path: '/v1/health/state/any', rows: checks },
   { method: 'POST', route: '/v1/peering/token', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/establish', body: {}, needs: ['peering:write'] },
+  { route: '/v1/exported-services', needs: ['mesh:read'] },
   { route: '/v1/peerings', needs: ['peering:read'] },
   { route: '/v1/peering/*', path: '/v1/peering/east', needs: ['peering:read'] },
   { method: 'DELETE', route: '/v1/peering/*', path: '/v1/peering/none', needs: ['peering:write'] },

@@ -142,7 +142,18 @@ t.test('without the right key the start names the file and the ways out', async 
 })
 
 t.test('each class of keys is known to be secret or not', t => {
-  const secret = ['query', 'check', 'peeringSecrets', 'caKey', 'localService', 'localCheck', 'localToken', 'aclToken', 'aclAuthMethod']
+  const secret = [
+    'query',
+    'check',
+    'peeringSecrets',
+    'caKey',
+    'localService',
+    'localCheck',
+    'localToken',
+    'localProxyToken',
+    'aclToken',
+    'aclAuthMethod',
+  ]
   const open = `restore node service configEntry kv session queryName peering trustBundle imported importedChunk virtualIp virtualAddress
     caConfiguration caRoot caLedger member joinToken aclSecret aclPolicy aclRole aclName aclBindingRule aclBootstrap aclMode localNode localConfigured localEpoch lockDelay upkeep removedNode generation server clusterKey
     proxySightings importedFreshness autopilot dataFormat partition`

@@ -63,6 +63,7 @@ func main() {
 	peers(west, east)
 	intentions(west)
 	operations(west)
+	readBack(east)
 }
 
 func services(c *api.Client) {

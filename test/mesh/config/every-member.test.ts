@@ -17,7 +17,7 @@ const headerEdits = under('requestHeaders responseHeaders', 'add set remove')
 const httpMatch = `pathExact pathPrefix pathRegex methods ${under('header', 'name present exact prefix suffix regex invert')}`
 const jwt = under('jwt.providers', 'name verifyClaims.path verifyClaims.value')
 const tls = 'tlsMinVersion tlsMaxVersion cipherSuites'
-const proxy = `meshGateway.mode ${under('expose.paths', 'listenerPort path localPathPort')}`
+const proxy = `meshGateway.mode expose.checks ${under('expose.paths', 'listenerPort path localPathPort protocol')}`
 const outliers = under('passiveHealthCheck', 'intervalMs maxFailures enforcingConsecutive5xx maxEjectionPercent baseEjectionTimeMs')
 const retries = 'numRetries retryOnConnectFailure retryOn retryOnStatusCodes'
 const filters = `headers urlRewrite ${under('retryFilter', retries)} ${under('timeoutFilter', 'requestTimeoutMs idleTimeoutMs')}`
@@ -29,23 +29,24 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('upstreamConfig.overrides', 'name peer partition')}
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
   'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
-  mesh: `allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways`,
+  mesh: `allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways
+    ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
   'exported-services': 'services.name services.consumers.peer services.consumers.partition',
-  'service-intentions': `${jwt} ${under('sources', `name peer partition action ${under('permissions', `action ${jwt} ${under('http', httpMatch)}`)}`)}`,
+  'service-intentions': `${jwt} ${under('sources', `name peer partition action ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,
   'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset failover.partition
     ${under('redirect failover.targets', 'service serviceSubset peer partition')}
     ${under('loadBalancer', 'policy ringHashConfig.minimumRingSize ringHashConfig.maximumRingSize leastRequestConfig.choiceCount')}
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
-  'service-router': `${under('routes.match.http', `${httpMatch} ${under('queryParam', 'name present exact regex')}`)}
+  'service-router': `${under('routes.match.http', `${httpMatch} caseInsensitive ${under('queryParam', 'name present exact regex')}`)}
     ${under('routes.destination', `service serviceSubset peer partition prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
     ${under('routes.destination', retries)}`,
   'service-splitter': under('splits', `weight service serviceSubset peer partition ${headerEdits}`),
   'jwt-provider': `issuer audiences clockSkewSeconds forwarding.headerName forwarding.padForwardPayloadHeader ${under('jsonWebKeySet.local', 'jwks filename')}
-    ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously retryPolicy jwksCluster')}
+    ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously useSni retryPolicy jwksCluster')}
     ${under('locations', 'header.name header.valuePrefix header.forward queryParam.name cookie.name')}`,
   'ingress-gateway': `${under('tls listeners.tls', `enabled sds.certResource ${tls}`)} listeners.port listeners.protocol
     ${under('listeners.services', `name partition hosts tls.sds.certResource ${headerEdits}`)} ${under('defaults listeners.services', `${limits} passiveHealthCheck`)}`,
-  'terminating-gateway': under('services', 'name caFile certFile keyFile sni'),
+  'terminating-gateway': under('services', 'name caFile certFile keyFile sni disableAutoHostRewrite'),
   'api-gateway': under(
     'listeners',
     `name hostname port protocol ${under('default override', jwt)} ${under('tls', 'certificates.kind certificates.name minVersion maxVersion cipherSuites')}`,

@@ -59,7 +59,6 @@ t.test('members beside Config that have no effect are named, and their empty for
       `${path}.Mode changes nothing here: ${noTransparent}`,
       `${path}.TransparentProxy changes nothing here: ${noTransparent}`,
       `${path}.EnvoyExtensions changes nothing here: neither the proxies of isthmus nor Envoys get it`,
-      `${path}.Expose.Checks changes nothing here: checks call the app itself; put a path that others call into Expose.Paths`,
     ],
   )
   t.same(notesOf({ Mode: 'direct', TransparentProxy: {}, AccessLogs: {}, EnvoyExtensions: [], Expose: { Checks: false } }), [])

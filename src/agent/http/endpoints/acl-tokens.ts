@@ -1,8 +1,6 @@
 /** /v1/acl/token: tokens by accessor id. Secrets are returned only to callers with acl:write, and to a token asking for itself. */
-import { createHash } from 'node:crypto'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
-import { nodeIdentityRules, serviceIdentityRules } from '../../../mesh/acl/builtin-policies.ts'
 import { AclPolicy, AclRole, AclToken, type Grants } from '../../../mesh/acl/records.ts'
 import type { PartitionAccess } from '../../acl/partition-access.ts'
 import { blockingRead } from '../blocking.ts'
@@ -12,6 +10,7 @@ import { decodeBody, uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { needsNothing } from '../needs.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
+import { syntheticPolicies } from './acl-templates.ts'
 
 /** Replaces a secret in responses. */
 const hidden = '<hidden>'
@@ -64,13 +63,13 @@ function accessorOf(call: Call): string {
   return call.rest
 }
 
-/** `?expanded`: the token's own policies, those of its roles, and those generated for its service and node identities. */
+/** `?expanded`: the token's own policies, those of its roles, and those generated for its identities and templated policies. */
 function expansion(call: Call, { policies, resolver }: PartitionAccess, token: AclToken): object {
   const roles = (token.roles ?? []).flatMap(({ id }) => policies.role(id).value ?? [])
   const grants: Grants[] = [token, ...roles]
   const ids = new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))
   const own = [...ids].flatMap(id => policies.policy(id).value ?? [])
-  const all = [...new Map([...own, ...grants.flatMap(identityPolicies)].map(each => [each.id, each])).values()]
+  const all = [...new Map([...own, ...grants.flatMap(syntheticPolicies)].map(each => [each.id, each])).values()]
   return {
     ExpandedPolicies: all.length === 0 ? null : all.map(each => encode(AclPolicy, each)),
     ExpandedRoles: roles.length === 0 ? null : roles.map(each => encode(AclRole, each)),
@@ -80,28 +79,6 @@ function expansion(call: Call, { policies, resolver }: PartitionAccess, token: A
     AgentACLDownPolicy: 'extend-cache',
     ResolvedByAgent: call.agent.config.nodeName,
   }
-}
-
-function identityPolicies({ serviceIdentities = [], nodeIdentities = [] }: Grants): AclPolicy[] {
-  const policy = (kind: string, name: string, rules: string, datacenters: string[]): AclPolicy => {
-    const hash = createHash('sha256').update(rules)
-    const id = hash.copy().digest('hex')
-    const description = `synthetic policy for ${kind} identity ${JSON.stringify(name)}`
-    return {
-      id,
-      name: `synthetic-policy-${id}`,
-      description,
-      rules,
-      datacenters,
-      hash: hash.digest('base64'),
-      createIndex: 0,
-      modifyIndex: 0,
-    }
-  }
-  return [
-    ...serviceIdentities.map(each => policy('service', each.serviceName, serviceIdentityRules(each.serviceName), each.datacenters ?? [])),
-    ...nodeIdentities.map(each => policy('node', each.nodeName, nodeIdentityRules(each.nodeName), [each.datacenter])),
-  ]
 }
 
 /** A token may always read itself. */

@@ -13,6 +13,7 @@ import { aclOf, enabledAcl, readsAcl, serverAcl, writesAcl } from './acl-access.
 import { aclModeRoutes, isFromHere } from './acl-mode.ts'
 import { aclLoginRoutes } from './acl-logins.ts'
 import { aclPolicyRoutes } from './acl-policies.ts'
+import { aclTemplateRoutes } from './acl-templates.ts'
 import { aclTokenRoutes } from './acl-tokens.ts'
 
 const BootstrapRequest = z.object({ bootstrapSecret: z.string().default('') })
@@ -104,6 +105,7 @@ export const aclRoutes: Route[] = [
   ...aclModeRoutes,
   ...aclTokenRoutes,
   ...aclPolicyRoutes,
+  ...aclTemplateRoutes,
   ...aclLoginRoutes,
   {
     method: 'GET',

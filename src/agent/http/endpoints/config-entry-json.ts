@@ -16,6 +16,13 @@ export function encodeConfigEntry(entry: ConfigEntry): unknown {
   if (entry.kind === 'ingress-gateway') {
     fill(wire, 'Defaults', { MaxConnections: 0, MaxPendingRequests: 0, MaxConcurrentRequests: 0 })
   }
+  if (entry.kind === 'http-route') {
+    for (const [i, { lacksMatches, lacksServices }] of (entry.rules ?? []).entries()) {
+      const rule = (wire['Rules'] as Json[])[i]!
+      rule['Matches'] ??= lacksMatches ? null : []
+      rule['Services'] ??= lacksServices ? null : []
+    }
+  }
   return wire
 }
 

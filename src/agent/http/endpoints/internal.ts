@@ -13,10 +13,18 @@ import type { HealthCheck } from '../../../mesh/check.ts'
 import type { Asks, SnapshotLine } from '../../../mesh/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
-import { DefaultCall, FoundWay, proxyNode, SignRequest, SignResponse } from '../../../wire/internal-api.ts'
+import {
+  DefaultCall,
+  exposesChecksHeader,
+  FoundWay,
+  proxyNode,
+  registrationTokenHeader,
+  SignRequest,
+  SignResponse,
+} from '../../../wire/internal-api.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import { proxyKey, reportLimits, TrafficReport } from '../../../wire/traffic-report.ts'
-import { denyAllAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { denyAllAuthorizer, eitherOf } from '../../../mesh/acl/authorizer.ts'
 import { kindPermissions } from '../../../mesh/acl/service-permissions.ts'
 import type { AclMode } from '../../../mesh/acl/settings.ts'
 import { unrestricted, type Resolved } from '../../acl/resolver.ts'
@@ -34,6 +42,8 @@ import { proxyNodeRoutes } from './proxy-nodes.ts'
 import { TapReport, type TapLine } from '../../../mesh/records/tap.ts'
 import { askedNode } from '../asked-agent.ts'
 import { partitionOf } from '../../../mesh/partition-name.ts'
+import { isGranted, type Permission } from '../../../mesh/acl/permission.ts'
+import { snapshotText } from '../../../wire/snapshot-text.ts'
 
 export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
 
@@ -69,6 +79,24 @@ export function serviceOfProxy(asked: Asked): string | undefined {
   return proxy && (proxy.proxy.destinationServiceName || proxy.service)
 }
 
+/**
+ * The token that registered a proxy with its agent, if that is not the caller's. As in Consul, a caller with `service:write` on the proxy gets the endpoints
+ * and certificates that this token permits: Nomad gives a gateway only its service identity.
+ */
+function registrarOf(call: Call): Resolved | undefined {
+  const { proxyId, isOwn } = proxyOf(call)
+  const { localAgent, resolver } = call.agent
+  const secret = isOwn ? localAgent.tokens?.of(proxyId) : call.header(registrationTokenHeader)
+  const resolved = secret && secret !== call.token ? resolver.resolve(secret) : undefined
+  return resolved instanceof MeshError ? undefined : resolved
+}
+
+/** Throws unless the caller or the registrar has each permission. */
+function demandOfProxy(call: Call, permissions: readonly Permission[]): void {
+  const registrar = registrarOf(call)
+  call.caller.demandAll(permissions.filter(each => !registrar || !isGranted(registrar.authorizer, each)))
+}
+
 /** A proxy whose token is refused can report nothing, so the server notes it for the traffic summary. */
 function noteRefused(asked: Asked): void {
   const { proxyId, node } = proxyOf(asked)
@@ -87,11 +115,15 @@ function snapshot(call: Call): Reply {
     start(response) {
       const view = viewOf(call)
       let judged = view()
+      const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
+      let hasChecks = false
       // The change that revokes the token may wake the snapshot first. The proxy would then keep the empty plan of a token that sees nothing.
       const send = (lines: SnapshotLine[]) => {
         if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
         judged = view()
         writeLines(response, lines, asksOf(call))
+        for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
+        expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }
       const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader) })
       // Deregistered since the check above: the proxy asks again and gets the error.
@@ -100,10 +132,12 @@ function snapshot(call: Call): Reply {
       const streaming = isOwn ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
       const following = traffic.reports.follow(proxyKey(node, proxyId))
+      const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close: its health checks run at once.
       const onClose = () => {
         stream.close()
         following.close()
+        replaced?.close()
         if (isOwn) localAgent.runChecksNow(proxyId)
         streaming?.end(isClosedByClient(socket))
       }
@@ -122,23 +156,26 @@ function isClosedByClient(socket: Socket | null): boolean {
  * Called again for each change. A token that no longer exists sees nothing until the stream is closed for that reason. Returns the same object while
  * nothing has changed, so that the resources of the proxy are not built again.
  */
-function viewOf({ agent: { resolver }, token, caller }: Call): () => TokenView {
-  let known: { resolved: Resolved | MeshError; mode: AclMode; view: TokenView } | undefined
+function viewOf(call: Call): () => TokenView {
+  const { token, caller } = call
+  const { resolver } = call.agent
+  let known: { registrar: Resolved | undefined; resolved: Resolved | MeshError; mode: AclMode; view: TokenView } | undefined
   return () => {
     const { mode } = resolver
     if (mode === 'off') return unrestricted
     const resolved = resolver.resolve(token)
-    if (known?.resolved === resolved && known.mode === mode) return known.view
+    const registrar = registrarOf(call)
+    if (known?.resolved === resolved && known.registrar === registrar && known.mode === mode) return known.view
     const overlooks = mode === 'report'
     const isUnknown = resolved instanceof MeshError
     const view: TokenView = {
-      authorizer: isUnknown ? denyAllAuthorizer : resolved.authorizer,
-      topics: isUnknown ? caller.topics : resolved.topics,
+      authorizer: isUnknown ? denyAllAuthorizer : registrar ? eitherOf(resolved.authorizer, registrar.authorizer) : resolved.authorizer,
+      topics: isUnknown ? caller.topics : [...resolved.topics, ...(registrar?.topics ?? [])],
       overlooks,
       // An unknown token has been reported as such.
       ...((overlooks || !isUnknown) && { onHidden: missing => caller.onHidden(missing) }),
     }
-    known = { resolved, mode, view }
+    known = { resolved, registrar, mode, view }
     return view
   }
 }
@@ -152,7 +189,7 @@ function asksOf(call: Call): Asks | undefined {
 function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks | undefined): void {
   if (response.destroyed) return
   if (response.writableLength > httpLimits.streamBufferBytes) return void response.destroy()
-  response.write(lines.map(line => `${JSON.stringify(asks && line.kind === 'sync' ? { ...line, asks } : line)}\n`).join(''))
+  response.write(lines.map(line => `${snapshotText(asks && line.kind === 'sync' ? { ...line, asks } : line)}\n`).join(''))
 }
 
 /** Throws unless the proxy is a terminating gateway that links the service, and its token may write that. */
@@ -164,7 +201,7 @@ function linkedService(call: Call, name: string): string {
     throw badRequest(
       `${proxyId} is no terminating gateway that links ${JSON.stringify(name)}: add the service to the gateway's terminating-gateway entry`,
     )
-  call.caller.demand('service', 'write', service)
+  demandOfProxy(call, [{ resource: 'service', access: 'write', name: service }])
   return service
 }
 
@@ -182,7 +219,7 @@ async function sign(call: Call): Promise<Reply> {
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
   const registered = call.unfiltered.serviceOf(node, proxyId)
-  call.caller.demandAll(kindPermissions(self.value.kind, registered?.service))
+  demandOfProxy(call, kindPermissions(self.value.kind, registered?.service))
   const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames)
   call.agent.acl.denials.noteCertificate(self.value.proxyId, leaf.validBeforeMs)
   call.agent.traffic.reports.noteCertificate(proxyKey(node, proxyId), leaf.validBeforeMs)

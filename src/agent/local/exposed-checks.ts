@@ -1,0 +1,85 @@
+/**
+ * `Expose.Checks`: HTTP and gRPC checks reach their app through its sidecar. Each gets a port, which the catalog passes on to the sidecar's snapshot
+ * together with the check's target. The setting may come from a config entry, so it is learned from the snapshot that the sidecar follows.
+ */
+import { hostPort } from '../../lib/address.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
+import type { CheckDefinition, HealthCheck } from '../../mesh/check.ts'
+import { exposedAddress, exposableUrl } from '../../mesh/exposed-check.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import type { NodeService } from '../../mesh/service.ts'
+import type { LocalChecks } from './local-checks.ts'
+
+export interface ExposedChecksOptions {
+  services: ReadonlyMap<string, NodeService>
+  checks: Pick<LocalChecks, 'get' | 'all'>
+  node: { address: string }
+  ports: { min: number; max: number } | undefined
+  clock: Clock
+}
+
+/** A passing check keeps its direct way for this long, so that it does not fail before the sidecar has opened its port. */
+const openingMs = 2000
+
+export class ExposedChecks {
+  /** By proxy id. Until a sidecar has connected, checks stay as they were stored. */
+  readonly wanted = new Map<string, boolean>()
+  /** By port: when the sidecar should listen there, in monotonic ms. */
+  readonly #openAtMs = new Map<number, number>()
+  readonly #options: ExposedChecksOptions
+
+  constructor(options: ExposedChecksOptions) {
+    this.#options = options
+  }
+
+  isWanted({ checkId, serviceId }: HealthCheck, definition: CheckDefinition | undefined): boolean {
+    const sidecar = definition && exposableUrl(definition) && this.#sidecarOf(serviceId)
+    return sidecar ? (this.wanted.get(sidecar.id) ?? Boolean(this.#options.checks.get(checkId)?.exposedPort)) : false
+  }
+
+  /** The check with or without a port. The catalog gets no query and no credentials of its URL. */
+  assign(check: HealthCheck, definition: CheckDefinition | undefined): HealthCheck {
+    if (!this.isWanted(check, definition)) return check.exposedPort ? { ...check, exposedPort: 0, definition: {} } : check
+    const { origin, pathname } = exposableUrl(definition!)!
+    const exposedPort = this.#options.checks.get(check.checkId)?.exposedPort || this.#freePort()
+    return { ...check, exposedPort, definition: definition!.http ? { http: origin + pathname } : { grpc: definition!.grpc } }
+  }
+
+  /** The definition that a probe uses. */
+  reroute({ exposedPort, serviceId, status }: HealthCheck, definition: CheckDefinition): CheckDefinition {
+    const service = exposedPort ? this.#sidecarOf(serviceId) : undefined
+    const url = service && exposableUrl(definition)
+    if (!url || (status !== 'critical' && this.#options.clock.monotonicMs() < (this.#openAtMs.get(exposedPort) ?? 0))) return definition
+    const address = hostPort(exposedAddress({ node: this.#options.node, service }), exposedPort)
+    url.host = address
+    return definition.http ? { ...definition, http: url.href } : { ...definition, grpc: definition.grpc!.replace(/^[^/]*/, address) }
+  }
+
+  /** The name must match, too: it is what the proxy's token was allowed to write. */
+  #sidecarOf(serviceId: string): NodeService | undefined {
+    const { services } = this.#options
+    const app = services.get(serviceId)
+    if (app === undefined) return undefined
+    for (const each of services.values())
+      if (each.proxy.destinationServiceId === serviceId && isSameName(each.proxy.destinationServiceName ?? '', app.service)) return each
+    return undefined
+  }
+
+  #freePort(): number {
+    const { services, checks, ports: { min, max } = { min: 0, max: 0 } } = this.#options
+    const taken = new Set([
+      ...[...checks.all().values()].map(each => each.exposedPort),
+      ...[...services.values()].flatMap(({ port, proxy }) => [port, ...(proxy.expose.paths ?? []).map(each => each.listenerPort)]),
+    ])
+    for (let port = min; port > 0 && port <= max; port += 1) {
+      if (taken.has(port)) continue
+      this.#openAtMs.set(port, this.#options.clock.monotonicMs() + openingMs)
+      return port
+    }
+    throw new MeshError(
+      'bad-request',
+      `Expose.Checks: no port is free in ${min}-${max}; widen ports.expose_min_port and ports.expose_max_port`,
+    )
+  }
+}

@@ -41,6 +41,8 @@ t.test('a missing feature is refused by its name, unless its members are empty',
   const route = (rule: object) => ({ Kind: 'http-route', Name: 'r', Rules: [rule] })
   const refused = {
     'rate limits': { Kind: 'service-defaults', Name: 'a', rate_limits: { instance_level: { requests_per_second: 1 } } },
+    'the extension builtin/ext-proc': { Kind: 'service-defaults', Name: 'a', EnvoyExtensions: [{ Name: 'builtin/ext-proc' }] },
+    'ejection thresholds': { Kind: 'ingress-gateway', Name: 'i', Defaults: { PassiveHealthCheck: { Consecutive5xx: 1 } } },
     'gateway-wide TLS': { Kind: 'api-gateway', Name: 'g', TLS: { TLSMinVersion: 'TLSv1_3' } },
     'external authorization': route({ Filters: { ExtAuthz: { Enabled: true } } }),
     'inverted header matches': route({ Matches: [{ Headers: [{ Match: 'present', Name: 'a', Invert: true }] }] }),

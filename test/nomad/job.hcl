@@ -10,6 +10,11 @@ locals {
 }
 
 job "shop" {
+  # Without a deployment, the job can be scaled at once.
+  update {
+    max_parallel = 0
+  }
+
   group "web" {
     network {
       mode = "bridge"
@@ -30,10 +35,12 @@ job "shop" {
           proxy {
             upstreams {
               destination_name = "api-west"
+              destination_type = "service"
               local_bind_port  = 5000
             }
             upstreams {
               destination_name = "db"
+              destination_type = "service"
               local_bind_port  = 5001
             }
           }

@@ -108,6 +108,13 @@ async function run(): Promise<void> {
   await show('after a deny in west', 8000, '/call/5000', 403)
 
   // At each sync Nomad compares what it reads with what it wrote, and registers the service again if they differ.
+  nomad('job', 'scale', '-detach', 'shop', 'egress', '0')
+  await until(
+    'Nomad has synced',
+    async () => /sync complete.* deregistered_services=1/.test(readFileSync('/run/nomad.log', 'utf8')),
+    patienceMs,
+    250,
+  )
   const log = readFileSync('/run/nomad.log', 'utf8')
   console.log(`services that Nomad found changed: ${log.match(/registrations different.*/g)?.join() ?? 0}`)
   nomad('job', 'stop', '-detach', 'shop')

@@ -123,7 +123,9 @@ export class ProxySnapshots {
   }
 
   #registrationHeader({ node, proxyId }: SnapshotOwner): Record<string, string> {
-    const token = isSameName(node, this.#options.node) && this.#options.localAgent.tokens?.of(proxyId)
+    const { localAgent } = this.#options
+    // Earlier releases left tokens under ids that are not registered here, and anyone may take such an id in the catalog.
+    const token = isSameName(node, this.#options.node) && localAgent.services().get(proxyId)?.kind && localAgent.tokens?.of(proxyId)
     // A definition may have any text as its token.
     return token && /^[!-~]{1,1024}$/.test(token) ? { [registrationTokenHeader]: token } : {}
   }

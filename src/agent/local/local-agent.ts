@@ -522,6 +522,7 @@ export class LocalAgent {
           check.serviceId === id && !this.#checks.get(check.checkId) ? check.checkId : [],
         )
         if (services.length + checks.length > 0) await this.#write({ removed: { services, checks } })
+        await this.tokens?.storeAgain(id)
         await this.#records.put([
           ...(service ? [{ key: keys.localService(this.#node, id), record: service }] : []),
           ...this.#checks.ofService(id).map(({ checkId }) => this.#checks.record(checkId)),

@@ -4,7 +4,7 @@
  */
 import type { NodeService } from '../../mesh/service.ts'
 import { keys } from '../catalog/keys.ts'
-import type { Store } from '../store/store.ts'
+import type { Op, Store } from '../store/store.ts'
 
 type Registered = readonly [service: Pick<NodeService, 'id' | 'kind'>, token: string]
 
@@ -53,17 +53,24 @@ export class RegistrationTokens {
     return this.#write(services.map(each => [each, '']))
   }
 
+  /** For a store that may have gone back to a backup. */
+  async storeAgain(service: string): Promise<void> {
+    const stored = await this.#store.get(this.#keyOf(service))
+    const token = this.of(service)
+    if ((readTokens(stored ? [stored] : []).get(service) ?? '') !== token) await this.#store.txn({ ops: [this.#opOf({ service, token })] })
+  }
+
+  #opOf(record: { service: string; token: string }): Op {
+    const key = this.#keyOf(record.service)
+    return record.token === '' ? { op: 'delete', key } : { op: 'put', key, value: Buffer.from(JSON.stringify(record)) }
+  }
+
   async #write(registered: readonly Registered[]): Promise<void> {
     const changed = registered
       .map(([{ id, kind }, token]) => ({ service: id, token: kind || this.#clientNode !== undefined ? token : '' }))
       .filter(({ service, token }) => this.of(service) !== token)
     if (changed.length === 0) return
-    await this.#store.txn({
-      ops: changed.map(record => {
-        const key = this.#keyOf(record.service)
-        return record.token === '' ? { op: 'delete', key } : { op: 'put', key, value: Buffer.from(JSON.stringify(record)) }
-      }),
-    })
+    await this.#store.txn({ ops: changed.map(record => this.#opOf(record)) })
     for (const { service, token } of changed) {
       if (token === '') this.#secrets.delete(service)
       else this.#secrets.set(service, token)

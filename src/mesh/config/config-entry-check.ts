@@ -85,6 +85,8 @@ const builtInExtensions = new Set(['lua', 'property-override', 'wasm', 'ext-auth
 function* extensionProblems(extensions: ServiceDefaults['envoyExtensions']): Iterable<string> {
   for (const [i, { name }] of (extensions ?? []).entries()) {
     if (name === '') yield `invalid EnvoyExtensions[${i}]: Name is required`
+    else if (name === 'builtin/otel-access-logging' || name === 'builtin/ext-proc')
+      yield `EnvoyExtensions[${i}]: isthmus does not support the extension ${name}; remove it`
     else if (!builtInExtensions.has(name))
       yield `invalid EnvoyExtensions[${i}][${name}]: name ${JSON.stringify(name)} is not a built-in extension`
   }

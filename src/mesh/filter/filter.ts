@@ -125,7 +125,7 @@ function leafTest(field: Field, operator: Operator, value: string, name: string)
     case 'in':
     case 'not in': {
       const wanted = field.kind === 'list' ? coerce(field.element.kind, value, name) : value
-      return actual => contains(actual, wanted) === (operator === 'in')
+      return actual => contains(actual ?? (field.kind === 'string' ? '' : []), wanted) === (operator === 'in')
     }
     default: {
       const compiled = compileRegex(value)

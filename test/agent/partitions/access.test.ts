@@ -184,5 +184,14 @@ t.test('a service cannot make itself a mesh gateway', async t => {
   for (const [request, body] of [...ways('blog'), bySidecar, onOwnNode]) t.match(await blog(request, body), refused, request)
   for (const [request, body] of ways(Kind)) t.equal((await named(request, body)).status, 200, request)
   for (const [request, body] of ways('blog')) t.equal((await operator(request, body)).status, 200, request)
-  t.match(await blog('PUT internal/isthmus/sign/blog', { CSR: 'x' }), refused, 'nor get the certificate of one that is registered')
+  t.match(
+    await blog('PUT internal/isthmus/sign/blog?proxy-node=n1', { CSR: 'x' }),
+    refused,
+    'nor get the certificate of one in the catalog',
+  )
+  t.match(
+    await blog('PUT internal/isthmus/sign/blog', { CSR: 'x' }),
+    { text: /not one PEM block/ },
+    'at an agent, the registering token counts',
+  )
 })

@@ -48,6 +48,21 @@ export class SortedKeys {
     }
   }
 
+  /** Compares only the last key of each block that lies within the prefix. */
+  under(prefix: string): string[] {
+    const first = this.#blockOf(prefix)
+    const parts: string[][] = []
+    for (let at = first; at < this.#blocks.length; at += 1) {
+      const block = this.#blocks[at]!
+      const start = at === first ? positionIn(block, prefix) : 0
+      let end = block.at(-1)!.startsWith(prefix) ? block.length : start
+      while (end < block.length && block[end]!.startsWith(prefix)) end += 1
+      parts.push(block.slice(start, end))
+      if (end < block.length) break
+    }
+    return ([] as string[]).concat(...parts)
+  }
+
   /** The first block that ends with this key or a later one. */
   #blockOf(key: string): number {
     let [low, high] = [0, this.#blocks.length]

@@ -337,7 +337,8 @@ export function meshTarget(service: NodeService): string | undefined {
 
 /** The record of a change, with the indexes of its entry. */
 export function indexed({ value, createIndex, modifyIndex }: Change): object {
-  return { ...(value as object), createIndex, modifyIndex }
+  // Not a spread: V8 would give each record its own hidden class, which makes every scan of a table several times slower.
+  return Object.assign(value as object, { createIndex, modifyIndex })
 }
 
 function byKey(a: readonly [string, unknown], b: readonly [string, unknown]): number {

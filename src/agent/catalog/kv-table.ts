@@ -15,6 +15,8 @@ export class KvTable {
   readonly #topics: Topics
   readonly #records = new Map<string, KvRecord>()
   #keys = new SortedKeys()
+  /** The latest list, shared by its readers until one of its keys changes. */
+  #listed: { prefix: string; records: KvRecord[] } | undefined
   /** Locked keys by the session that holds them. */
   readonly #held = new Map<string, Set<string>>()
   /** Deleted keys and deleted prefixes with the revision of the deletion. */
@@ -32,6 +34,7 @@ export class KvTable {
     this.#deleted.clear()
     this.#deletedTrees.clear()
     this.#held.clear()
+    this.#listed = undefined
     this.#keys = new SortedKeys()
   }
 
@@ -55,6 +58,7 @@ export class KvTable {
   }
 
   apply(key: string, change: Change): void {
+    if (this.#listed && key.startsWith(this.#listed.prefix)) this.#listed = undefined
     if (change.value === undefined) this.#remove(key)
     else this.#add(key, change)
     this.#topics.touch(`kv/${key}`)
@@ -83,7 +87,7 @@ export class KvTable {
    * and clients that wait for several prefixes in turn rely on it.
    */
   list(prefix: string): Reading<KvRecord[]> {
-    const records = this.#under(prefix).map(key => this.#records.get(key)!)
+    const records = this.#under(prefix)
     const reading = this.#topics.read(records, `kv-prefix/${prefix}`)
     return records.length > 0 ? reading : { ...reading, topics: [...reading.topics, `kv-prefix/${this.#sharedWithNeighbours(prefix)}`] }
   }
@@ -144,7 +148,7 @@ export class KvTable {
   #indexOfPrefix(prefix: string): number {
     if (prefix === '') return this.#topics.latest('kv')
     let index = this.#topics.floor('kv')
-    for (const key of this.#under(prefix)) index = Math.max(index, this.#records.get(key)!.modifyIndex)
+    for (const { modifyIndex } of this.#under(prefix)) index = Math.max(index, modifyIndex)
     for (const [key, revision] of this.#deleted) if (revision > index && key.startsWith(prefix)) index = revision
     for (const [tree, revision] of this.#deletedTrees) {
       if (revision > index && (tree.startsWith(prefix) || prefix.startsWith(tree))) index = revision
@@ -152,13 +156,9 @@ export class KvTable {
     return index
   }
 
-  #under(prefix: string): string[] {
-    const found: string[] = []
-    for (const key of this.#keys.from(prefix)) {
-      if (!key.startsWith(prefix)) break
-      found.push(key)
-    }
-    return found
+  #under(prefix: string): KvRecord[] {
+    if (this.#listed?.prefix !== prefix) this.#listed = { prefix, records: this.#keys.under(prefix).map(key => this.#records.get(key)!) }
+    return this.#listed.records
   }
 }
 

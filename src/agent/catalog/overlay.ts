@@ -41,6 +41,10 @@ export class Overlay<T extends Indexed> {
     for (const [key, value] of this.#changes) if (value !== undefined && gone(key, value)) this.#changes.set(key, undefined)
   }
 
+  get isUntouched(): boolean {
+    return this.#changes.size === 0
+  }
+
   touched(key: string): boolean {
     return this.#changes.has(key)
   }

@@ -4,6 +4,7 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { compareUtf8 } from '../../lib/order.ts'
+import { mapInSlices } from '../../lib/slices.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
 import type { NodeService } from '../../mesh/service.ts'
@@ -87,7 +88,7 @@ export class Transactions {
       },
     )
     if ('errors' in result) return { ok: false, errors: result.errors }
-    return { ok: true, outcomes: result.pending.map(each => each(revision)) }
+    return { ok: true, outcomes: await mapInSlices(result.pending, each => each(revision)) }
   }
 }
 
@@ -184,7 +185,7 @@ class Attempt {
         if (current) return [show(current)]
         return [() => ({ kind: 'kv', record: { key, value: null, flags: '0', lockIndex: 0, createIndex: 0, modifyIndex: 0 } })]
       case 'get-tree':
-        return this.#under(key).map(show)
+        return this.#kv.isUntouched ? this.#under(key).map(record => () => ({ kind: 'kv', record })) : this.#under(key).map(show)
       case 'check-session':
         if (!current) throw fail(`failed to check session, key ${quote(key)} doesn't exist`)
         this.#checkHolder(current, session)
@@ -235,6 +236,7 @@ class Attempt {
 
   /** The current records below a prefix, in key order. */
   #under(prefix: string): KvRecord[] {
+    if (this.#kv.isUntouched) return this.#tables.kvList(prefix).value
     const stored = this.#tables.kvList(prefix).value.filter(record => !this.#kv.touched(keys.kv(record.key)))
     return [...stored, ...this.#kv.values().filter(record => record.key.startsWith(prefix))].sort((a, b) => compareUtf8(a.key, b.key))
   }

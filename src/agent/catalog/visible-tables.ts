@@ -221,6 +221,7 @@ export class VisibleTables implements ReadTables {
   }
 
   kvList(prefix: string): Reading<KvRecord[]> {
+    if (this.#authorizer.allowsAll('key', 'read', prefix)) return this.#tables.kvList(prefix)
     return this.#list(this.#tables.kvList(prefix), (each, by) => by.allows('key', 'read', each.key), allOf('key', prefix))
   }
 

@@ -7,7 +7,7 @@ import { encode } from '../../lib/shape.ts'
 import { Locality, Node } from '../../mesh/node.ts'
 import { CheckServiceNode, NodeService, PeerMeta, ProxyConfig, ServiceAddress, Weights } from '../../mesh/service.ts'
 import type { KvRecord } from '../catalog/tables.ts'
-import { uint64 } from './reply.ts'
+import { EncodedJson, LazyList, uint64 } from './json-text.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { withPartition } from './partition-members.ts'
 
@@ -97,15 +97,14 @@ export function encodeInstances(
   instances: readonly CheckServiceNode[],
   more?: Record<string, unknown>,
   partition = defaultPartition,
-): string {
+): LazyList<CheckServiceNode> {
   const shown = (wire: unknown) => (partition === defaultPartition ? wire : withPartition(wire, partition))
   const end = more && `,${JSON.stringify(more).slice(1)}`
-  const parts = instances.map(instance => {
+  return new LazyList(instances, instance => {
     let text = instanceJson.get(instance)
     if (text === undefined) instanceJson.set(instance, (text = JSON.stringify(shown(encodeInstance(instance)))))
-    return end === undefined ? text : text.slice(0, -1) + end
+    return new EncodedJson(end === undefined ? text : text.slice(0, -1) + end)
   })
-  return `[${parts.join(',')}]`
 }
 
 interface WireProxy {

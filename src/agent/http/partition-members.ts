@@ -1,6 +1,7 @@
 /** The member `Partition` of records in requests and answers. Stored records do not have it. */
 import { isObject } from '../../lib/shape.ts'
 import { badRequest } from './errors.ts'
+import { EncodedJson, LazyList } from './json-text.ts'
 
 /** Members that hold further records of the same partition. Others, such as upstreams and metadata, are left alone. */
 const holders: ReadonlySet<string> = new Set(['service', 'check', 'checks', 'node', 'kv', 'connect', 'sidecarservice', 'sidecar_service'])
@@ -51,13 +52,15 @@ const shown = ['Node', 'Service', 'Check', 'Checks', 'Services', 'KV', 'Results'
 
 /** A copy of an answer in which each record, known by its `CreateIndex`, names its partition. Intentions name two under other names. */
 export function withPartition(value: unknown, partition: string): unknown {
+  if (value instanceof EncodedJson) return value
+  if (value instanceof LazyList) return new LazyList(value.items, item => withPartition(value.encode(item), partition), value.keyOf)
   if (Array.isArray(value)) return value.map(each => withPartition(each, partition))
   if (!isObject(value) || 'SourceName' in value) return value
   const copy = typeof value['CreateIndex'] === 'number' ? { ...value, Partition: value['Partition'] ?? partition } : { ...value }
   for (const name of shown) {
     const member = value[name]
     if (typeof member !== 'object' || member === null) continue
-    const isMap = name === 'Services' && !Array.isArray(member)
+    const isMap = name === 'Services' && !Array.isArray(member) && !(member instanceof LazyList)
     const each = isMap && Object.entries(member).map(([id, service]) => [id, withPartition(service, partition)])
     Object.assign(copy, { [name]: each ? Object.fromEntries(each) : withPartition(member, partition) })
   }

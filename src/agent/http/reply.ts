@@ -2,19 +2,18 @@
  * Replies. Handlers return them as values. `send` writes them: headers, JSON, indentation and compression.
  */
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
-import { randomUUID } from 'node:crypto'
 import { pipeline, type Readable } from 'node:stream'
-import { gzip } from 'node:zlib'
+import { createGzip, gzip } from 'node:zlib'
 import { endAnswer } from '../../lib/whole-request.ts'
+import { nextSlice } from '../../lib/slices.ts'
 import type { Reading } from '../catalog/tables.ts'
+import { EncodedJson, jsonChunks } from './json-text.ts'
 import { httpLimits } from './limits.ts'
 
 type Headers = Record<string, string>
 
 export type Reply =
   | { kind: 'json'; status: number; headers: Headers; value: unknown }
-  /** JSON that is already encoded. */
-  | { kind: 'written'; status: number; headers: Headers; text: string }
   /** `gzipBytes` replaces the limit of that name. */
   | { kind: 'bytes'; status: number; headers: Headers; body: Buffer | string; gzipBytes?: number }
   /** A response of unlimited length: `start` is called once the headers are sent, and writes the body. */
@@ -33,7 +32,7 @@ export function json(value: unknown, headers: Headers = {}, status = 200): Reply
 
 /** A reply of JSON text that is already encoded. */
 export function encodedJson(text: string, headers: Headers = {}): Reply {
-  return { kind: 'written', status: 200, headers, text }
+  return json(new EncodedJson(text), headers)
 }
 
 /** Warns of settings that were stored and have no effect. */
@@ -111,8 +110,21 @@ export function send(response: ServerResponse, reply: Reply, options: SendOption
     response.writeHead(reply.status, headers)
     return void pipeline(reply.body, response, () => undefined)
   }
-  if (reply.kind !== 'bytes') headers['Content-Type'] = 'application/json'
-  const body = bodyOf(reply, options.pretty)
+  let body: Buffer
+  if (reply.kind === 'json') {
+    headers['Content-Type'] = 'application/json'
+    const chunks = jsonChunks(reply.value, options.pretty)
+    const first = chunks.next()
+    body = first.value
+    if (!first.done) {
+      const compresses = options.compress && acceptsGzip(options.request)
+      response.writeHead(reply.status, compresses ? { ...headers, 'Content-Encoding': 'gzip' } : headers)
+      // A failure breaks the connection, so that the client does not take a part of the list for all of it.
+      if (compresses) pipeline(inSlices(body, chunks), createGzip(), response, () => undefined)
+      else pipeline(inSlices(body, chunks), response, () => undefined)
+      return
+    }
+  } else body = typeof reply.body === 'string' ? Buffer.from(reply.body) : reply.body
   const gzipBytes = (reply.kind === 'bytes' && reply.gzipBytes) || httpLimits.gzipBytes
   if (options.compress && body.length >= gzipBytes && acceptsGzip(options.request)) {
     return sendCompressed(options.request, response, body, { status: reply.status, headers })
@@ -121,25 +133,14 @@ export function send(response: ServerResponse, reply: Reply, options: SendOption
   endAnswer(options.request, response.writeHead(reply.status, headers), body)
 }
 
-function bodyOf(reply: Exclude<Reply, { kind: 'stream' | 'passed-on' }>, pretty: boolean): Buffer {
-  if (reply.kind === 'bytes') return typeof reply.body === 'string' ? Buffer.from(reply.body) : reply.body
-  if (reply.kind === 'json') return encodeJson(reply.value, pretty)
-  return pretty ? encodeJson(JSON.parse(reply.text), true) : Buffer.from(reply.text)
-}
-
-/** Marks the digits of a uint64 in JSON until their quotes are removed. Random, so that no client's data contains it. */
-const digitsMark = `${randomUUID()}:`
-const marked = new RegExp(`"${digitsMark}(\\d+)"`, 'g')
-
-/** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53, and Node 20 lacks JSON.rawJSON. */
-export function uint64(digits: string): unknown {
-  const value = Number(digits)
-  return Number.isSafeInteger(value) ? value : { toJSON: () => digitsMark + digits }
-}
-
-function encodeJson(value: unknown, pretty: boolean): Buffer {
-  const written = pretty ? `${JSON.stringify(value, undefined, 4)}\n` : JSON.stringify(value)
-  return Buffer.from(written.includes(digitsMark) ? written.replace(marked, '$1') : written)
+async function* inSlices(first: Buffer, rest: Generator<Buffer, Buffer>): AsyncGenerator<Buffer> {
+  yield first
+  for (;;) {
+    await nextSlice()
+    const { value, done } = rest.next()
+    yield value
+    if (done) return
+  }
 }
 
 export function acceptsGzip(request: IncomingMessage): boolean {

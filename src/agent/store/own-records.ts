@@ -2,6 +2,7 @@
  * Several servers share a store, and each has records of its own there: what its agent runs. This layer lets each server see its own ones under their
  * usual keys, which begin with `local`, and hides those of the others.
  */
+import { filterInSlices } from '../../lib/slices.ts'
 import { StoreLayer } from './store-layer.ts'
 import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, WatchEvent, WatchHandler } from './store.ts'
 
@@ -34,8 +35,8 @@ export class OwnRecords extends StoreLayer {
     }
     const { entries, revision } = await this.engine.list(prefix)
     if (prefix !== '') return { entries, revision }
-    const own = entries.filter(({ key }) => key.startsWith(this.#prefix)).map(entry => this.#seen(entry))
-    const shared = entries.filter(({ key }) => !key.startsWith(everyServer))
+    const own = (await filterInSlices(entries, ({ key }) => key.startsWith(this.#prefix))).map(entry => this.#seen(entry))
+    const shared = await filterInSlices(entries, ({ key }) => !key.startsWith(everyServer))
     const at = shared.findIndex(({ key }) => key > ownKeys)
     return { entries: at < 0 ? [...shared, ...own] : [...shared.slice(0, at), ...own, ...shared.slice(at)], revision }
   }

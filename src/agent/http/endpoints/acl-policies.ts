@@ -5,6 +5,7 @@ import { AclPolicy, AclRole } from '../../../mesh/acl/records.ts'
 import type { Reading } from '../../catalog/tables.ts'
 import { badRequest } from '../errors.ts'
 import { blockingRead } from '../blocking.ts'
+import { LazyList } from '../json-text.ts'
 import { json, metaHeaders, noteHeader, type Reply } from '../reply.ts'
 import { decodeBody, uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -20,16 +21,13 @@ function inList(policy: AclPolicy): object {
 async function listPolicies(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.policies.policies())
-  return json(reading.value.map(inList), metaHeaders(reading))
+  return json(new LazyList(reading.value, inList), metaHeaders(reading))
 }
 
 async function listRoles(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.policies.roles(call.query.get('policy')))
-  return json(
-    reading.value.map(each => encode(AclRole, each)),
-    metaHeaders(reading),
-  )
+  return json(new LazyList(reading.value, each => encode(AclRole, each)), metaHeaders(reading))
 }
 
 /** The id or name at the end of the path. */

@@ -5,6 +5,7 @@ import { AclPolicy, AclRole, AclToken, type Grants } from '../../../mesh/acl/rec
 import type { PartitionAccess } from '../../acl/partition-access.ts'
 import { blockingRead } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
+import { LazyList } from '../json-text.ts'
 import { json, metaHeaders, type Reply } from '../reply.ts'
 import { decodeBody, uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -33,10 +34,7 @@ async function list(call: Call): Promise<Reply> {
   for (const id of [filter.policy, filter.role]) if (id !== '' && id.length !== 36) throw badTokenId()
   const reading = await blockingRead(call, () => acl.tokens.list(filter))
   const shown = call.caller.may('acl', 'write')
-  return json(
-    reading.value.map(each => encode(AclToken, shown ? each : { ...each, secretId: hidden })),
-    metaHeaders(reading),
-  )
+  return json(new LazyList(reading.value, each => encode(AclToken, shown ? each : { ...each, secretId: hidden })), metaHeaders(reading))
 }
 
 function badTokenId(): MeshError {

@@ -7,6 +7,7 @@ import { CheckDefinition, type CheckStatus, HealthCheck } from '../../../mesh/ch
 import { partitionMember } from './agent-service.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
+import { LazyList } from '../json-text.ts'
 import { empty, json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -17,15 +18,17 @@ export function agentChecks(call: Call): HealthCheck[] {
   return [...call.agent.localAgent.checks().values()].map(check => ({ ...check, createIndex: 0, modifyIndex: 0 }))
 }
 
-function checks(call: Call): Reply {
+async function checks(call: Call): Promise<Reply> {
   const { nodeName } = call.agent.config
   const readable = call.caller.only(agentChecks(call), ({ serviceName }) =>
     serviceName === '' ? call.caller.may('node', 'read', nodeName) : call.caller.may('service', 'read', serviceName),
   )
-  const selected = applyFilter(call.query, HealthCheck, readable)
+  const selected = await applyFilter(call.query, HealthCheck, readable)
   return json(
-    Object.fromEntries(
-      selected.map(check => [check.checkId, { ...(encode(HealthCheck, check) as object), ...partitionMember(call.agent.config) }]),
+    new LazyList(
+      selected,
+      check => ({ ...(encode(HealthCheck, check) as object), ...partitionMember(call.agent.config) }),
+      check => check.checkId,
     ),
   )
 }

@@ -8,17 +8,24 @@ import { encodeAgentService, encodeAgentServiceWithHash } from './agent-service.
 import { blockUntil, hashParams } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
+import { LazyList } from '../json-text.ts'
 import { empty, json, noteHeader, type Reply, text } from '../reply.ts'
 import { registrationNotes } from '../../../mesh/config/registration-notes.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { filtered, handlerDemands, permission } from '../needs.ts'
 
-function services(call: Call): Reply {
+async function services(call: Call): Promise<Reply> {
   const { localAgent, config } = call.agent
   const readable = call.caller.only([...localAgent.services().values()], each => call.caller.may('service', 'read', each.service))
-  const selected = applyFilter(call.query, NodeService, readable)
-  return json(Object.fromEntries(selected.map(service => [service.id, encodeAgentService(service, config)])))
+  const selected = await applyFilter(call.query, NodeService, readable)
+  return json(
+    new LazyList(
+      selected,
+      service => encodeAgentService(service, config),
+      service => service.id,
+    ),
+  )
 }
 
 /** With `?hash=`, waits until the ContentHash differs from it. */

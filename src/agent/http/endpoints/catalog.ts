@@ -2,6 +2,7 @@
 import { deregisterPermissions, registerPermissions } from './registration-permissions.ts'
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
+import { forEachInSlices, mapInSlices } from '../../../lib/slices.ts'
 import { HealthCheck } from '../../../mesh/check.ts'
 import { Locality, Node } from '../../../mesh/node.ts'
 import { type CheckServiceNode, NodeService } from '../../../mesh/service.ts'
@@ -16,6 +17,7 @@ import { applyFilter, compileFilter } from '../filter.ts'
 import { encodeGatewayService, gatewayServices } from './gateway-services.ts'
 import { nodeIdAfter } from '../../catalog/node-id.ts'
 import { readTogether } from '../../catalog/read-set.ts'
+import { LazyList } from '../json-text.ts'
 import { cacheHeaders, json, type Reply } from '../reply.ts'
 import { checkDatacenter, decodeBody, refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -85,9 +87,9 @@ async function nodes(call: Call): Promise<Reply> {
   const imported = () => readTogether(reads => importedNodes(tables, peer, reads).map(view => view.node))
   const reading = await blockingRead(call, peer === '' ? () => tables.nodes() : imported)
   const wanted = call.query.all('node-meta')
-  const found = applyFilter(call.query, Node, reading.value).filter(node => hasNodeMeta(node.meta, wanted))
+  const found = (await applyFilter(call.query, Node, reading.value)).filter(node => hasNodeMeta(node.meta, wanted))
   const ordered = nearFirst(call, found, each => each.node)
-  return json(ordered.map(encodeNode), readHeaders(call, reading))
+  return json(new LazyList(ordered, encodeNode), readHeaders(call, reading))
 }
 
 async function services(call: Call): Promise<Reply> {
@@ -97,31 +99,28 @@ async function services(call: Call): Promise<Reply> {
   const reading = await blockingRead(call, () => tables.services())
   const selects = call.query.get('filter') !== '' || call.query.has('node-meta')
   const all = selects
-    ? selected(
-        call,
-        [...reading.value.keys()].flatMap(name => tables.instances(name).value),
-      )
+    ? await selected(call, (await mapInSlices(reading.value.keys(), name => tables.instances(name).value)).flat())
     : reading.value
   return json(Object.fromEntries(all), readHeaders(call, reading, { cacheable: true }))
 }
 
 async function importedServices(call: Call, peer: string): Promise<Reply> {
   const reading = await blockingRead(call, () => readTogether(reads => instancesOf(call.agent.tables, peer, reads)))
-  return json(Object.fromEntries(selected(call, reading.value)), readHeaders(call, reading, { cacheable: true }))
+  return json(Object.fromEntries(await selected(call, reading.value)), readHeaders(call, reading, { cacheable: true }))
 }
 
 /** Names and tags of the instances that match the filter and the node metadata. */
-function selected(call: Call, instances: readonly CheckServiceNode[]): Map<string, string[]> {
+async function selected(call: Call, instances: readonly CheckServiceNode[]): Promise<Map<string, string[]>> {
   const filter = call.query.get('filter')
   const selects = filter === '' ? () => true : compileFilter(filter, ServiceNode)
   const wanted = call.query.all('node-meta')
   const found = new Map<string, Set<string>>()
-  for (const each of instances) {
-    if (!hasNodeMeta(each.node.meta, wanted) || !selects(serviceNodeOf(each))) continue
+  await forEachInSlices(instances, each => {
+    if (!hasNodeMeta(each.node.meta, wanted) || !selects(serviceNodeOf(each))) return
     const tags = found.get(each.service.service) ?? new Set()
     for (const tag of each.service.tags) tags.add(tag)
     found.set(each.service.service, tags)
-  }
+  })
   return new Map([...found].map(([name, tags]) => [name, [...tags].sort()]))
 }
 
@@ -133,9 +132,11 @@ function serviceList(
     const reading = await blockingRead(call, () => read(call.agent.tables, call.rest, call.query.get('peer')))
     const tags = call.query.all('tag')
     const meta = call.query.all('node-meta')
-    const found = reading.value.filter(each => hasTags(each.service.tags, tags) && hasNodeMeta(each.node.meta, meta)).map(serviceNodeOf)
-    const ordered = nearFirst(call, applyFilter(call.query, ServiceNode, found), each => each.node)
-    return json(ordered.map(encodeServiceNode), readHeaders(call, reading, { cacheable: true }))
+    const found = await mapInSlices(reading.value, each =>
+      hasTags(each.service.tags, tags) && hasNodeMeta(each.node.meta, meta) ? serviceNodeOf(each) : undefined,
+    )
+    const ordered = nearFirst(call, await applyFilter(call.query, ServiceNode, found), each => each.node)
+    return json(new LazyList(ordered, encodeServiceNode), readHeaders(call, reading, { cacheable: true }))
   }
 }
 
@@ -151,7 +152,7 @@ async function nodeReading(call: Call): Promise<Reading<OnNode>> {
     )
   const reading = await blockingRead<OnNode>(call, peer === '' ? () => tables.nodeServices(nodeNamed(tables, call.rest)) : imported)
   if (!reading.value) return reading
-  return { ...reading, value: { node: reading.value.node, services: applyFilter(call.query, NodeService, reading.value.services) } }
+  return { ...reading, value: { node: reading.value.node, services: await applyFilter(call.query, NodeService, reading.value.services) } }
 }
 
 /** Accepts the name of a node, or a prefix of its id with at least two characters that is unique. */
@@ -165,19 +166,19 @@ async function node(call: Call): Promise<Reply> {
   const reading = await nodeReading(call)
   const found = reading.value && {
     Node: encodeNode(reading.value.node),
-    Services: Object.fromEntries(reading.value.services.map(service => [service.id, encodeService(service)])),
+    Services: new LazyList(reading.value.services, encodeService, service => service.id),
   }
   return json(found ?? null, readHeaders(call, reading))
 }
 
 async function nodeServices(call: Call): Promise<Reply> {
   const reading = await nodeReading(call)
-  const services = reading.value?.services.map(encodeService) ?? []
+  const services = reading.value?.services ?? []
   if (!reading.value) return json({ Node: null, Services: null }, readHeaders(call, reading))
   const { node } = reading.value
   // As in Go, a node without services has null here, and one whose services are hidden an empty list.
   const isEmpty = services.length === 0 && !call.unfiltered.nodeServices(node.node).value?.services.length
-  return json({ Node: encodeNode(node), Services: isEmpty ? null : services }, readHeaders(call, reading))
+  return json({ Node: encodeNode(node), Services: isEmpty ? null : new LazyList(services, encodeService) }, readHeaders(call, reading))
 }
 
 async function servicesOfGateway(call: Call): Promise<Reply> {
@@ -185,7 +186,7 @@ async function servicesOfGateway(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing gateway name')
   const reading = await blockingRead(call, () => readTogether(reads => gatewayServices(call.unfiltered, call.rest, reads)))
   const readable = call.caller.only(reading.value, row => call.caller.may('service', 'read', row.service))
-  return json(readable.map(encodeGatewayService), readHeaders(call, reading))
+  return json(new LazyList(readable, encodeGatewayService), readHeaders(call, reading))
 }
 
 function datacenters(call: Call): Reply {

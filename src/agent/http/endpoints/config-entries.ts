@@ -28,6 +28,7 @@ import { protocolNotes } from './protocol-notes.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { parseJson } from '../json.ts'
+import { LazyList } from '../json-text.ts'
 import { json, metaHeaders, noteHeader, type Reply } from '../reply.ts'
 import { uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -114,8 +115,8 @@ async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | und
     { kind: 'config' },
   )
   const schema = known === undefined || known === 'empty' ? undefined : configEntryKinds[known.kind]
-  const selected = schema ? (applyFilter(call.query, schema, reading.value) as ConfigEntry[]) : reading.value
-  return json(selected.map(encodeConfigEntry), metaHeaders(reading))
+  const selected = schema ? ((await applyFilter(call.query, schema, reading.value)) as ConfigEntry[]) : reading.value
+  return json(new LazyList(selected, encodeConfigEntry), metaHeaders(reading))
 }
 
 async function remove(call: Call): Promise<Reply> {

@@ -12,7 +12,8 @@ import { blockingRead, waitParams } from '../blocking.ts'
 import { encodeInstances } from '../encoding.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
-import { json, metaHeaders, type Reply, encodedJson } from '../reply.ts'
+import { LazyList } from '../json-text.ts'
+import { json, metaHeaders, type Reply } from '../reply.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { parseBool, type Query } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -57,11 +58,11 @@ function instanceList(
       backend: streaming ? 'streaming' : 'blocking-query',
       cached: call.read.cached,
     })
-    const found = nearFirst(call, applyFilter(call.query, CheckServiceNode, selected), ({ node }) => node.node)
-    if (peer === '') return encodedJson(encodeInstances(found, undefined, call.partition), headers)
+    const found = nearFirst(call, await applyFilter(call.query, CheckServiceNode, selected), ({ node }) => node.node)
+    if (peer === '') return json(encodeInstances(found, undefined, call.partition), headers)
     // isthmus only: the age of the imported data. A blocking query does not wake when only the age changes.
     const freshness = encode(Freshness, call.agent.peerings.freshness(peer, setOf(call.rest)))
-    return encodedJson(encodeInstances(found, { Freshness: freshness }, call.partition), headers)
+    return json(encodeInstances(found, { Freshness: freshness }, call.partition), headers)
   }
 }
 
@@ -81,7 +82,7 @@ function checkList(
     const found = peer === '' ? reading.value : reading.value.filter(check => select(check, call.rest))
     const selected = meta.length === 0 ? found : found.filter(check => hasNodeMeta(tables.node(check.node).value?.meta, meta))
     return json(
-      applyFilter(call.query, HealthCheck, selected).map(check => encode(HealthCheck, check)),
+      new LazyList(await applyFilter(call.query, HealthCheck, selected), check => encode(HealthCheck, check)),
       readHeaders(call, reading),
     )
   }

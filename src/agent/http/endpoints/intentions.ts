@@ -17,6 +17,7 @@ import { blockingRead } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { IntentionRequest, parseIntentionName, sourceOf, type IntentionName } from './intention-request.ts'
+import { LazyList } from '../json-text.ts'
 import { json, noteHeader, metaHeaders, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -47,10 +48,7 @@ async function list(call: Call): Promise<Reply> {
   const reading = await blockingRead(call, () => call.unfiltered.configEntries(kind), { kind: 'config' })
   const readable = call.caller.only(listIntentions(reading.value), each => mayRead(call.caller, each))
   const shown = readable.map(each => withPartitions(each, call.unfiltered.partitionName))
-  return json(
-    applyFilter(call.query, Intention, shown).map(each => encode(Intention, each)),
-    metaHeaders(reading),
-  )
+  return json(new LazyList(await applyFilter(call.query, Intention, shown), each => encode(Intention, each)), metaHeaders(reading))
 }
 
 function nameParam(call: Call, param: 'source' | 'destination', peerAllowed = false): IntentionName {

@@ -4,10 +4,12 @@ import type { KvRecord, Reading } from '../../catalog/tables.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeKvRecord } from '../encoding.ts'
 import { badRequest } from '../errors.ts'
+import { LazyList } from '../json-text.ts'
 import { bytes, empty, json, metaHeaders, type Reply } from '../reply.ts'
 import { type Query, refusePeer, uint64Param, uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { type Asked, named, permission, permissions } from '../needs.ts'
+import { forEachInSlices } from '../../../lib/slices.ts'
 
 const shared = 'the key-value store is not shared between peers'
 
@@ -18,7 +20,9 @@ async function get(call: Call): Promise<Reply> {
   if (call.rest === '' && !recurse) throw badRequest('Missing key name')
   if (recurse) {
     const reading = await blockingRead(call, () => call.agent.tables.kvList(call.rest), { kind: 'kv' })
-    return reading.value.length === 0 ? empty(metaHeaders(reading), 404) : json(reading.value.map(encodeKvRecord), metaHeaders(reading))
+    return reading.value.length === 0
+      ? empty(metaHeaders(reading), 404)
+      : json(new LazyList(reading.value, encodeKvRecord), metaHeaders(reading))
   }
   const reading = await blockingRead(call, () => call.agent.tables.kv(call.rest), { kind: 'kv' })
   if (!reading.value) return empty(metaHeaders(reading), 404)
@@ -34,9 +38,10 @@ function raw(record: KvRecord, reading: Reading<unknown>): Reply {
 async function keys(call: Call): Promise<Reply> {
   const reading = await blockingRead(call, () => call.agent.tables.kvList(call.rest), { kind: 'kv' })
   const separator = call.query.get('separator') || call.query.get('seperator')
-  const found = new Set(reading.value.map(record => collapsed(record.key, call.rest.length, separator)))
+  const found = new Set<string>()
+  await forEachInSlices(reading.value, record => found.add(collapsed(record.key, call.rest.length, separator)))
   if (found.size === 0 && call.rest !== '') return empty(metaHeaders(reading), 404)
-  return json([...found], metaHeaders(reading))
+  return json(new LazyList(found), metaHeaders(reading))
 }
 
 function collapsed(key: string, prefixLength: number, separator: string): string {

@@ -6,6 +6,7 @@ import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { consulVersion, type AgentFacts } from '../parts.ts'
+import { LazyList } from '../json-text.ts'
 import { json, type Reply } from '../reply.ts'
 import type { Call } from '../route.ts'
 import { portOf, serverPort } from './status.ts'
@@ -114,7 +115,7 @@ function joinedMember({ id, name, address, state }: JoinedMember, { datacenter, 
   }
 }
 
-export function members(call: Call): Reply {
+export async function members(call: Call): Promise<Reply> {
   const wan = call.query.has('wan')
   const segment = call.query.get('segment')
   if (wan && segment !== '' && segment !== '_all') throw badRequest('Cannot provide a segment with wan=true')
@@ -130,5 +131,5 @@ export function members(call: Call): Reply {
     })),
   ]
   const visible = call.caller.only(all, ({ node }) => call.caller.may('node', 'read', node)).map(({ member }) => member)
-  return json(applyFilter(call.query, Member, visible).map(member => encode(Member, member)))
+  return json(new LazyList(await applyFilter(call.query, Member, visible), member => encode(Member, member)))
 }

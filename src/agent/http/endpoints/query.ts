@@ -13,6 +13,7 @@ import { readHeaders } from '../catalog-reads.ts'
 import { nearNode } from '../asked-agent.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeInstance } from '../encoding.ts'
+import { LazyList } from '../json-text.ts'
 import { empty, failedMeta, json, type Reply, text } from '../reply.ts'
 import { decodeBody, parseBool } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -60,10 +61,7 @@ async function list(call: Call): Promise<Reply> {
   // Leaving out queries without a name does not count as filtered by ACLs.
   const listed = reading.value.filter(each => isNamed(each) || call.caller.may('acl', 'write'))
   const readable = call.caller.only(listed, each => mayReadQuery(call.caller, each))
-  return json(
-    readable.map(each => encodeQuery(call, each)),
-    readHeaders(call, reading),
-  )
+  return json(new LazyList(readable, each => encodeQuery(call, each)), readHeaders(call, reading))
 }
 
 async function create(call: Call): Promise<Reply> {
@@ -138,7 +136,7 @@ function execute(call: Call): Reply {
   return json(
     {
       Service: query.service.service,
-      Nodes: nodes.map(each => encodeNode(each, found.partition)),
+      Nodes: new LazyList(nodes, each => encodeNode(each, found.partition)),
       DNS: { TTL: query.dns.ttl },
       Datacenter: found.datacenter,
       PeerName: found.peerName,

@@ -7,6 +7,7 @@ import { ServiceCheck, Session, sessionLimits } from '../../../mesh/session.ts'
 import { askedNode } from '../asked-agent.ts'
 import { blockingRead } from '../blocking.ts'
 import { badRequest } from '../errors.ts'
+import { LazyList } from '../json-text.ts'
 import { json, metaHeaders, type Reply } from '../reply.ts'
 import { decodeBody, refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -75,10 +76,7 @@ async function info(call: Call): Promise<Reply> {
 async function list(call: Call): Promise<Reply> {
   refusePeer(call, shared)
   const reading = await blockingRead(call, () => call.agent.tables.sessions())
-  return json(
-    reading.value.map(each => encode(Session, each)),
-    metaHeaders(reading),
-  )
+  return json(new LazyList(reading.value, each => encode(Session, each)), metaHeaders(reading))
 }
 
 async function ofNode(call: Call): Promise<Reply> {

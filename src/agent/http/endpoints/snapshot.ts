@@ -56,7 +56,7 @@ export const snapshotRoutes: Route[] = [
     path: '/v1/snapshot',
     needs: permission('acl', 'write'),
     takes: ['without-key'],
-    what: 'saves everything; secrets stay sealed without a management token or with ?without-key (loopback or ACLs)',
+    what: 'saves everything; secrets stay sealed without a management token (loopback or ACLs)',
     handler: save,
     plain: true,
     localOnly,

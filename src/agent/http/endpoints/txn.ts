@@ -10,6 +10,7 @@ import type { Operation, Outcome, TransactionResult } from '../../catalog/transa
 import { encodeKvRecord, encodeService } from '../encoding.ts'
 import { badRequest } from '../errors.ts'
 import { httpLimits } from '../limits.ts'
+import { LazyList } from '../json-text.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody, refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -60,7 +61,13 @@ async function txn(call: Call): Promise<Reply> {
   if (operations.some(each => each.kind !== 'kv')) await call.unfiltered.catchUp()
   const result = await run(call, operations)
   const body = result.ok
-    ? { Results: call.caller.only(result.outcomes, each => maySee(call.caller, each)).map(encodeOutcome), Errors: null }
+    ? {
+        Results: new LazyList(
+          call.caller.only(result.outcomes, each => maySee(call.caller, each)),
+          encodeOutcome,
+        ),
+        Errors: null,
+      }
     : { Results: null, Errors: result.errors.map(({ opIndex, what }) => ({ OpIndex: opIndex, What: what })) }
   const status = result.ok ? 200 : 409
   if (!operations.every(isRead)) return json(body, {}, status)

@@ -4,6 +4,7 @@
  */
 import { encode } from '../../../lib/shape.ts'
 import { compareText } from '../../../lib/order.ts'
+import { forEachInSlices } from '../../../lib/slices.ts'
 import { HealthCheck } from '../../../mesh/check.ts'
 import type { Node } from '../../../mesh/node.ts'
 import type { CheckServiceNode, NodeService } from '../../../mesh/service.ts'
@@ -18,7 +19,7 @@ export interface Summary {
   datacenter: string
   peer: string
   tags: string[]
-  nodes: string[]
+  nodes: Set<string>
   externalSources: string[]
   instances: number
   transparentProxy: boolean
@@ -51,7 +52,7 @@ export function emptySummary(name: string, peer = ''): Summary {
     datacenter: '',
     peer,
     tags: [],
-    nodes: [],
+    nodes: new Set(),
     externalSources: [],
     instances: 0,
     transparentProxy: false,
@@ -64,32 +65,45 @@ export function emptySummary(name: string, peer = ''): Summary {
 }
 
 /** One summary for each service name and peer. */
-export function summarise(instances: readonly CheckServiceNode[]): Summary[] {
+export async function summarise(instances: readonly CheckServiceNode[]): Promise<Summary[]> {
   const summaries = new Map<string, Summary>()
+  await forEachInSlices(instances, instance => addInstance(summaries, instance))
+  return inOrder(summaries)
+}
+
+/** The summary of a service; empty without instances. */
+export function summaryOf(name: string, tables: ReadTables, reads: ReadSet): Summary {
+  const summaries = new Map<string, Summary>()
+  for (const instance of reads.read(tables.instances(name))) addInstance(summaries, instance)
+  return inOrder(summaries)[0] ?? emptySummary(name)
+}
+
+function addInstance(summaries: Map<string, Summary>, instance: CheckServiceNode): void {
   const of = (name: string, peer: string): Summary => {
     const key = `${name}\0${peer}`
     let summary = summaries.get(key)
     if (!summary) summaries.set(key, (summary = emptySummary(name, peer)))
     return summary
   }
-  for (const instance of instances) {
-    const { node, service } = instance
-    const summary = of(service.service, service.peerName)
-    summary.kind = service.kind ?? ''
-    summary.datacenter = node.datacenter
-    summary.instances += 1
-    summary.connectNative ||= service.connect.native === true
-    addTo(summary.nodes, [node.node])
-    addTo(summary.tags, service.tags)
-    const source = service.meta?.[externalSource]
-    if (source) addTo(summary.externalSources, [source])
-    addChecks(summary, instance)
-    if (service.kind !== 'connect-proxy' || !service.proxy.destinationServiceName) continue
-    const behind = of(service.proxy.destinationServiceName, service.peerName)
-    behind.connectedWithProxy = true
-    behind.transparentProxy ||= service.proxy.mode === 'transparent'
-    addChecks(behind, instance)
-  }
+  const { node, service } = instance
+  const summary = of(service.service, service.peerName)
+  summary.kind = service.kind ?? ''
+  summary.datacenter = node.datacenter
+  summary.instances += 1
+  summary.connectNative ||= service.connect.native === true
+  summary.nodes.add(node.node)
+  addTo(summary.tags, service.tags)
+  const source = service.meta?.[externalSource]
+  if (source) addTo(summary.externalSources, [source])
+  addChecks(summary, instance)
+  if (service.kind !== 'connect-proxy' || !service.proxy.destinationServiceName) return
+  const behind = of(service.proxy.destinationServiceName, service.peerName)
+  behind.connectedWithProxy = true
+  behind.transparentProxy ||= service.proxy.mode === 'transparent'
+  addChecks(behind, instance)
+}
+
+function inOrder(summaries: Map<string, Summary>): Summary[] {
   return [...summaries.values()]
     .filter(summary => summary.instances > 0)
     .sort((a, b) => compareText(a.name, b.name) || compareText(a.peer, b.peer))
@@ -112,7 +126,7 @@ export function encodeSummary(summary: Summary, form: 'listing' | 'plain'): Reco
     Name: summary.name,
     Datacenter: summary.datacenter,
     Tags: orNull(summary.tags),
-    Nodes: orNull(summary.nodes),
+    Nodes: orNull([...summary.nodes]),
     ExternalSources: orNull(summary.externalSources),
     InstanceCount: summary.instances,
     ChecksPassing: count('passing'),

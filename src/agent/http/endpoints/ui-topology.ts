@@ -3,6 +3,7 @@
  * calls.
  */
 import { compareText } from '../../../lib/order.ts'
+import { forEachInSlices, mapInSlices } from '../../../lib/slices.ts'
 import { aggregateStatus } from '../../../mesh/check.ts'
 import { decidingIntention } from '../../../mesh/config/intention.ts'
 import { otherPartition } from '../../../mesh/partition-name.ts'
@@ -12,7 +13,7 @@ import { entriesTo } from '../../catalog/intention-entries.ts'
 import type { ReadTables } from '../../catalog/visible-tables.ts'
 import { ingressGateways } from '../../catalog/ingress-gateways.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
-import { emptySummary, encodeSummary, summarise, type Summary } from './ui-summary.ts'
+import { encodeSummary, summaryOf } from './ui-summary.ts'
 
 interface Context {
   /** What the caller may read. Used for the details of each service. */
@@ -68,11 +69,6 @@ function localUpstreams(proxy: NodeService, { datacenter, partition }: Context):
     .map(each => each.destinationName)
 }
 
-/** The summary of a service; empty without instances. */
-export function summaryOf(name: string, tables: ReadTables, reads: ReadSet): Summary {
-  return summarise(reads.read(tables.instances(name)))[0] ?? emptySummary(name)
-}
-
 function intentionOf(source: string, destination: string, { unfiltered, defaultAllow }: Context, reads: ReadSet): unknown {
   const entries = reads.read(entriesTo(unfiltered, destination))
   const intention = decidingIntention(entries, source, destination, defaultAllow ? 'allow' : 'deny')
@@ -95,20 +91,20 @@ interface Count {
 }
 
 /** Counts nodes, instances and checks by status. */
-export function overview(tables: ReadTables): { Nodes: Count[]; Services: Count[]; Checks: Count[] } {
+export async function overview(tables: ReadTables): Promise<{ Nodes: Count[]; Services: Count[]; Checks: Count[] }> {
   const nodes = emptyCount()
   for (const { node } of tables.nodes().value) add(nodes, aggregateStatus(tables.checksOfInstance(node, '')))
-  const services = [...tables.services().value.keys()].map(name => {
+  const services = await mapInSlices(tables.services().value.keys(), name => {
     const count: Count = { Name: name, ...emptyCount() }
     for (const { checks } of tables.instances(name).value) add(count, aggregateStatus(checks))
     return count
   })
   const checks = new Map<string, Count>()
-  for (const { name, status } of tables.checksInState('any').value) {
+  await forEachInSlices(tables.checksInState('any').value, ({ name, status }) => {
     let count = checks.get(name)
     if (!count) checks.set(name, (count = { Name: name, ...emptyCount() }))
     add(count, status)
-  }
+  })
   const byName = (a: Count, b: Count) => compareText(a.Name ?? '', b.Name ?? '')
   return { Nodes: [nodes], Services: services.sort(byName), Checks: [...checks.values()].sort(byName) }
 }

@@ -9,11 +9,22 @@ import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { addressesOf, gatewayServices } from './gateway-services.ts'
 import { readTogether } from '../../catalog/read-set.ts'
+import { LazyList } from '../json-text.ts'
 import { empty, json, metaHeaders, type Reply } from '../reply.ts'
 import { refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
-import { emptySummary, encodeNodeView, encodeSummary, importedNodes, instancesOf, ownNodes, peersOf, summarise } from './ui-summary.ts'
-import { overview, summaryOf, topology } from './ui-topology.ts'
+import {
+  emptySummary,
+  encodeNodeView,
+  encodeSummary,
+  importedNodes,
+  instancesOf,
+  ownNodes,
+  peersOf,
+  summarise,
+  summaryOf,
+} from './ui-summary.ts'
+import { overview, topology } from './ui-topology.ts'
 import { viewRoutes } from './views.ts'
 import { CheckServiceNode } from '../../../mesh/service.ts'
 import { filtered, named, needsNothing, permission } from '../needs.ts'
@@ -27,11 +38,8 @@ async function services(call: Call): Promise<Reply> {
       return peers.flatMap(each => instancesOf(tables, each, reads))
     }),
   )
-  const selected = applyFilter(call.query, CheckServiceNode, reading.value)
-  return json(
-    summarise(selected).map(each => encodeSummary(each, 'listing')),
-    metaHeaders(reading),
-  )
+  const selected = await applyFilter(call.query, CheckServiceNode, reading.value)
+  return json(new LazyList(await summarise(selected), each => encodeSummary(each, 'listing')), metaHeaders(reading))
 }
 
 async function nodes(call: Call): Promise<Reply> {
@@ -44,7 +52,7 @@ async function nodes(call: Call): Promise<Reply> {
       return peer === '' ? [...ownNodes(tables, reads), ...imported] : imported
     }),
   )
-  return json(reading.value.map(encodeNodeView), metaHeaders(reading))
+  return json(new LazyList(reading.value, encodeNodeView), metaHeaders(reading))
 }
 
 async function node(call: Call): Promise<Reply> {
@@ -80,14 +88,14 @@ async function exportedServices(call: Call): Promise<Reply> {
   const isOperator = call.caller.may('mesh', 'write')
   const readable = call.caller.only(reading.value, name => isOperator || call.caller.may('service', 'read', name))
   return json(
-    readable.map(name => encodeSummary({ ...emptySummary(name), datacenter: config.datacenter }, 'listing')),
+    new LazyList(readable, name => encodeSummary({ ...emptySummary(name), datacenter: config.datacenter }, 'listing')),
     metaHeaders(reading),
   )
 }
 
-function catalogOverview(call: Call): Reply {
+async function catalogOverview(call: Call): Promise<Reply> {
   refusePeer(call, 'the overview is of this cluster')
-  return json(overview(call.unfiltered))
+  return json(await overview(call.unfiltered))
 }
 
 async function serviceTopology(call: Call): Promise<Reply> {
@@ -128,10 +136,7 @@ async function gatewayServicesNodes(call: Call): Promise<Reply> {
       return [...addresses].map(([service, all]) => ({ ...summaryOf(service, tables, reads), addresses: all.sort() }))
     }),
   )
-  return json(
-    reading.value.map(each => encodeSummary(each, 'plain')),
-    metaHeaders(reading),
-  )
+  return json(new LazyList(reading.value, each => encodeSummary(each, 'plain')), metaHeaders(reading))
 }
 
 async function gatewayIntentions(call: Call): Promise<Reply> {

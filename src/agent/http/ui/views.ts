@@ -109,7 +109,11 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     read({ agent, query }, reads) {
       const prefix = query.get('name')
       const upToSlash = (key: string) => key.slice(0, key.indexOf('/', prefix.length) + 1 || undefined)
-      return [...new Set(reads.read(agent.tables.kvList(prefix)).map(each => upToSlash(each.key)))]
+      // Keys are sorted, so equal names are adjacent.
+      return reads
+        .read(agent.tables.kvList(prefix))
+        .map(each => upToSlash(each.key))
+        .filter((name, i, all) => name !== all[i - 1])
     },
   },
   key: {

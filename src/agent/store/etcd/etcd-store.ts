@@ -6,6 +6,7 @@ import { pause } from '../../../lib/abort.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
+import { mapInSlices } from '../../../lib/slices.ts'
 import type { Entry, FloorRule, Lease, Store, StoreMember, Txn, TxnResult, Watch, WatchHandler } from '../store.ts'
 import { checkTxn } from '../txn-limits.ts'
 import { historyLimits, type HistoryLimits } from '../watch-hub.ts'
@@ -111,7 +112,8 @@ class EtcdStore implements Store {
 
   async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
     this.#checkOpen()
-    return { entries: [...this.#feed.mirror.under(prefix)].map(bare), revision: this.#feed.revision }
+    const { mirror, revision } = this.#feed
+    return { entries: await mapInSlices([...mirror.under(prefix)], bare), revision }
   }
 
   async txn(txn: Txn): Promise<TxnResult> {

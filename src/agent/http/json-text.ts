@@ -1,0 +1,83 @@
+/** Writes the JSON of a response. Lists that grow with the cluster are encoded element by element, so that a long one can be sent in time slices. */
+import { randomUUID } from 'node:crypto'
+import { isObject } from '../../lib/shape.ts'
+
+/** An element that is JSON already. */
+export class EncodedJson {
+  readonly text: string
+
+  constructor(text: string) {
+    this.text = text
+  }
+}
+
+/** A JSON array, or with `keyOf` an object. It is the value of a reply or a member of that value. The items must not change until it is sent. */
+export class LazyList<T = unknown> {
+  readonly items: Iterable<T>
+  readonly encode: (item: T) => unknown
+  readonly keyOf: ((item: T) => string) | undefined
+
+  constructor(items: Iterable<T>, encode: (item: T) => unknown = item => item, keyOf?: (item: T) => string) {
+    this.items = items
+    this.encode = encode
+    this.keyOf = keyOf
+  }
+}
+
+/** Marks the digits of a uint64 in JSON until their quotes are removed. Random, so that no client's data contains it. */
+const digitsMark = `${randomUUID()}:`
+const marked = new RegExp(`"${digitsMark}(\\d+)"`, 'g')
+const indent = '    '
+/** Takes a few milliseconds to encode. */
+const chunkLength = 128 * 1024
+
+/** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53, and Node 20 lacks JSON.rawJSON. */
+export function uint64(digits: string): unknown {
+  const value = Number(digits)
+  return Number.isSafeInteger(value) ? value : { toJSON: () => digitsMark + digits }
+}
+
+/** Returns the last chunk, and yields those before it. */
+export function* jsonChunks(value: unknown, pretty: boolean): Generator<Buffer, Buffer> {
+  const bytesOf = (text: string) => Buffer.from(text.includes(digitsMark) ? text.replace(marked, '$1') : text)
+  const newline = pretty ? '\n' : ''
+  const list = listOf(value)
+  let text = list ? '' : textOf(value, newline)
+  for (const part of list ? partsOf(list, newline) : []) {
+    if (text.length >= chunkLength) {
+      yield bytesOf(text)
+      text = ''
+    }
+    text += part
+  }
+  return bytesOf(text + newline)
+}
+
+function listOf(value: unknown): LazyList | undefined {
+  if (value instanceof LazyList) return value as LazyList
+  if (!isObject(value) || !Object.values(value).some(each => each instanceof LazyList)) return undefined
+  const keys = Object.keys(value).filter(key => value[key] !== undefined)
+  return new LazyList<unknown>(keys, key => value[key as string], String)
+}
+
+/** `newline` includes the indentation, and is empty for compact JSON. */
+function* partsOf({ items, encode, keyOf }: LazyList, newline: string): Generator<string> {
+  const inner = newline && newline + indent
+  let comma = ''
+  yield keyOf ? '{' : '['
+  for (const item of items) {
+    const start = comma + inner + (keyOf ? `${JSON.stringify(keyOf(item))}:${newline && ' '}` : '')
+    const value = encode(item)
+    comma = ','
+    if (value instanceof LazyList) {
+      yield start
+      yield* partsOf(value as LazyList, inner)
+    } else yield start + textOf(value, inner)
+  }
+  yield (comma && newline) + (keyOf ? '}' : ']')
+}
+
+function textOf(value: unknown, newline: string): string {
+  if (value instanceof EncodedJson) return newline ? textOf(JSON.parse(value.text), newline) : value.text
+  return newline ? JSON.stringify(value, undefined, indent).replaceAll('\n', newline) : JSON.stringify(value)
+}

@@ -184,7 +184,10 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const files = new ConfiguredServices(localAgent)
   await files.apply(config)
   if (dataDir) await continueMaintenance(localAgent, { dataDir, ownDir: join(dataDir, storeDirectory), logger })
-  const current = () => setOf(localAgent, tables.node(nodeName).value ?? node, serviceId => acl.registrationToken(tokens.of(serviceId)))
+  const current = () => ({
+    ...setOf(localAgent, tables.node(nodeName).value ?? node, serviceId => acl.registrationToken(tokens.of(serviceId))),
+    checkTokens: acl.checkTokens(files.checks),
+  })
   reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store), current, clock, logger }), each => each.close())
   // A server that does not answer must not keep this host from its own services.
   await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(serverPatienceMs, resolve))])

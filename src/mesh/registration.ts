@@ -7,6 +7,7 @@ import type { CheckDefinition } from './check.ts'
 import type { ExposePath } from './proxy-settings.ts'
 import type { NodeService, ServiceDefinition, Upstream } from './service.ts'
 import { partitionProblem } from './config/entry-partition.ts'
+import { refusalText, unenforcedOfProxy } from './config/unenforced-extension.ts'
 
 const gatewayKinds = new Set(['mesh-gateway', 'terminating-gateway', 'ingress-gateway', 'api-gateway'])
 
@@ -225,6 +226,8 @@ export function checkServiceDefinition(definition: ServiceDefinition, scripts: S
   if (meta !== undefined) return `Invalid Service Meta: ${meta}`
   const problem = checkNodeService(nodeServiceOf(definition), definition.connect?.sidecarService)
   if (problem !== undefined) return `Validation failed: ${problem}`
+  const unenforced = unenforcedOfProxy(definition.proxy) ?? unenforcedOfProxy(definition.connect?.sidecarService?.proxy)
+  if (unenforced) return refusalText(unenforced)
   const sidecar = definition.connect?.sidecarService ?? {}
   return checkChecks(definition, 'check', scripts) ?? checkChecks(sidecar, 'check in sidecar_service', scripts)
 }

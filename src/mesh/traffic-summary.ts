@@ -116,6 +116,7 @@ export const problemKinds = [
   'store-failing',
   'restore-partial',
   'token-refused',
+  'not-enforced',
   'certificate-expired',
   'gateway-down',
   'peer-silent',

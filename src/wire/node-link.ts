@@ -145,6 +145,8 @@ export const NodeSet = z.object({
   /** With the secret of the token that each was registered with; empty for none. */
   services: z.array(z.object({ service: NodeService, token: z.string().default('') })),
   checks: z.array(HealthCheck),
+  /** The tokens of checks from configuration files. The agent has authorized all other checks itself. */
+  checkTokens: z.array(z.object({ checkId: z.string(), token: z.string() })).optional(),
 })
 export type NodeSet = z.infer<typeof NodeSet>
 

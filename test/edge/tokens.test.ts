@@ -146,7 +146,7 @@ t.test('an HTTP/1.1 event stream ends with its token or with a new requirement, 
   t.equal(await lasting, 'first, last')
 })
 
-t.test('a write that takes a token away, or a route, says so', async t => {
+t.test('a write that takes a token away says so, and one that would lose it by mistake is refused', async t => {
   const { port, write, api } = await startSimple(t)
   await write(provider('http://127.0.0.1:9/keys'))
   const notes = async (entry: object) => decodeURIComponent(JSON.stringify((await write(entry)).headers))
@@ -161,19 +161,24 @@ t.test('a write that takes a token away, or a route, says so', async t => {
   }
   t.match(await notes({ ...admin, Hostnames: [] }), /asks for no token at the host shop.test, which has routes of its own/)
   const lost = /http-route\/admin\[0\] no longer asks requests for \/admin at the host shop.test for a token/
-  for (const mistake of [
-    { Parents: [{ Name: 'egde' }] },
-    { Hostnames: ['shop.tset'] },
-    { Rules: [under('/admin', {})] },
-    { Rules: [under('/admin/*', needs())] },
-  ]) {
+  for (const mistake of [{ Hostnames: ['shop.tset'] }, { Rules: [under('/admin', {})] }, { Rules: [under('/admin/*', needs())] }]) {
     await write(admin)
     t.notMatch(await notes(admin), /token/)
     t.match(await notes({ ...admin, ...mistake }), lost)
   }
   await write(admin)
-  const renamed = await notes({ Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'other', Port: port, Protocol: 'http' }] })
-  t.match(renamed, lost)
-  t.match(renamed, /http-route\/admin had a listener of edge, and now none fits/)
+  const renamed = { Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'other', Port: port, Protocol: 'http' }] }
+  for (const [entry, text] of [
+    [{ ...admin, Parents: [{ Name: 'egde' }] }, /api-gateway "egde" does not exist/],
+    [{ ...admin, Parents: [] }, /has no Parents/],
+    [{ ...admin, Parents: [{ Name: 'edge', SectionName: 'wbe' }] }, /no HTTP listener of "edge" matches/],
+    [{ ...admin, Rules: [{ Filters: needs() }] }, /without Services/],
+    [{ ...admin, Rules: [{ Matches: [{ Path: { Match: 'regex', Value: '/admin(' } }], Filters: needs(), Services }] }, /is invalid/],
+    [renamed, /http-route\/admin: .* change or delete that route first/],
+  ] as const)
+    t.match(await api('PUT', '/v1/config', entry), { status: 500, text })
+  await until('the rule applies', async () => (await ask1(port, 'shop.test', '/admin')).status === 401)
+  await write({ ...admin, Rules: [under('/admin', {})] })
+  t.match(await notes(renamed), /http-route\/admin had a listener of edge, and now none fits/)
   t.match((await api('PUT', '/v1/config', { ...admin, Rules: [under('/', { JWT: { Providers: [] } })] })).text, /JWT has no Providers/)
 })

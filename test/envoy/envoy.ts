@@ -33,7 +33,7 @@ export async function startEnvoy(
   t: Test,
   { grpcPort }: EnvoyHost,
   id: string,
-  { token = '', isDelta = true, waits = true, drains = false } = {},
+  { token = '', isDelta = true, waits = true, drains = false, maxRegexSize = 1_048_576 } = {},
 ): Promise<Envoy> {
   const [admin] = (await freePorts(1)) as [number]
   const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
@@ -48,7 +48,7 @@ export async function startEnvoy(
       cds_config: source,
       ads_config: { api_type: isDelta ? 'DELTA_GRPC' : 'GRPC', transport_api_version: 'V3', grpc_services: [service] },
     },
-    layered_runtime: { layers: [{ name: 'base', static_layer: { 're2.max_program_size.error_level': 1_048_576 } }] },
+    layered_runtime: { layers: [{ name: 'base', static_layer: { 're2.max_program_size.error_level': maxRegexSize } }] },
   }
   const running = start(envoyBin!, [
     '--config-yaml',

@@ -19,6 +19,7 @@ function scene(isDelta: boolean) {
     isDelta,
     clock,
     onAnswer: () => {},
+    noRoutes: name => ({ name, version: `${name}@none`, bytes: new Uint8Array() }),
     noEndpoints: name => ({ name, version: `${name}@none`, bytes: new Uint8Array() }),
     send({ typeName, nonce, resources: sent, removed }) {
       nonces.set(typeName, nonce)

@@ -16,6 +16,7 @@ import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { VirtualIps } from './virtual-ips.ts'
 import { wireName } from '../../lib/shape.ts'
+import { refuseUnenforced } from './enforced-entries.ts'
 
 /** Marks stored service-defaults without a protocol that mean tcp, to tell them from those of earlier releases. No API shows it. */
 const saysTcp = { saysTcp: true }
@@ -55,6 +56,7 @@ export class ConfigEntries {
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
       const compare = this.#checkTogether(next.kind, name, next)
+      refuseUnenforced(next, this.#tables)
       const key = keys.configEntry(next.kind, name)
       // A name with a chain is dialled like a service, so it gets a virtual address.
       const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
@@ -111,7 +113,7 @@ export class ConfigEntries {
 
   #commit(kind: ConfigEntryKind, propose: () => Proposal<boolean>): Promise<boolean> {
     const write = () => commit(this.#store, this.#tables, propose)
-    return concernsChains(kind) || kind === 'jwt-provider' ? this.#locks.run('graph', write) : write()
+    return concernsChains(kind) || ['jwt-provider', 'api-gateway', 'http-route'].includes(kind) ? this.#locks.run('graph', write) : write()
   }
 
   /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */

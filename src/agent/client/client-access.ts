@@ -22,6 +22,9 @@ import type { Topics } from '../catalog/topics.ts'
 import type { KeptTokens } from './kept-tokens.ts'
 import { RemoteResolver } from './remote-resolver.ts'
 import type { ServerLink } from './server-link.ts'
+import type { CheckDefinition } from '../../mesh/check.ts'
+import type { NodeSet } from '../../wire/node-link.ts'
+import { isCoveredByService } from '../local/token-catalog.ts'
 
 /** What the cluster last said. Each write of the record has open requests and streams judged anew. */
 export class KeptClusterAcl implements PrivateTable {
@@ -118,6 +121,15 @@ export class ClientAccess implements AgentAccess {
   /** The secret with which a service or check of a configuration file is registered; `own` is that of its definition. */
   registrationToken(own = ''): string {
     return own || this.agentTokens.get('configFileServiceRegistration') || this.agentTokens.get('default')
+  }
+
+  /** For checks of configuration files. The agent token is meant for the node, so its checks prefer that to the default token. */
+  checkTokens(checks: readonly CheckDefinition[]): NodeSet['checkTokens'] {
+    const { agentTokens } = this
+    const otherwise = agentTokens.get('configFileServiceRegistration') || agentTokens.get('agent') || agentTokens.get('default')
+    return checks
+      .filter(each => !isCoveredByService(each))
+      .map(({ id, name = '', token }) => ({ checkId: id || name, token: token || otherwise }))
   }
 
   async #keep(cluster: ClusterAcl | undefined): Promise<void> {

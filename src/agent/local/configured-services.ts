@@ -31,6 +31,8 @@ export class ConfiguredServices {
   readonly #store: Store
   readonly #locks = new KeyedMutex()
   #named: Named | undefined
+  /** The checks that the files define outside of services. During a reload, also the former ones. */
+  checks: readonly CheckDefinition[] = []
 
   constructor(agent: LocalAgent) {
     this.#agent = agent
@@ -49,6 +51,7 @@ export class ConfiguredServices {
     if (configured.nodeMeta) await this.#agent.describeNode(configured.nodeMeta)
     const before = this.#named ?? (await this.#load())
     const next = namesOf(services, checks)
+    this.checks = [...this.checks, ...checks]
     // Record both old and new names first: if this run fails halfway, the next one can still remove them.
     await this.#keep({ services: union(before.services, next.services), checks: union(before.checks, next.checks) })
     for (const id of before.checks) if (!next.checks.includes(id) && this.#agent.checks().has(id)) await this.#agent.deregisterCheck(id)
@@ -57,6 +60,7 @@ export class ConfiguredServices {
     for (const check of checks) if (!check.serviceId) await this.#agent.registerCheck(check, { scripts })
     for (const service of services) await this.#agent.registerService(service, { scripts })
     for (const check of checks) if (check.serviceId) await this.#agent.registerCheck(check, { scripts })
+    this.checks = checks
     await this.#keep(next)
     this.#agent.runApiPrograms(configured.enableScriptChecks ?? false)
   }

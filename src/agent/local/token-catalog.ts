@@ -5,7 +5,7 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import { servicePermissions } from '../../mesh/acl/service-permissions.ts'
+import { checkPermissions, servicePermissions } from '../../mesh/acl/service-permissions.ts'
 import type { CheckDefinition } from '../../mesh/check.ts'
 import type { NodeService, ServiceDefinition } from '../../mesh/service.ts'
 import { sidecarId } from '../../mesh/service-name.ts'
@@ -74,10 +74,9 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     if (request.address !== undefined) return [request]
     const id = service?.id ?? ''
     if (service && !this.#mayService(node, service as NodeService)) return []
-    const isRegistered = (serviceId = '') =>
-      serviceId === '' || serviceId === id || this.#options.tables.serviceOf(node, serviceId) !== undefined
+    const nameOf = (serviceId = '') => (serviceId === id ? service : this.#options.tables.serviceOf(node, serviceId))?.service
     const all = check ? [...checks, check] : checks
-    const allowed = all.filter(each => isRegistered(each.serviceId) && this.#mayCheck(node, each.checkId ?? '', each.serviceId ?? ''))
+    const allowed = all.filter(each => this.#mayCheck(node, each.checkId ?? '', each.serviceId ?? '', nameOf(each.serviceId)))
     if (!service && allowed.length === 0 && all.length > 0) return []
     return [allowed.length === all.length ? request : { ...request, check: undefined, checks: allowed }]
   }
@@ -88,11 +87,13 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     return this.#judge(serviceText(service.id), token, servicePermissions(service))
   }
 
-  #mayCheck(node: string, id: string, serviceId: string): boolean {
+  /** `service` is the name of its service; undefined if that is not registered. */
+  #mayCheck(node: string, id: string, serviceId: string, service: string | undefined): boolean {
+    if (serviceId !== '' && service === undefined) return false
     const token = this.#checks.get(id)
-    // Checks of a service are registered with it.
-    if (token === undefined || serviceId !== '' || this.#options.tables.checkOf(node, id)) return true
-    return this.#judge(checkText(id), token, [{ resource: 'node', access: 'write', name: node }])
+    if (token === undefined || isCoveredByService({ serviceId, token }) || this.#options.tables.checkOf(node, id)?.serviceId === serviceId)
+      return true
+    return this.#judge(checkText(id), token, checkPermissions(node, service))
   }
 
   #judge(what: string, token: string, permissions: readonly Permission[]): boolean {
@@ -114,6 +115,11 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     this.#refused.set(what, needs)
     return false
   }
+}
+
+/** A check of a service that has no token of its own is registered with the permission of that service. */
+export function isCoveredByService({ serviceId, token }: Pick<CheckDefinition, 'serviceId' | 'token'>): boolean {
+  return Boolean(serviceId) && !token
 }
 
 const serviceText = (id: string) => `service ${JSON.stringify(id)}`

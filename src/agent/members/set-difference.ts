@@ -4,8 +4,8 @@
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
-import { isGranted, refusalOf } from '../../mesh/acl/permission.ts'
-import { servicePermissions } from '../../mesh/acl/service-permissions.ts'
+import { isGranted, refusalOf, type Permission } from '../../mesh/acl/permission.ts'
+import { checkPermissions, servicePermissions } from '../../mesh/acl/service-permissions.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { NodeSet } from '../../wire/node-link.ts'
@@ -47,7 +47,7 @@ export class SetDifference {
   }
 
   /** `node` is the registration of the node itself, with the id of its certificate. */
-  of(set: Pick<NodeSet, 'services' | 'checks'>, node: RegisterRequest): NodeChange & { refused: Refused } {
+  of(set: Pick<NodeSet, 'services' | 'checks' | 'checkTokens'>, node: RegisterRequest): NodeChange & { refused: Refused } {
     const { tables, catalog } = this.#options
     const name = node.node
     const refused: Refused = {}
@@ -73,6 +73,7 @@ export class SetDifference {
       outcomes.set(given.id, typeof judged !== 'object' ? judged : isKept ? 'kept' : 'refused')
     }
 
+    const checkTokens = new Map(set.checkTokens?.map(({ checkId, token }) => [checkId, token]))
     const taken = new Set([livenessId])
     const changedChecks: HealthCheck[] = []
     for (const given of set.checks) {
@@ -86,6 +87,15 @@ export class SetDifference {
       if (outcome === 'refused') {
         refused[checkId] ??= `its service ${JSON.stringify(serviceId)} is not registered`
         continue
+      }
+      const token = checkTokens.get(checkId)
+      if (token !== undefined && !(isOwn && tables.checkOf(name, checkId)?.serviceId === serviceId)) {
+        const service = changed.get(serviceId)?.service ?? tables.serviceOf(name, serviceId)
+        const problem = this.#denialOf(checkPermissions(name, service?.service), token, name)
+        if (problem !== undefined) {
+          refused[checkId] = problem
+          continue
+        }
       }
       taken.add(checkId)
       const check = given.node === name ? given : { ...given, node: name }
@@ -134,17 +144,17 @@ export class SetDifference {
     if (JSON.stringify(service).length > maxServiceLength) {
       return { problem: `its registration is longer than ${maxServiceLength} characters; shorten it` }
     }
-    const problem = this.#denialOf(service, token, node.node)
+    const problem = this.#denialOf(servicePermissions(service), token, node.node)
     return problem === undefined ? 'changed' : { problem }
   }
 
-  #denialOf(service: NodeService, token: string, node: string): string | undefined {
+  #denialOf(needed: readonly Permission[], token: string, node: string): string | undefined {
     const { resolver } = this.#options
     const { mode } = resolver
     if (mode === 'off') return undefined
     const found = resolver.resolve(token)
     const isKnown = !(found instanceof MeshError)
-    const missing = isKnown ? servicePermissions(service).filter(each => !isGranted(found.authorizer, each)) : []
+    const missing = isKnown ? needed.filter(each => !isGranted(found.authorizer, each)) : []
     if (isKnown && missing.length === 0) return undefined
     const asking = { accessorId: isKnown ? found.accessorId : '', from: `node ${node}`, request: 'registration' }
     resolver.noteDenied(asking, missing, mode === 'enforce')

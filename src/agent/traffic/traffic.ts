@@ -27,6 +27,7 @@ import { serverProblems, serverProblemsForTeams, type ServerFacts, type ServersH
 import { trafficRows, type TrafficRows, type TrafficScene } from './traffic-rows.ts'
 import { Taps } from './taps.ts'
 import type { WriteFailures } from './write-failures.ts'
+import { unenforcedProblems } from './unenforced-problems.ts'
 
 export interface TrafficOptions {
   tables: Tables
@@ -165,7 +166,12 @@ function viewOf({ scene, servers, left, backup }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
-  const problems = problemsOf(rows, clusterFacts(scene, by), [...ofServers, ...ofBackups, ...leftSidecarProblems(left, by)])
+  const problems = problemsOf(rows, clusterFacts(scene, by), [
+    ...ofServers,
+    ...ofBackups,
+    ...leftSidecarProblems(left, by),
+    ...unenforcedProblems(scene.tables, by),
+  ])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>

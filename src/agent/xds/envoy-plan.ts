@@ -164,12 +164,17 @@ export function noEndpoints(name: string): Versioned {
   return { name, version: 'none', bytes: bytesOf(resourceTypes.endpoints, { cluster_name: name }) }
 }
 
+export function noRoutes(name: string): Versioned {
+  return { name, version: 'none', hasRules: true, bytes: bytesOf(resourceTypes.routes, { name }) }
+}
+
 const known = new WeakMap<Json, Versioned>()
 
 function versioned(type: ResourceType, name: string, json: Json): Versioned {
   const bytes = bytesOf(resourceTypes[type], json)
   const hasRules = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).includes('.rbac.v3.')
-  return { name, bytes, hasRules, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
+  const source = (type === 'listener' || type === 'routes') && { json }
+  return { name, bytes, ...source, hasRules, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
 }
 
 /** By their JSON, which has the name. All Envoys that call a service get the same bytes for a change of its health. */

@@ -12,7 +12,7 @@ import { AgentClient } from '../../proxy/control/agent-client.ts'
 import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
 import type { DiscoveryCall } from '../../wire/envoy/service.ts'
 import { internalApi } from '../../wire/internal-api.ts'
-import { EnvoyPlan, noEndpoints } from './envoy-plan.ts'
+import { EnvoyPlan, noEndpoints, noRoutes } from './envoy-plan.ts'
 import { Exchange, type Resources } from './exchange.ts'
 import type { EnvoyMetrics, EnvoyState } from './metrics.ts'
 import { socketPair } from './socket-pair.ts'
@@ -53,6 +53,7 @@ export class EnvoyStream {
       isDelta,
       clock: systemClock,
       noEndpoints,
+      noRoutes,
       send: response => call.write(writeResponse(response, isDelta)),
       onAnswer: (type, error) => this.#answered(type, error),
     })
@@ -117,7 +118,7 @@ export class EnvoyStream {
       const facts = { type, error: error.slice(0, limits.errorLength) }
       this.#logger.error(
         facts,
-        'an Envoy has refused a part of its configuration, and goes on with the former one, which may have older intentions',
+        'an Envoy has refused a part of its configuration; it keeps the former one, which is closed if its access rules are outdated',
       )
     }
     if (type !== 'listener') return

@@ -6,6 +6,7 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { resourceTypes, type ResourceType } from '../../mesh/envoy/forms.ts'
 import type { DiscoveryRequest, DiscoveryResponse, Versioned } from '../../wire/envoy/discovery.ts'
+import { StaleGuards, type Sent } from './stale-guards.ts'
 
 export const exchangeLimits = {
   /** Of one type. */
@@ -29,6 +30,8 @@ export interface ExchangeOptions {
   send(response: DiscoveryResponse): boolean
   /** An assignment without endpoints. */
   noEndpoints(cluster: string): Versioned
+  /** A route table that serves no request. */
+  noRoutes(name: string): Versioned
   onAnswer(type: ResourceType, error: string | undefined): void
 }
 
@@ -41,10 +44,12 @@ class Subscription {
   isOwed = false
   /** Of the last response, until it is answered. */
   awaited: { nonce: string; sinceMs: number } | undefined
-  /** The names in each response that is not answered yet, by its nonce. */
-  readonly sent = new Map<string, readonly string[]>()
+  /** The resources in each response that is not answered yet, by its nonce. */
+  readonly sent = new Map<string, readonly Sent[]>()
   /** Those in a response that was refused, until one with them is accepted. */
   readonly refused = new Set<string>()
+  /** For listeners and route tables. */
+  guards: StaleGuards | undefined
 }
 
 const types = new Map<string, ResourceType>(Object.entries(resourceTypes).map(([type, name]) => [name, type as ResourceType]))
@@ -80,8 +85,12 @@ export class Exchange {
     if (subscription.names.size + subscription.held.size > 2 * exchangeLimits.names)
       throw new MeshError('invalid', `a stream may ask for ${exchangeLimits.names} resources of a type`)
     if (request.nonce === subscription.awaited?.nonce) subscription.awaited = undefined
-    for (const name of subscription.sent.get(request.nonce) ?? [])
-      subscription.refused[request.error === undefined ? 'delete' : 'add'](name)
+    const answered = subscription.sent.get(request.nonce) ?? []
+    subscription.guards?.answered(answered, request.error)
+    for (const { name } of answered) {
+      if (request.error !== undefined) subscription.refused.add(name)
+      else if (!subscription.guards?.isClosed(name)) subscription.refused.delete(name)
+    }
     subscription.sent.delete(request.nonce)
     if (request.nonce !== '') this.#options.onAnswer(type, request.error)
     this.#flush()
@@ -115,6 +124,8 @@ export class Exchange {
     const subscription = new Subscription()
     subscription.isWildcard = subscription.isOwed = isListed(type) && (names.length === 0 || names.includes('*'))
     for (const [name, version] of Object.entries(held)) subscription.held.set(name, { version })
+    if (type === 'listener') subscription.guards = new StaleGuards(held)
+    if (type === 'routes') subscription.guards = new StaleGuards(held, name => this.#options.noRoutes(name))
     // The earlier stream may have replaced one.
     if (type === 'listener' && subscription.held.size > 0) this.#replacedMs = this.#options.clock.monotonicMs()
     this.#subscriptions.set(type, subscription)
@@ -172,7 +183,7 @@ export class Exchange {
     const subscription = this.#subscriptions.get(type)
     if (subscription === undefined) return []
     const { held, names, isWildcard } = subscription
-    const present = this.#resources![type]
+    const present = subscription.guards?.apply(this.#resources![type]) ?? this.#resources![type]
     const changed: Versioned[] = []
     for (const name of isWildcard ? present.keys() : names) {
       // Without an answer, a cluster that is gone would warm for 15 s and hold up the others.
@@ -201,7 +212,7 @@ export class Exchange {
       if (subscription.sent.size < exchangeLimits.unanswered)
         subscription.sent.set(
           nonce,
-          resources.map(each => each.name),
+          resources.map(({ name, version, json }) => ({ name, version, json })),
         )
       if (!this.#options.send({ typeName: resourceTypes[type], nonce, resources, removed })) this.#isBlocked = true
     }

@@ -16,3 +16,8 @@ export function servicePermissions({
 export function kindPermissions(kind: string | undefined, name: string | undefined): Permission[] {
   return kind === 'mesh-gateway' && name !== 'mesh-gateway' ? [{ resource: 'mesh', access: 'write' }] : []
 }
+
+/** `service` is the name of the service that the check belongs to; undefined for a check of the node. */
+export function checkPermissions(node: string, service: string | undefined): Permission[] {
+  return [{ resource: service === undefined ? 'node' : 'service', access: 'write', name: service ?? node }]
+}

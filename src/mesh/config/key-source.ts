@@ -1,6 +1,7 @@
 /** Where a proxy gets the keys of a jwt-provider that has none in its entry. Defaults and limits are applied here, so proxies need none. */
 import * as z from 'zod'
 import { isObject } from '../../lib/shape.ts'
+import type { Unenforced } from './unenforced-extension.ts'
 
 /** The CAs that verify a key server. One member is set. */
 const TrustedCa = z.object({ file: z.string().optional(), variable: z.string().optional(), pem: z.string().optional() })
@@ -86,6 +87,16 @@ export function remoteNotes({ uri = '', jwksCluster }: RemoteSettings): [string,
       ? row('TLSCertificates.CaCertificateProviderInstance', 'the server is verified with TrustedCA, or else with the system roots')
       : row('TLSCertificates', 'the URI is not https, so the server is not verified'),
   ]
+}
+
+/** Settings that say who may serve the keys, and that would not be applied. */
+export function ignoredTrust({ uri = '', jwksCluster }: RemoteSettings): Unenforced | undefined {
+  const has = (...path: string[]) => Boolean(memberAt(jwksCluster, 'TLSCertificates', ...path))
+  const hasProvider = has('CaCertificateProviderInstance', 'InstanceName')
+  if (/^http:/i.test(uri) && (hasProvider || has('TrustedCA')))
+    return { text: 'JWKSCluster has TLSCertificates, but the URI is not https', advice: 'use https, or remove TLSCertificates' }
+  if (!hasProvider || has('TrustedCA')) return undefined
+  return { text: 'CaCertificateProviderInstance is not supported', advice: 'name the CA of the key server in TrustedCA' }
 }
 
 /** Reads a struct that is stored as it was written, in CamelCase or snake_case. */

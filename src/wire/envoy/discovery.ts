@@ -36,6 +36,8 @@ export interface Versioned {
   isComposed?: boolean
   /** A listener or route table with intentions. */
   hasRules?: boolean
+  /** What a listener or route table was encoded from. */
+  json?: object | undefined
 }
 
 export interface DiscoveryResponse {

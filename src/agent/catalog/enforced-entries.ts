@@ -1,0 +1,30 @@
+/** Refuses a config entry whose write would leave a restriction unenforced (mesh/config/unenforced.ts). */
+import { MeshError } from '../../lib/errors.ts'
+import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import type { ApiGateway } from '../../mesh/config/gateway-entry.ts'
+import { refusalText } from '../../mesh/config/unenforced-extension.ts'
+import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
+import { isParent } from '../../mesh/edge/binding.ts'
+import type { Tables } from './tables.ts'
+
+export function refuseUnenforced(next: ConfigEntry, tables: Tables): void {
+  const found =
+    unenforcedSetting(next) ?? (next.kind === 'http-route' ? unboundGuard(next, tables.configEntries('api-gateway').value) : undefined)
+  if (found) throw new MeshError('invalid', refusalText(found))
+  if (next.kind === 'api-gateway') refuseUnbinding(next, tables)
+}
+
+/** A route that is unbound already does not block other changes of its gateway. */
+function refuseUnbinding(next: ApiGateway, tables: Tables): void {
+  const current = tables.configEntry('api-gateway', next.name).value
+  for (const route of tables.configEntries('http-route').value) {
+    const here = { ...route, parents: route.parents?.filter(each => isParent(each, next)) ?? [] }
+    if (here.parents.length === 0 || (current && unboundGuard(here, [current]))) continue
+    const found = unboundGuard(here, [next])
+    if (found)
+      throw new MeshError(
+        'invalid',
+        refusalText({ text: `http-route/${route.name}: ${found.text}`, advice: 'change or delete that route first' }),
+      )
+  }
+}

@@ -1,0 +1,44 @@
+/** Stored restrictions that no proxy enforces: written by an earlier release, restored from a backup, or left behind by a deletion. */
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
+import { configEntryName } from '../../mesh/config/config-entry-check.ts'
+import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
+import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { Found } from './problems.ts'
+
+/** Its write is accepted: it restricts only transparent proxies, and no proxy is one. */
+const noEgressLimit: Unenforced = {
+  text: 'MeshDestinationsOnly needs a transparent proxy, so apps can still dial any address',
+  advice: 'restrict egress with a firewall, and remove the setting',
+}
+
+/** Saves compiling the regexes of routes for each summary. */
+const known = new WeakMap<ConfigEntry, Unenforced | undefined>()
+
+export function* unenforcedProblems(tables: Tables, by: Authorizer): Generator<Found> {
+  const gateways = tables.configEntries('api-gateway').value
+  for (const entry of tables.configEntries().value) {
+    if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
+    let found = known.get(entry)
+    if (entry.kind === 'http-route') found ??= unboundGuard(entry, gateways)
+    if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly) found ??= noEgressLimit
+    const name = configEntryName(entry)
+    if (found && mayReadEntry(by, entry.kind, name)) yield problemOf(`${entry.kind}/${name}`, found)
+  }
+  for (const name of tables.services().value.keys()) {
+    const instance = tables.instances(name).value.find(({ service }) => unenforcedOfProxy(service.proxy))
+    if (instance && by.allows('service', 'read', name))
+      yield problemOf(`the registration of ${name}`, unenforcedOfProxy(instance.service.proxy)!)
+  }
+}
+
+function problemOf(where: string, { text, advice }: Unenforced): Found {
+  return {
+    kind: 'not-enforced',
+    severity: 'critical',
+    text: `A restriction in ${where} is not enforced: ${text}.`,
+    advice: `${advice[0]!.toUpperCase()}${advice.slice(1)}.`,
+  }
+}

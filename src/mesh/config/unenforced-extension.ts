@@ -1,0 +1,25 @@
+/** Envoy extensions are never applied, so those that guard a service are refused. Apart from unenforced.ts, because registrations need only this. */
+import type { ProxyConfig } from '../service.ts'
+
+export interface Unenforced {
+  text: string
+  advice: string
+}
+
+export function refusalText({ text, advice }: Unenforced): string {
+  return `a restriction would not be enforced: ${text}; ${advice}`
+}
+
+export function unenforcedExtension(extensions: readonly { name: unknown; required: unknown }[] = []): Unenforced | undefined {
+  const guard = extensions.find(({ name, required }) => Boolean(required) || name === 'builtin/ext-authz')
+  return (
+    guard && {
+      text: `EnvoyExtensions needs ${JSON.stringify(guard.name)}, but extensions are not supported`,
+      advice: 'use intentions, or a filter in envoy_public_listener_json of an Envoy, and remove the extension',
+    }
+  )
+}
+
+export function unenforcedOfProxy(proxy: ProxyConfig | undefined): Unenforced | undefined {
+  return unenforcedExtension(proxy?.envoyExtensions?.map(each => ({ name: each['Name'], required: each['Required'] })))
+}

@@ -21,6 +21,7 @@ import { hasClusterKey, hasOwnData, judgeDataOf, judgeStoreOf } from './own-data
 import { FileConfig, type AgentSettings } from './schema.ts'
 import { settle, type AgentConfig } from './settle.ts'
 import { tlsKeyHint } from './tls-settings.ts'
+import { checkUnenforcedKeys } from './unenforced-keys.ts'
 import { UnservedConfig } from './unserved.ts'
 import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
@@ -153,6 +154,7 @@ function readSources(
       if (!hasData) throw new MeshError('invalid', `failed to parse ${path}: ${multiError([...new Set(lines)])}`)
       warnings.push(...lines.map(line => `${path}: ${line}; the key has no effect and is ignored`))
     }
+    warnings.push(...checkUnenforcedKeys(unserved.value, dataDir))
     // Files that only define services and checks have no settings of the agent.
     const hasSettings = fragments.some(each =>
       Object.keys({ ...each.served, ...each.unserved }).some(key => !/^(?:service|check)s?$/i.test(key)),

@@ -326,3 +326,16 @@ t.test('the service links of Kubernetes are not settings', async t => {
   t.has(loadConfig({ dev: true, env }).listeners.http, { port: 11 })
   t.throws(() => loadConfig({ dev: true, env: { ISTHMUS_AGENT_PORT: '11' } }), /port/, 'a typo is still refused')
 })
+
+t.test('a restriction without effect stops a new agent, and is a warning for one with data', async t => {
+  const used = t.testdir({ store: {} })
+  for (const text of [
+    'serf_lan_allowed_cidrs = ["127.0.0.0/8"]',
+    'tls { grpc { verify_incoming = true } }',
+    'limits { request_limits { mode = "enforcing" } }',
+  ]) {
+    const load = (data_dir: string) => loadConfig({ hcl: [text], flags: { data_dir, bind_addr: '127.0.0.1' } })
+    t.throws(() => load(join(used, 'new')), /is not enforced; .* remove the key/)
+    t.match(load(used).warnings.join(), /is not enforced/)
+  }
+})

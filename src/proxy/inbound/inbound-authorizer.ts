@@ -143,7 +143,9 @@ export class InboundAuthorizer {
     const { headers } = request.head
     // The header that this proxy has added was no part of the first decision.
     const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
-    return this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'ofOpen').allow
+    const decision = this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'ofOpen')
+    if (!decision.allow) request.decision = this.#options.countDecision(decision, request.xfcc)
+    return decision.allow
   }
 
   #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'ofNew' | 'ofOpen'): Decision {

@@ -10,6 +10,7 @@ import { agentCommand, checkFormat, readText, say, withFormat } from './command.
 import { CliError, type CliContext } from './context.ts'
 import { field, parseDocument } from './document.ts'
 import { isObject } from '../lib/shape.ts'
+import { runInSlices } from '../lib/slices.ts'
 import { partitionOfEntry } from '../mesh/config/entry-partition.ts'
 
 const maxPrinted = 100
@@ -28,7 +29,9 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const entries = stored.inPartition(partition)
     const after = entries.changed(write, remove)
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
-    const found = whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined })
+    const found = await runInSlices(
+      whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),
+    )
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
     say(context, format === 'json' ? JSON.stringify(found.changed.map(changeView)) : changeText(found))
   })

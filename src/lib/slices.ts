@@ -43,3 +43,13 @@ export async function mapInSlices<T, U>(items: Iterable<T>, map: (item: T) => U 
 export function filterInSlices<T>(items: Iterable<T>, test: (item: T) => boolean): Promise<T[]> {
   return mapInSlices(items, item => (test(item) ? item : undefined))
 }
+
+/** For pure code, which yields wherever it may be paused. */
+export async function runInSlices<T>(steps: Generator<void, T>): Promise<T> {
+  let result!: T
+  function* all() {
+    result = yield* steps
+  }
+  await forEachInSlices(all(), () => {})
+  return result
+}

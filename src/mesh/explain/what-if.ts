@@ -33,7 +33,13 @@ export interface WhatIfContext extends OutcomeContext {
   registered?: { inMesh: readonly string[]; outside: readonly string[] } | undefined
 }
 
-export function whatIf(before: EntrySet, after: EntrySet, services: readonly string[], context: WhatIfContext, scope?: CaseScope): WhatIf {
+export function* whatIf(
+  before: EntrySet,
+  after: EntrySet,
+  services: readonly string[],
+  context: WhatIfContext,
+  scope?: CaseScope,
+): Generator<void, WhatIf> {
   const sets = [before, after] as const
   const linked = sets.map(set => linkedIn(set, context))
   const [then, now] = sets.map((set, i) => {
@@ -51,6 +57,7 @@ export function whatIf(before: EntrySet, after: EntrySet, services: readonly str
     const seen = new Set<string>()
     for (const call of edgeCases(entry.name, versions, unsampled)) {
       if ((found.cut = found.tried >= (scope?.maxCases ?? boundaryLimits.cases))) break
+      yield
       if (seen.size < seen.add(JSON.stringify(call)).size)
         compare(
           call,
@@ -61,7 +68,11 @@ export function whatIf(before: EntrySet, after: EntrySet, services: readonly str
     if (found.cut) break
   }
   const inMesh = boundaryCases(sets, [...new Set([...services, ...linked.flatMap(each => [...each.values()])])], scope)
-  for (const call of inMesh.cases) compare(call, found, [asked => then.of(asked), asked => now.of(asked)])
+  for (const call of inMesh.cases) {
+    // Lets a server do other work between two calls.
+    yield
+    compare(call, found, [asked => then.of(asked), asked => now.of(asked)])
+  }
   return { ...found, unsampled: [...new Set([...unsampled, ...inMesh.unsampled])], cut: found.cut || inMesh.cut }
 }
 

@@ -20,6 +20,7 @@ import type { Call, Route } from '../route.ts'
 import { readRegistrations } from '../ui/registrations.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { RemoteCalls } from './whatif-remote.ts'
+import { runInSlices } from '../../../lib/slices.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
@@ -28,7 +29,7 @@ const Change = z.object({
   delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
 })
 
-function preview({ body, caller, agent, unfiltered }: Call): Reply {
+async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply> {
   const change = decodeBody(body, Change, { prefix: 'Request decoding failed' })
   const count = change.write.length + change.delete.length
   if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
@@ -51,13 +52,14 @@ function preview({ body, caller, agent, unfiltered }: Call): Reply {
     callersOf: (service: string) => readable(registrations.callersOf({ service, peer: '' })),
     maxCases: limits.cases,
   }
-  const found = whatIf(
+  const steps = whatIf(
     before,
     after,
     services,
     { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy, registered, obstacle: remote.obstacle },
     scope,
   )
+  const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
   const closing = changed.flatMap((each, i) => protocolNotes(unfiltered, each, write[i]))
   return json({

@@ -1,4 +1,4 @@
-// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the four bundles of src/cli/main.ts in dist/bin/program that it chooses from.
+// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the three bundles of src/cli/main.ts in dist/bin/program that it chooses from.
 // They are CommonJS, one file each, because Node 20 has a code cache only for scripts.
 import { isAscii } from 'node:buffer'
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
@@ -12,8 +12,7 @@ const proxies = ['proxy/sidecar.js', 'proxy/mesh-gateway.js', 'proxy/edge-gatewa
 const otherCommands = own => (importer, path) => importer === 'cli/commands.js' && !own.includes(path)
 /** Whether a bundle leaves out a module that is imported on demand. A process keeps the whole text of its bundle in memory. */
 const leavesOut = {
-  whole: () => false,
-  agent: otherCommands(['cli/agent.js']),
+  agent: () => false,
   proxy: otherCommands(['cli/sidecar.js', 'cli/gateway.js', 'cli/run.js']),
   commands: (_, path) => [...agent, ...dev, ...proxies].includes(path),
 }

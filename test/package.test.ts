@@ -40,7 +40,7 @@ async function install(): Promise<void> {
 t.test('nothing is packed that only the development of isthmus needs', t => {
   const paths = packed.files.map(({ path }) => path)
   t.same(
-    paths.filter(path => /(?:^|\/)(?:test|bench|cache)\/|\.test\.|tsbuildinfo/.test(path)),
+    paths.filter(path => /(?:^|\/)(?:test|bench|cache)\/|\.test\.|tsbuildinfo|\.map$/.test(path)),
     [],
   )
   t.ok(paths.includes('dist/bin/isthmus.js') && paths.includes('dist/src/index.d.ts'))

@@ -6,7 +6,7 @@ import { runCached } from './code-cache.ts'
 
 const bundles = new Map([
   ['agent', 'agent'],
-  ['dev', 'whole'],
+  ['dev', 'agent'],
   ['sidecar', 'proxy'],
   ['gateway', 'proxy'],
   ['run', 'proxy'],
@@ -20,6 +20,6 @@ const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''
 // Help runs little of a command's code, so it must not write the command's cache.
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
-// Unless the command is the first argument, all commands are declared.
-const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'whole') : 'commands'
+// Unless the command is the first argument, all commands are declared. Only the agent's bundle has them all.
+const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
 runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)

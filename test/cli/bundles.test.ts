@@ -10,8 +10,7 @@ const sourcesOf = (bundle: string) =>
 const unwanted = {
   commands: /agent\/server-agent|proxy\/proxy-base|grpc-js/,
   proxy: /agent\/agent\.ts|cli\/kv|grpc-js|lmdb/,
-  agent: /proxy\/proxy-base|cli\/kv\.ts/,
-  whole: /zod\/v4\/locales\/de/,
+  agent: /zod\/v4\/locales\/de/,
 }
 
 for (const [bundle, pattern] of Object.entries(unwanted)) {

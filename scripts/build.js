@@ -1,44 +1,39 @@
-// Builds src, test, bench, certs and examples into dist/ with tsc, deletes outputs without a source, so that deleted tests do not run, and bundles the program
-// dist/bin/isthmus.js. --package builds only what the package
-// contains. The web UI has types of its own, those of a browser, and goes to dist/bin/ui.
-import { spawnSync } from 'node:child_process'
-import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
-import { dirname, join, relative } from 'node:path'
-import { fileURLToPath } from 'node:url'
+// Builds dist/: esbuild compiles and bundles, while tsc checks the types and writes the declarations. The web UI has the types of a browser, and goes to
+// dist/bin/ui. --package builds only what the package contains; --no-types skips tsc.
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
 import { buildProgram } from './build-program.js'
 import { buildTap } from './build-tap.js'
 import { buildUi } from './build-ui.js'
+import { compile } from './compile.js'
 import { warmUp } from './warm-up.js'
 
-const root = dirname(dirname(fileURLToPath(import.meta.url)))
+const root = dirname(import.meta.dirname)
 const dist = join(root, 'dist')
 const bin = join(dist, 'bin')
+const isPackage = process.argv.includes('--package')
 
-function prune(folder) {
-  for (const entry of readdirSync(folder, { withFileTypes: true })) {
-    const path = join(folder, entry.name)
-    if (entry.isDirectory()) prune(path)
-    else if (/\.(?:d\.ts|js|js\.map)$/.test(entry.name)) {
-      const source = join(root, relative(dist, path)).replace(/\.(?:d\.ts|js|js\.map)$/, '.ts')
-      if (!existsSync(source)) rmSync(path)
-    }
+async function checkTypes() {
+  const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
+  for (const project of [isPackage ? 'tsconfig.package.json' : 'tsconfig.json', join('src', 'ui')]) {
+    const [code] = await once(spawn(process.execPath, [compiler, '-p', project], { cwd: root, stdio: 'inherit' }), 'exit')
+    if (code !== 0) process.exitCode = 1
   }
 }
 
-const isPackage = process.argv.includes('--package')
-const project = isPackage ? 'tsconfig.package.json' : 'tsconfig.json'
-const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
-for (const each of [project, join('src', 'ui')]) {
-  const tsc = spawnSync(process.execPath, [compiler, '-p', each], { cwd: root, stdio: 'inherit' })
-  if (tsc.status !== 0) process.exit(tsc.status ?? 1)
+async function bundle() {
+  await compile(root, isPackage ? ['src', 'certs'] : undefined)
+  const ui = await buildUi(root)
+  buildEnvoyApi(dist)
+  rmSync(bin, { recursive: true, force: true })
+  mkdirSync(join(bin, 'ui'), { recursive: true })
+  for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
+  await Promise.all([buildProgram(dist), buildInProcess(dist), ...(isPackage ? [] : [buildTap(root)])])
+  await warmUp(dist)
 }
-const ui = await buildUi(root)
-prune(dist)
-buildEnvoyApi(dist)
-rmSync(bin, { recursive: true, force: true })
-mkdirSync(join(bin, 'ui'), { recursive: true })
-for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
-await Promise.all([buildProgram(dist), buildInProcess(dist), ...(isPackage ? [] : [buildTap(root)])])
-await warmUp(dist)
+
+await Promise.all([bundle(), ...(process.argv.includes('--no-types') ? [] : [checkTypes()])])

@@ -1,9 +1,18 @@
-// Runs the tests of pure functions (lib, mesh, wire) and the tidy test in one process, which takes seconds. `npm test` runs all tests in processes of their own.
-import { readdirSync, readFileSync } from 'node:fs'
+// Compiles what has changed, and runs the given test files in one process: by default those of pure functions (lib, mesh, wire) and the tidy test.
+// It neither checks types nor bundles the program, so tests that start `isthmus` need `npm test -- FILE`.
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { fileURLToPath, pathToFileURL } from 'node:url'
+import { pathToFileURL } from 'node:url'
+import { buildTap } from './build-tap.js'
+import { compile } from './compile.js'
+import { compiledTest } from './test-files.js'
 
-const tests = join(dirname(dirname(fileURLToPath(import.meta.url))), 'dist', 'test')
+const root = dirname(import.meta.dirname)
+const tests = join(root, 'dist', 'test')
+await compile(root)
+if (!existsSync(join(tests, 'node_modules'))) await buildTap(root)
+process.setSourceMapsEnabled(true)
+
 /** Excluded: tests with an agent or a proxy, which take long to start and stop, and property and cost tests. */
 const isQuick = name =>
   /^(?:(?:lib|mesh|wire)\/.*|tidy)\.test\.js$/.test(name) &&
@@ -11,7 +20,8 @@ const isQuick = name =>
   !/from '[./]+\/(?:agent|proxy|src\/agent|src\/proxy)\//.test(readFileSync(join(tests, name), 'utf8'))
 
 process.env.TAP_TIMEOUT ??= '600'
-const names = readdirSync(tests, { recursive: true }).filter(isQuick)
+const given = process.argv.slice(2).map(file => join(root, compiledTest(file)))
+const files = given.length > 0 ? given : readdirSync(tests, { recursive: true }).flatMap(name => (isQuick(name) ? join(tests, name) : []))
 const write = process.stdout.write.bind(process.stdout)
 let cut = ''
 /** Prints only failures and the total. */
@@ -38,5 +48,5 @@ function show(line) {
   if (failing || line.startsWith('# {')) write(`${line}\n`)
 }
 // All files are imported by one module, so that all tests are registered before the first runs. Otherwise tap would end after the first file.
-const imports = names.map(name => `import ${JSON.stringify(pathToFileURL(join(tests, name)).href)}`)
+const imports = files.map(file => `import ${JSON.stringify(pathToFileURL(file).href)}`)
 await import(`data:text/javascript,${encodeURIComponent(imports.join('\n'))}`)

@@ -244,6 +244,15 @@ t.test('the web UI takes only types from src/mesh, and makes no markup of text',
   t.end()
 })
 
+t.test('internal errors are logged with their stack, by logInternalError', t => {
+  const logsOwn = (path: string) => /['`]internal error (?:while|in) /.test(readFileSync(path, 'utf8'))
+  t.same(
+    sources.filter(path => within(path, 'src') && logsOwn(path)),
+    ['src/lib/internal-error.ts'],
+  )
+  t.end()
+})
+
 t.test('every source file is reached from an entry', t => {
   const entries = sources.filter(
     path =>

@@ -6,6 +6,7 @@ import { createPublicKey, randomUUID, type KeyObject } from 'node:crypto'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { TokenBucket } from '../../lib/token-bucket.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../../mesh/spiffe.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
@@ -27,7 +28,6 @@ import {
 } from './ca-records.ts'
 import { leafCertificate, newPrivateKey, privateKeyPem, serialText, type Signer, type Validity } from './certificate.ts'
 import { readConfiguration, readSettings, type CaConfiguration, type CaSettings } from './configuration.ts'
-import { CsrLimiter } from './csr-limiter.ts'
 import { readSigningRequest } from './csr.ts'
 import { LeafCache } from './leaf-cache.ts'
 import { RootRenewal } from './root-renewal.ts'
@@ -97,7 +97,7 @@ export class CertificateAuthority {
   readonly #serials: SerialNumbers
   readonly #random: () => number
   /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
-  readonly #partitions = new Map<string, { limiter: CsrLimiter; leaves: LeafCache }>()
+  readonly #partitions = new Map<string, { rate?: TokenBucket; leaves: LeafCache }>()
   readonly #renewal: RootRenewal
   readonly #listeners = new Set<() => void>()
   #state: State
@@ -198,7 +198,7 @@ export class CertificateAuthority {
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
   async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = []): Promise<SignedLeaf> {
     const expected = parseSpiffeId(expectUri)
-    this.#of(expected && 'partition' in expected ? expected.partition : defaultPartition).limiter.take()
+    this.#limitRate(expected && 'partition' in expected ? expected.partition : defaultPartition)
     const { uri, publicKey } = readSigningRequest(csrPem)
     const lower = uri.replace(/^spiffe:\/\/[^/]*/i, host => host.toLowerCase())
     const domain = trustDomainOf(lower)
@@ -270,12 +270,19 @@ export class CertificateAuthority {
 
   // ---- signing
 
-  #of(partition: string): { limiter: CsrLimiter; leaves: LeafCache } {
+  /** Allows a burst of one second's worth of signatures. A rate of 0 means no limit. */
+  #limitRate(partition: string): void {
+    const [own, perSecond] = [this.#of(partition), this.#state.settings.csrMaxPerSecond]
+    if (own.rate?.perSecond !== perSecond) own.rate = new TokenBucket(Math.max(1, perSecond), perSecond)
+    if (perSecond > 0 && !own.rate.take(this.#clock.monotonicMs()))
+      throw new MeshError('unavailable', 'rate limit of certificate requests reached; try again in a second, or raise CSRMaxPerSecond')
+  }
+
+  #of(partition: string): { rate?: TokenBucket; leaves: LeafCache } {
     const known = this.#partitions.get(partition)
     if (known) return known
     const issue = (service: string) => this.#issueOwn(serviceId(this.trustDomain, this.#datacenter, service, partition))
-    const made = { limiter: new CsrLimiter(this.#clock), leaves: new LeafCache({ clock: this.#clock, random: this.#random, issue }) }
-    made.limiter.configure(this.#state.settings.csrMaxPerSecond)
+    const made = { leaves: new LeafCache({ clock: this.#clock, random: this.#random, issue }) }
     this.#partitions.set(partition, made)
     return made
   }
@@ -350,7 +357,6 @@ export class CertificateAuthority {
   async #readAgain(): Promise<void> {
     const before = this.#state
     this.#state = await readState(this.#store)
-    for (const { limiter } of this.#partitions.values()) limiter.configure(this.#state.settings.csrMaxPerSecond)
     this.#renewal.follow(this.#state.active, this.#state.settings.leafTtlMs)
     if (before.rootIds === this.#state.rootIds) return
     if (before.active.id !== this.#state.active.id) {

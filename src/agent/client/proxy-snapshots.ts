@@ -5,6 +5,7 @@
 import type { ClientRequest, IncomingMessage, ServerResponse } from 'node:http'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { isGranted, refusalOf, type Permission } from '../../mesh/acl/permission.ts'
@@ -83,10 +84,7 @@ export class ProxySnapshots {
       response.once('close', () => this.#byDefault.delete(response))
     }
     this.#answer(owner, response).catch((error: unknown) => {
-      this.#options.logger.error(
-        { proxyId: owner.proxyId, error: messageOf(error) },
-        'internal error while serving the snapshot of a proxy',
-      )
+      logInternalError(this.#options.logger, error, 'serving the snapshot of a proxy', { proxyId: owner.proxyId })
       response.destroy()
     })
     return true

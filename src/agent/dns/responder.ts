@@ -3,7 +3,8 @@
  * answered asynchronously. Never throws: an internal error becomes SERVFAIL.
  */
 import { systemClock, type Clock } from '../../lib/clock.ts'
-import { MeshError, messageOf } from '../../lib/errors.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
@@ -172,7 +173,7 @@ export class Responder {
     // No server could be asked, or the token of the agent is refused. That is logged once for all queries.
     if (error instanceof MeshError && (error.code === 'unavailable' || error.code === 'permission-denied'))
       return this.#bare(query, rcodes.serverFailure, this.#recursors.configured)
-    this.#logger.error({ error: messageOf(error), type: query.type }, 'internal error while answering a DNS query; replied SERVFAIL')
+    logInternalError(this.#logger, error, 'answering a DNS query; replied SERVFAIL', { type: query.type })
     return this.#bare(query, rcodes.serverFailure)
   }
 }

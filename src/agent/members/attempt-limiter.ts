@@ -4,6 +4,7 @@ import { addressBytes } from '../../lib/address-bytes.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { plainAddress } from '../../lib/origin.ts'
+import { TokenBucket } from '../../lib/token-bucket.ts'
 
 export interface AttemptRules {
   burst: number
@@ -16,8 +17,7 @@ const maxKeys = 10_000
 export class AttemptLimiter {
   readonly #clock: Clock
   readonly #rules: AttemptRules
-  /** When the last noted attempt of a key is worked off, in ms of the monotonic clock. */
-  readonly #until = new Map<string, number>()
+  readonly #buckets = new Map<string, TokenBucket>()
 
   constructor(clock: Clock, rules: AttemptRules) {
     this.#clock = clock
@@ -26,16 +26,16 @@ export class AttemptLimiter {
 
   /** Throws `unavailable` if the key has too many attempts. `what` names them in the error. */
   check(key: string, what: string): void {
-    const { burst, everyMs } = this.#rules
-    const waitMs = (this.#until.get(key) ?? 0) - this.#clock.monotonicMs() - (burst - 1) * everyMs
+    const waitMs = this.#buckets.get(key)?.waitMs(this.#clock.monotonicMs()) ?? 0
     if (waitMs > 0) throw new MeshError('unavailable', `${what}; try again in ${Math.ceil(waitMs / 1000)} s`)
   }
 
   note(key: string): void {
-    const until = Math.max(this.#until.get(key) ?? 0, this.#clock.monotonicMs()) + this.#rules.everyMs
-    this.#until.delete(key)
-    this.#until.set(key, until)
-    if (this.#until.size > maxKeys) this.#until.delete(this.#until.keys().next().value!)
+    const bucket = this.#buckets.get(key) ?? new TokenBucket(this.#rules.burst, 1000 / this.#rules.everyMs)
+    bucket.charge(this.#clock.monotonicMs())
+    this.#buckets.delete(key)
+    this.#buckets.set(key, bucket)
+    if (this.#buckets.size > maxKeys) this.#buckets.delete(this.#buckets.keys().next().value!)
   }
 }
 

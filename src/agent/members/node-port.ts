@@ -15,6 +15,7 @@ import type { Duplex } from 'node:stream'
 import { createSecureContext, createServer as createTlsServer, type TLSSocket } from 'node:tls'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import { readWhole } from '../../lib/http2-body.ts'
 import type { Logger } from '../../lib/log.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
@@ -371,7 +372,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       stream.respond({ [status]: 200 })
       stream.end(body)
     } catch (error) {
-      if (!(error instanceof MeshError)) logger.error({ error: messageOf(error) }, 'a call of an agent failed')
+      if (!(error instanceof MeshError)) logInternalError(logger, error, 'serving a client agent')
       refuse(stream, error)
     }
   }

@@ -4,7 +4,7 @@
  * deadlock.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { readHeartbeat } from '../../wire/freshness.ts'
@@ -153,7 +153,7 @@ export class SessionDriver {
   /** An internal error ends this stream, never the process. */
   #fail(error: unknown): void {
     const { logger, identity, link } = this.#options
-    logger.error({ peer: identity.peerName, error: messageOf(error) }, 'internal error in a peering stream; closing the stream')
+    logInternalError(logger, error, 'handling a peering stream; it is closed', { peer: identity.peerName })
     this.#events.length = 0
     const [state, effects] = step(this.#state, { type: 'leave' }, this.#now())
     this.#state = state

@@ -3,7 +3,7 @@
  * a `sync`. Sets are never split, and a `sync` is sent regularly when nothing changes.
  */
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan.ts'
@@ -240,10 +240,8 @@ class SnapshotStream {
       this.#stale = undefined
       // An internal error stops this stream only. No more `sync` is sent, so that the proxy sees its data getting old.
       this.#heartbeat?.cancel()
-      this.#parts.logger?.error(
-        { proxyId: this.#proxyId, error: messageOf(error) },
-        'internal error while building a snapshot; the proxy keeps the last one',
-      )
+      if (this.#parts.logger)
+        logInternalError(this.#parts.logger, error, 'building a snapshot; the proxy keeps the last one', { proxyId: this.#proxyId })
     }
   }
 

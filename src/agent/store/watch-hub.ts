@@ -2,7 +2,7 @@
  * Delivers revisions to watches and keeps a limited history. A watch gets every batch after its revision once and in order, or
  * `onCompacted` if the history is gone. Batches are delivered synchronously, so a caller that awaited a write finds it applied.
  */
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { compareUtf8 } from '../../lib/order.ts'
 import type { Watch, WatchBatch, WatchHandler } from './store.ts'
@@ -110,7 +110,7 @@ export class WatchHub {
     try {
       callback()
     } catch (error) {
-      this.#logger.error({ error: messageOf(error) }, 'internal error in a watch of the store; please report it')
+      logInternalError(this.#logger, error, 'notifying a watch of the store; please report it')
     }
   }
 

@@ -4,6 +4,7 @@
  */
 import { abortAfter } from '../../lib/abort.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { PeerWay } from '../../mesh/peer-way.ts'
 import { compile, type Plan } from '../../mesh/plan.ts'
@@ -263,7 +264,7 @@ export class Control {
     try {
       plan = compile(resources, this.#plan, revision)
     } catch (error) {
-      logger.error({ error: messageOf(error), revision }, 'cannot compile the snapshot; keeping the last plan')
+      logInternalError(logger, error, 'compiling the snapshot; keeping the last plan', { revision })
       this.#rejectSnapshot('internal', `the agent's snapshot cannot be compiled: ${messageOf(error)}`)
       return
     }

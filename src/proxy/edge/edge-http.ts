@@ -1,7 +1,7 @@
 /** Serves a connection of a client outside the mesh in the version of HTTP that it speaks, and translates each request for a service that speaks the other. */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import { serveHttp1, type HttpConnection } from '../http1/connection.ts'
 import type { Http1Limits } from '../http1/limits.ts'
@@ -51,7 +51,7 @@ export function serveEdgeHttp(
       malformed: (status, reason) => connection.malformed(status, reason),
       serveHttp1: http1,
       expectsHttp1: from.scheme === 'http',
-      internalError: error => port.logger.error({ error: messageOf(error) }, 'internal error while forwarding a request'),
+      internalError: error => logInternalError(port.logger, error, 'forwarding a request'),
     },
     limits.http2,
   )

@@ -6,7 +6,7 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import { FailureLog } from '../failure-log.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan.ts'
@@ -83,8 +83,7 @@ export class Terminator {
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       helloWasRead: true,
       isDraining: () => this.#plan!.self.draining,
-      internalError: error =>
-        options.logger.error({ error: messageOf(error) }, 'internal error while accepting a connection; it is closed'),
+      internalError: error => logInternalError(options.logger, error, 'accepting a connection; it is closed'),
     })
   }
 

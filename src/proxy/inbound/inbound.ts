@@ -7,7 +7,7 @@ import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Decision, Principal } from '../../mesh/authorize.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
@@ -104,7 +104,6 @@ export class Inbound {
   #binding: SidecarBinding | undefined
   readonly #former = new FormerCallers(() => this.#review(true))
   #appAddress = ''
-  #hasLoggedError = false
   #closed = false
 
   constructor(options: InboundOptions) {
@@ -319,14 +318,9 @@ export class Inbound {
     if (reason === 'default') this.#options.onDefaultDecision?.(uri)
   }
 
-  /** Logs the first internal error. The caller closes the connection or answers 500. */
+  /** The caller closes the connection or answers 500. */
   #internalError(error: unknown): void {
-    if (!this.#hasLoggedError)
-      this.#options.logger.error(
-        { error: messageOf(error), stack: (error as Error | undefined)?.stack },
-        'internal error while serving an inbound connection; further ones are not logged',
-      )
-    this.#hasLoggedError = true
+    logInternalError(this.#options.logger, error, 'serving an inbound connection')
   }
 
   #countDecision(decision: Decision, tlsPeer: PeerIdentity, xfcc?: string): DecisionLabel {

@@ -3,7 +3,7 @@
  * place that they came from. The code that loads them is imported with the first such provider.
  */
 import { systemClock, type Clock } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isSameJson } from '../../lib/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
@@ -63,7 +63,7 @@ export class ProviderKeys {
       this.#followed.set(name, followed)
       if (!this.#loaded.has(name)) this.#setKeys(name, notRead)
       followed.firstAttempt = this.#follow(name, followed, canFetch).catch((error: unknown) => {
-        this.#options.logger.error({ provider: name, error: messageOf(error) }, 'internal error while loading the keys of a jwt-provider')
+        logInternalError(this.#options.logger, error, 'loading the keys of a jwt-provider', { provider: name })
       })
     }
   }

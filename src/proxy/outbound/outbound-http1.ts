@@ -2,7 +2,7 @@
  * Handles the requests of one HTTP/1.1 connection from an app, or at a gateway from a peer: routes them and sends them to upstreams
  * (outbound-request.ts).
  */
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import type { RequestHandler, Opened, Outcome, Refused, UpstreamStream } from '../http1/request-handler.ts'
 import type { RequestHead, ResponseHead } from '../http1/head.ts'
 import { OutboundRequest, type Acquire, type Client, type OutboundOptions } from './outbound-request.ts'
@@ -48,7 +48,7 @@ export class OutboundHttp1 implements RequestHandler {
 
   internalError(error: unknown): void {
     const { logger, name } = this.#options
-    logger.error({ upstream: name, error: messageOf(error) }, 'internal error while forwarding a request')
+    logInternalError(logger, error, 'forwarding a request', { upstream: name })
   }
 
   finished(outcome: Outcome): void {

@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import { serveHttp1, type ConnectFailure, type HttpConnection, type UpstreamStream } from '../http1/connection.ts'
 import type { RequestHead } from '../http1/head.ts'
 import { noWebSockets, type Opened, type Refused } from '../http1/request-handler.ts'
@@ -50,7 +50,7 @@ export class OutboundHttp2 {
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, this.#options, client),
       malformed: (status, reason) => connection.malformed(status, reason),
       serveHttp1: raw => serveHttp1(raw, this.#http1(client), defaultHttp1Limits),
-      internalError: error => logger.error({ upstream: name, error: messageOf(error) }, 'internal error while forwarding a request'),
+      internalError: error => logInternalError(logger, error, 'forwarding a request', { upstream: name }),
     }
     return serveHttp2(socket, handler, xfcc === undefined ? this.#appLimits() : limits)
   }

@@ -3,7 +3,7 @@
  * case. None of them can delay or fail a request: each has a bounded queue, and counts what it drops.
  */
 import { hostname } from 'node:os'
-import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
 import { visible } from '../../lib/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 import { textOf } from '../../mesh/match/text.ts'
@@ -99,7 +99,7 @@ export class Recorder {
       if (record.span !== undefined) this.tracer?.end(record.span, call, record)
       if (this.#taps?.isActive === true) this.#taps.add(call, record)
     } catch (error) {
-      this.#failures.report('warn', '', `internal error while recording a request: ${messageOf(error)}`)
+      logInternalError(this.#options.logger, error, 'recording a request')
     }
   }
 

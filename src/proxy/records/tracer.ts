@@ -12,7 +12,7 @@ import { parseTraceparent, readB3, writeContext, type TraceContext } from '../..
 import type { Tracing } from '../../mesh/records/tracing-settings.ts'
 import type { Self } from '../../mesh/snapshot.ts'
 import type { Span } from '../../wire/spans.ts'
-import { TokenBucket } from '../io/token-bucket.ts'
+import { TokenBucket } from '../../lib/token-bucket.ts'
 import type { Losses } from './log-writer.ts'
 import type { RequestRecord } from './request-record.ts'
 import { SpanExporter } from './span-exporter.ts'

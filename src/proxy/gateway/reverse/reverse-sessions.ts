@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import { messageOf } from '../../../lib/errors.ts'
+import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { PeerWay } from '../../../mesh/peer-way.ts'
 import type { GatewayPlan, ReversePlan } from '../../../mesh/plan.ts'
@@ -79,7 +79,7 @@ export class ReverseSessions {
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       helloWasRead: true,
       isDraining: () => false,
-      internalError: error => logger.error({ error: messageOf(error) }, 'internal error while accepting a reverse session; it is closed'),
+      internalError: error => logInternalError(logger, error, 'accepting a reverse session; it is closed'),
     })
   }
 

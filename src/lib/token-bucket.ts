@@ -1,0 +1,37 @@
+/** Limits the rate of events: `burst` at once, and `perSecond` in the long run. */
+export class TokenBucket {
+  readonly perSecond: number
+  private readonly burst: number
+  private left: number
+  private atMs = 0
+
+  constructor(burst: number, perSecond: number) {
+    this.burst = burst
+    this.perSecond = perSecond
+    this.left = burst
+  }
+
+  /** Takes a token. False if none is left. */
+  take(nowMs: number): boolean {
+    if (this.waitMs(nowMs) > 0) return false
+    this.left -= 1
+    return true
+  }
+
+  /** Takes a token for an event that has already happened. If none is left, the next one is available later. */
+  charge(nowMs: number): void {
+    if (!this.take(nowMs)) this.left -= 1
+  }
+
+  /** Returns a token, to reward useful work. */
+  earn(): void {
+    if (this.left < this.burst) this.left += 1
+  }
+
+  /** The time until a token is available, to the microsecond. */
+  waitMs(nowMs: number): number {
+    if (this.left < this.burst) this.left = Math.min(this.burst, this.left + ((nowMs - this.atMs) / 1000) * this.perSecond)
+    this.atMs = nowMs
+    return this.left >= 1 ? 0 : Math.round(((1 - this.left) / this.perSecond) * 1e6) / 1000
+  }
+}

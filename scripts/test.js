@@ -1,5 +1,6 @@
 // Runs test files, each as a process: two at a time, and more while they leave the processors idle. Prints the failed files, the command to repeat them, and "N passed, N failed", counted from their TAP output.
-// Arguments without a dash are test files under dist/test. --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --changed runs the tests for
+// Arguments without a dash are test files. --all adds those of test/slow.txt, and --slow runs only those.
+// --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --changed runs the tests for
 // files that differ from the last commit. FILE@in-process runs a test of sidecars over the mesh inside an app (test/support/sidecars.ts). tap's own runner is not used, because loading its coverage into each process takes longer than most tests.
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs'
@@ -7,11 +8,12 @@ import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
+import { compiledTest, slowFiles, testFiles } from './test-files.js'
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
 const args = process.argv.slice(2)
 const deep = args.includes('--deep')
-const files = args.filter(arg => !arg.startsWith('--'))
+const files = args.filter(arg => !arg.startsWith('--')).map(compiledTest)
 /** Source maps add a quarter to the time in which a file loads. A run of all files names lines of dist; the command that repeats the failed ones, those of the sources. */
 const nodeFlags = files.length > 0 || args.includes('--changed') ? ['--enable-source-maps'] : []
 /** Many tests mostly wait. One more file starts when the processors were idle for `idleShare` of the last `everyMs`. */
@@ -29,9 +31,6 @@ const patienceMs = (timeoutS + 120) * 1000
 /** Files that measure time, memory or processors, or use fixed ports: they run alone, one after another. */
 const alone =
   /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns-server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
-/** Left out of a run of all files without --deep, which has to end within the time of CI. */
-const onlyDeep =
-  /dist\/test\/(?:bench\/path|interop\/(?:large-peering|testssl|yamux)|e2e\/(?:acl-modes|dev-servers|names-on-hosts|replaced-server|systemd|upheaval)|servers\/peering|ui\/(?:partitions|tabs)|in-process\/real-apps)\.test/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
@@ -112,11 +111,15 @@ async function runTogether(members) {
   await Promise.all(running)
 }
 
-const found = readdirSync(join(root, 'dist', 'test'), { recursive: true }).filter(name => name.endsWith('.test.js'))
-const everyFile = found.map(name => join('dist', 'test', name)).sort()
-const usual = everyFile.filter(file => deep || !onlyDeep.test(file))
+const [everyFile, slow] = [testFiles(), slowFiles()]
 const again = everyFile.filter(file => alsoInProcess.test(file) && startsSidecars.test(readFileSync(join(root, file), 'utf8')))
-const chosen = files.length > 0 ? files : args.includes('--changed') ? besideChanges() : [...usual, ...again.map(file => file + inProcess)]
+const chosen = files.length > 0 ? files : args.includes('--changed') ? besideChanges() : suite()
+
+function suite() {
+  const all = [...everyFile, ...again.map(file => file + inProcess)]
+  if (deep || args.includes('--all')) return all
+  return all.filter(file => (slow.has(file) || file.endsWith(inProcess)) === args.includes('--slow'))
+}
 
 /** Tests in the folders that mirror those of changed sources, and changed tests. */
 function besideChanges() {

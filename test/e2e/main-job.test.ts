@@ -4,6 +4,7 @@ import { Agent } from 'node:http'
 import { connect } from 'node:net'
 import { promisify } from 'node:util'
 import t from 'tap'
+import { which } from '../../bench/machine/programs.ts'
 import { call, until, within } from '../support/processes.ts'
 import { eastName, exchange, startTwoClusters, type Seen } from '../support/two-clusters.ts'
 
@@ -13,7 +14,7 @@ t.test('two clusters, one token, one request across', async t => {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
 
-  await t.test('curl crosses, and the app sees who called', async t => {
+  await t.test('curl crosses, and the app sees who called', { skip: !which('curl') && 'curl is not installed' }, async t => {
     const { stdout } = await run('curl', [
       '-s',
       '-i',

@@ -2,8 +2,10 @@
 import { once } from 'node:events'
 import type net from 'node:net'
 import tls from 'node:tls'
+import { systemClock } from '../../../lib/clock.ts'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
+import { afterRunningFor } from '../../../lib/pause-tolerant-timer.ts'
 import { withTrust } from '../../../lib/tls-trust.ts'
 import type { CheckDefinition } from '../../../mesh/check.ts'
 import { timeoutOf } from './poll.ts'
@@ -26,13 +28,13 @@ export async function withDeadline<T>(
 ): Promise<T> {
   const over = new AbortController()
   const abort = () => over.abort()
-  const timer = setTimeout(abort, timeoutMs)
+  const timer = afterRunningFor(systemClock, timeoutMs, abort)
   stop.addEventListener('abort', abort, { once: true })
   if (stop.aborted) abort()
   try {
     return await work(over.signal)
   } finally {
-    clearTimeout(timer)
+    timer.cancel()
     stop.removeEventListener('abort', abort)
   }
 }

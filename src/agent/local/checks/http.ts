@@ -1,7 +1,8 @@
 /** An HTTP check: 2xx passes, 429 warns, everything else is critical. The timeout covers the whole exchange. */
-import http from 'node:http'
-import https from 'node:https'
-import { httpAgent } from '../../../lib/dial/http-agent.ts'
+import type http from 'node:http'
+import type https from 'node:https'
+import { urlToHttpOptions } from 'node:url'
+import { httpAgent, ownRequest } from '../../../lib/dial/http-agent.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { CheckDefinition } from '../../../mesh/check.ts'
 import { tlsOptions, withDeadline } from './connect.ts'
@@ -85,9 +86,8 @@ function request({ url, method, headers, body }: Exchange, definition: CheckDefi
       signal,
       ...(url.protocol === 'https:' ? tlsOptions(definition) : {}),
     }
-    const send = url.protocol === 'https:' ? https.request : http.request
     let received: http.IncomingMessage | undefined
-    const sent = send(url, options, response => {
+    const sent = ownRequest({ ...urlToHttpOptions(url), ...options }, response => {
       received = response
       readTail(response, definition.outputMaxSize || defaultOutputSize).then(
         text =>

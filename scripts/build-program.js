@@ -6,14 +6,19 @@ import { join, relative, resolve, sep } from 'node:path'
 import { build } from 'esbuild'
 import { bundling } from './bundling.js'
 
-const agent = ['agent/agent.js', 'cli/agent-snapshot.js']
-const dev = ['cli/dev/clusters.js', 'cli/dev/walkthrough.js', 'cli/dev/servers.js', 'cli/dev/servers-story.js']
+const agent = ['agent/agent.js', 'cli/commands/agent/offline-snapshot.js']
+const dev = [
+  'cli/commands/dev/clusters.js',
+  'cli/commands/dev/walkthrough.js',
+  'cli/commands/dev/servers.js',
+  'cli/commands/dev/servers-story.js',
+]
 const proxies = ['proxy/sidecar.js', 'proxy/mesh-gateway.js', 'proxy/edge-gateway.js', 'proxy/terminating-gateway.js']
 const otherCommands = own => (importer, path) => importer === 'cli/commands.js' && !own.includes(path)
 /** Whether a bundle leaves out a module that is imported on demand. A process keeps the whole text of its bundle in memory. */
 const leavesOut = {
   agent: () => false,
-  proxy: otherCommands(['cli/sidecar.js', 'cli/gateway.js', 'cli/run.js']),
+  proxy: otherCommands(['cli/commands/sidecar.js', 'cli/commands/gateway.js', 'cli/commands/run.js']),
   commands: (_, path) => [...agent, ...dev, ...proxies].includes(path),
 }
 

@@ -42,7 +42,7 @@ async function errors() {
 /** The command line program with all commands. */
 async function program() {
   const { commands } = await load('cli/commands.js')
-  const { withHttpFlags } = await load('cli/client.js')
+  const { withHttpFlags } = await load('cli/http-flags.js')
   const all = new Command('isthmus')
   const context = { env: {}, stdin: [], stdout: process.stdout, stderr: process.stderr }
   for (const group of commands) (await group.load())(all, context)
@@ -100,10 +100,10 @@ async function commands() {
 
 async function metrics(which) {
   const { createRegistry } = await load('lib/metrics.js')
-  const { ProxyMetrics } = await load('proxy/metrics.js')
+  const { ProxyMetrics } = await load('proxy/telemetry/metrics.js')
   const { peeringMetrics } = await load('agent/peering/metrics.js')
   const { dnsMetrics } = await load('agent/dns/metrics.js')
-  const { nameMetrics } = await load('agent/client/dns-names.js')
+  const { nameMetrics } = await load('agent/client/dns/names.js')
   const { memberMetrics } = await load('agent/members/roster.js')
   const { serverMetrics } = await load('agent/http/endpoints/server-metrics.js')
   const { joinMetrics } = await load('agent/members/admission.js')
@@ -111,7 +111,7 @@ async function metrics(which) {
   const { meshMetrics } = await load('agent/traffic/metrics.js')
   const { storeMetrics } = await load('agent/store/metrics.js')
   const { apiMetrics } = await load('agent/http/metrics.js')
-  const { measureLink } = await load('agent/client/link-metrics.js')
+  const { measureLink } = await load('agent/client/link/metrics.js')
   const { envoyMetrics } = await load('agent/xds/metrics.js')
   const agent = createRegistry('agent')
   peeringMetrics(agent, () => [])
@@ -139,7 +139,7 @@ async function metrics(which) {
 /** Keys of a schema with their defaults. Keys in blocks are written with a dot. */
 async function servedKeys(page) {
   const { FileConfig } = await load('agent/config/schema.js')
-  const { fileKeys } = await load('agent/config/divide.js')
+  const { fileKeys } = await load('agent/config/split-unsupported.js')
   const { formatDuration } = await load('lib/duration.js')
   const rows = []
   const visit = (schema, path) => {
@@ -170,7 +170,7 @@ async function servedKeys(page) {
 
 async function takenKeys() {
   const { UnservedConfig } = await load('agent/config/unserved.js')
-  const { fileKeys } = await load('agent/config/divide.js')
+  const { fileKeys } = await load('agent/config/split-unsupported.js')
   const { globalRegistry } = await import('zod')
   const byNote = new Map()
   const visit = (schema, path) => {

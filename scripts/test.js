@@ -30,7 +30,7 @@ const timeoutS = deep ? 3600 : 600
 const patienceMs = (timeoutS + 120) * 1000
 /** Files that measure time, memory or processors, or use fixed ports: they run alone, one after another. */
 const alone =
-  /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns-server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
+  /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns\/server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */

@@ -7,7 +7,7 @@ import * as gateways from './proxy/mesh-gateway.ts'
 import * as sidecars from './proxy/sidecar.ts'
 
 export { startAgent, type Agent, type AgentOptions } from './agent/agent.ts'
-export type { ConfigFormat } from './agent/config/format.ts'
+export type { ConfigFormat } from './lib/document-format.ts'
 export type { HostNetwork } from './agent/config/host-addresses.ts'
 export { loadConfig, type AgentConfig, type ConfigSources } from './agent/config/load.ts'
 export type { AgentSettings } from './agent/config/schema.ts'

@@ -5,7 +5,7 @@ import { mock } from 'node:test'
 import { pino } from 'pino'
 import t from 'tap'
 import { silentLogger, startAgent, startSidecar } from '../src/index.ts'
-import { FailureLog } from '../src/proxy/failure-log.ts'
+import { FailureLog } from '../src/proxy/telemetry/failure-log.ts'
 import { freePorts } from './support/free-ports.ts'
 import { until } from './support/until.ts'
 

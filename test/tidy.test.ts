@@ -29,6 +29,14 @@ const table: Row[] = [
     packages: ['node:*', 'zod', '@grpc/grpc-js', '@bufbuild/protobuf', 'dns-packet', 'lru-cache'],
     why: 'formats that cross a process',
   },
+  { at: 'src/checks', src: everyMesh, packages: ['node:*'], why: 'health checks, for agents and for agentless proxies' },
+  { at: 'src/api-client', src: [...everyMesh, 'src/wire'], packages: ['node:*'], why: "clients of the agent's HTTP API" },
+  {
+    at: 'src/registration',
+    src: [...everyMesh, 'src/wire', 'src/api-client', 'src/checks', 'src/proxy/control/cache.ts'],
+    packages: ['node:*'],
+    why: 'registers the service of a proxy, for commands and in-process',
+  },
   { at: 'src/agent/store', src: everyMesh, packages: ['node:*', 'lmdb'], why: 'the durable map; knows no tables' },
   {
     at: 'src/agent/store/etcd',
@@ -38,8 +46,26 @@ const table: Row[] = [
   },
   { at: 'src/agent/catalog', src: [...everyMesh, 'src/agent/store'], packages: ['node:*', 'zod'], why: 'tables and writes over the store' },
   {
+    at: 'src/agent/backup',
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog'],
+    packages: ['node:*', 'zod'],
+    why: 'archives and restores',
+  },
+  {
+    at: 'src/agent/kv',
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog'],
+    packages: ['node:*'],
+    why: 'keys, sessions and transactions',
+  },
+  {
+    at: 'src/agent/agentless',
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/servers'],
+    packages: ['node:*', 'zod'],
+    why: 'the nodes of proxies without an agent',
+  },
+  {
     at: 'src/agent/acl',
-    src: [...everyMesh, 'src/wire/tokens.ts', 'src/wire/key-refresher.ts', 'src/agent/store', 'src/agent/catalog'],
+    src: [...everyMesh, 'src/wire/jwt-verifier.ts', 'src/wire/key-refresher.ts', 'src/agent/store', 'src/agent/catalog'],
     packages: ['node:*', 'zod'],
     why: 'tokens, and what they may do',
   },
@@ -51,7 +77,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/local',
-    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog'],
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/checks'],
     packages: ['node:*'],
     why: 'the services and checks of this host',
   },
@@ -70,7 +96,7 @@ const table: Row[] = [
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
-    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/servers'],
+    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/servers', 'src/agent/agentless', 'src/agent/backup/backup-status.ts'],
     packages: ['node:*', 'lru-cache'],
     why: 'what proxies report, in memory: knows no store',
   },
@@ -88,6 +114,9 @@ const table: Row[] = [
       'src/agent/servers',
       'src/agent/snapshots',
       'src/agent/traffic',
+      'src/agent/agentless',
+      'src/agent/backup',
+      'src/agent/kv',
     ],
     packages: ['node:*', 'find-my-way', 'zod', 'prom-client'],
     why: 'a server: does not know the other servers, nor the store',
@@ -106,7 +135,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/xds',
-    src: [...everyMesh, 'src/wire', 'src/proxy/control'],
+    src: [...everyMesh, 'src/wire', 'src/proxy/control', 'src/api-client/internal-client.ts'],
     packages: ['node:*', '@grpc/grpc-js', 'lru-cache'],
     why: 'stands in for Envoys as a client of the API, with the code by which a proxy follows its agent',
   },
@@ -157,7 +186,7 @@ const table: Row[] = [
   },
   {
     at: 'src/proxy',
-    src: [...everyMesh, 'src/wire', 'src/proxy'],
+    src: [...everyMesh, 'src/wire', 'src/proxy', 'src/api-client/internal-client.ts'],
     packages: ['node:*', 'node-forge', 'http-proxy', 'lru-cache', 'prom-client', 'zod'],
     why: 'data plane; never the agent',
   },
@@ -169,7 +198,7 @@ const table: Row[] = [
   },
   {
     at: 'src/in-process',
-    src: [...everyMesh, 'src/proxy', 'src/cli/client.ts', 'src/cli/context.ts', 'src/cli/usual-agent.ts', 'src/cli/registration'],
+    src: [...everyMesh, 'src/proxy', 'src/api-client', 'src/registration'],
     packages: ['node:*', 'undici'],
     why: 'the data plane inside an app; finds its agent and registers as a command does',
   },

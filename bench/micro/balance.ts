@@ -4,7 +4,7 @@ import { mix } from '../../src/mesh/balance/hash.ts'
 import { Outlier } from '../../src/mesh/balance/outlier.ts'
 import { pickerOf } from '../../src/mesh/balance/policy.ts'
 import { RequestHash, type Affinity } from '../../src/mesh/balance/request-hash.ts'
-import type { Endpoint } from '../../src/mesh/snapshot.ts'
+import type { Endpoint } from '../../src/mesh/plan/snapshot.ts'
 import type { Case } from './measure.ts'
 
 const sizes = [100, 1000] as const

@@ -1,8 +1,8 @@
 /** Creates plans with a given number of intentions and upstreams. */
 import type { Principal } from '../../src/mesh/authorize.ts'
-import { compile, resourceKey, type Resources, type SidecarPlan } from '../../src/mesh/plan.ts'
+import { compile, resourceKey, type Resources, type SidecarPlan } from '../../src/mesh/plan/plan.ts'
 import { externalSni } from '../../src/mesh/sni.ts'
-import { names, type Resource } from '../../src/mesh/snapshot.ts'
+import { names, type Resource } from '../../src/mesh/plan/snapshot.ts'
 import { parseSpiffeId, serviceId } from '../../src/mesh/spiffe.ts'
 
 const own = 'aaaaaaaa-0000-0000-0000-000000000001.consul'

@@ -4,7 +4,7 @@ import { configEntryKinds } from '../../src/mesh/config/config-entry.ts'
 import { compileChain } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import { chooseSplit, compileRouting, route, type RoutingPlan } from '../../src/mesh/routing/routing.ts'
 import type { RouteFacts } from '../../src/mesh/routing/route-table.ts'
-import { names } from '../../src/mesh/snapshot.ts'
+import { names } from '../../src/mesh/plan/snapshot.ts'
 import type { Case } from './measure.ts'
 import { callerOf, planOf } from './plans.ts'
 

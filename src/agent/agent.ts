@@ -124,7 +124,7 @@ export interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'rel
 
 async function openClient(config: AgentConfig, means: JoinSettings, context: ClientOptions): Promise<OpenedAgent> {
   const { wireClient } = await import('./client-agent.ts')
-  const { startClientDnsServer } = await import('./client/dns-server.ts')
+  const { startClientDnsServer } = await import('./client/dns/server.ts')
   const { parts, ca, relay, names, dnsToken, left } = await wireClient(config, means, context)
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }

@@ -15,26 +15,26 @@ import type { Topics } from './catalog/topics.ts'
 import { Catalog } from './catalog/catalog.ts'
 import { keys } from './catalog/keys.ts'
 import { openClusterStore } from './catalog/open-cluster-store.ts'
-import { ProxyNodes } from './catalog/proxy-nodes.ts'
+import { ProxyNodes } from './agentless/proxy-nodes.ts'
 import { Tables } from './catalog/tables.ts'
 import { centralConfigOf } from './client/central-config.ts'
-import { ClientAccess, KeptClusterAcl } from './client/client-access.ts'
-import { Connection } from './client/connection.ts'
-import { RemoteNames } from './client/dns-names.ts'
-import { partitionOfNode } from './client/identity.ts'
+import { ClientAccess, KeptClusterAcl } from './client/acl/client-access.ts'
+import { Connection } from './client/link/connection.ts'
+import { RemoteNames } from './client/dns/names.ts'
+import { partitionOfNode } from './client/link/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
-import { KeptNames } from './client/kept-names.ts'
-import { KeptSnapshots } from './client/kept-snapshots.ts'
-import { KeptTokens } from './client/kept-tokens.ts'
-import { measureLink } from './client/link-metrics.ts'
-import { Membership } from './client/membership.ts'
-import { NodeAuthority } from './client/node-authority.ts'
-import { ProxySnapshots } from './client/proxy-snapshots.ts'
+import { NameDiskCache } from './client/dns/disk-cache.ts'
+import { SnapshotCache } from './client/snapshots/snapshot-cache.ts'
+import { TokenCache } from './client/acl/token-cache.ts'
+import { measureLink } from './client/link/metrics.ts'
+import { Membership } from './client/link/membership.ts'
+import { NodeAuthority } from './client/link/node-authority.ts'
+import { ProxySnapshots } from './client/snapshots/proxy-snapshots.ts'
 import { RegistrationTokens } from './local/registration-tokens.ts'
-import { adoptSidecarToken } from './client/sidecar-token.ts'
-import { ReadCache } from './client/read-cache.ts'
-import { Relay } from './client/relay.ts'
-import { ReportedCatalog, Reporter } from './client/reporter.ts'
+import { adoptSidecarToken } from './client/acl/sidecar-token.ts'
+import { ReadCache } from './client/relay/read-cache.ts'
+import { Relay } from './client/relay/relay.ts'
+import { ReportedCatalog, Reporter } from './client/link/reporter.ts'
 import { checkPartitions } from './config/definitions.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import type { AgentConfig } from './config/load.ts'
@@ -135,7 +135,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const secret = membership.identity.privateKeyPem
   const { downPolicy } = config.acl.remote
   const onDisk = dataDir
-    ? closing.keep(new KeptTokens(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
+    ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
     : undefined
   const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
   // What is not kept up to date must not count again under another policy.
@@ -247,7 +247,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     }),
     each => each.close(),
   )
-  const kept = new KeptSnapshots({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
+  const kept = new SnapshotCache({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
   const snapshots = closing.keep(
     new ProxySnapshots({
       link: connection,
@@ -278,7 +278,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')
     const { updates } = names
-    closing.keep(new KeptNames({ updates, path, secret, defaultToken: dnsToken, clock, logger }), each => each.close())
+    closing.keep(new NameDiskCache({ updates, path, secret, defaultToken: dnsToken, clock, logger }), each => each.close())
   }
   // What began with the former one would be judged by it when ACLs are enforced.
   acl.agentTokens.onChange(() => {

@@ -2,7 +2,7 @@
 import type { Clock } from '../lib/clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import type { Logger } from '../lib/log.ts'
-import type { ListenerAuthority } from './client/node-authority.ts'
+import type { ListenerAuthority } from './client/link/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
 import type { DnsServer } from './dns/server.ts'
 import type { DnsSettings } from './dns/listener.ts'

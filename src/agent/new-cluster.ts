@@ -6,7 +6,7 @@ import { abortAfter } from '../lib/abort.ts'
 import { hostPort } from '../lib/address.ts'
 import { MeshError } from '../lib/errors.ts'
 import { parseSpiffeId } from '../mesh/spiffe.ts'
-import { dial, type ServerAddress } from './client/dial.ts'
+import { dial, type ServerAddress } from './client/link/dial.ts'
 
 /** Servers that start together do not answer each other yet, so nobody waits long for them. */
 const askMs = 3000

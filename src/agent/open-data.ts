@@ -8,21 +8,21 @@ import { AclTables } from './acl/acl-tables.ts'
 import { Catalog } from './catalog/catalog.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
 import { keys } from './catalog/keys.ts'
-import { KvStore } from './catalog/kv.ts'
+import { KvStore } from './kv/kv.ts'
 import { openClusterStore, openClusterStoreOfMany } from './catalog/open-cluster-store.ts'
 import { migrations as presentMigrations } from './catalog/open-store.ts'
-import { ProxyNodes } from './catalog/proxy-nodes.ts'
+import { ProxyNodes } from './agentless/proxy-nodes.ts'
 import { Queries } from './catalog/queries.ts'
-import { Sessions } from './catalog/sessions.ts'
+import { Sessions } from './kv/sessions.ts'
 import { Tables } from './catalog/tables.ts'
 import type { Topics } from './catalog/topics.ts'
-import { Transactions } from './catalog/transactions.ts'
+import { Transactions } from './kv/transactions.ts'
 import type { AgentConfig } from './config/load.ts'
 import { openLocalNode } from './local/local-node.ts'
 import { refuseOtherDatacenter } from './new-cluster.ts'
 import { MemberTable } from './members/members.ts'
-import { awaitOwnPlace } from './servers/namesakes.ts'
-import { ProxySightings, SightingsTable } from './servers/proxy-sightings.ts'
+import { awaitOwnPlace } from './servers/duplicate-servers.ts'
+import { ProxySightings, SightingsTable } from './agentless/proxy-sightings.ts'
 import { Autopilot, AutopilotTable } from './servers/autopilot.ts'
 import { FormatChange } from './servers/format-change.ts'
 import { ElectionTable, ServerTable, type ServerRecord } from './servers/server-table.ts'
@@ -30,7 +30,7 @@ import { Presence } from './servers/presence.ts'
 import { Servers } from './servers/servers.ts'
 import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
-import { Upkeep } from './store/upkeep.ts'
+import { LeaderElection } from './store/leader-election.ts'
 import { newerMembersFormat } from './catalog/open-store.ts'
 
 export interface DataOptions {
@@ -97,17 +97,17 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
   }
   if (!isAlone) await awaitOwnPlace(serverTable, own, clock)
   const elected = closing.keep(
-    new Upkeep({ store, key: keys.upkeep(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }),
+    new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }),
     each => each.close(),
   )
   await elected.start()
-  const servers = new Servers({ isAlone, own: () => own, table: serverTable, election, upkeep: elected, store })
+  const servers = new Servers({ isAlone, own: () => own, table: serverTable, election, leadership: elected, store })
   const presence = isAlone ? undefined : closing.keep(new Presence({ store, own: () => own, clock, logger }), each => each.close())
   await presence?.show()
   const shared = isAlone
     ? undefined
     : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }), each => each.close())
-  const upkeep = elected.store
+  const leaderStore = elected.store
   return {
     store,
     tables,
@@ -115,7 +115,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     aclRecords,
     members,
     elected,
-    upkeep,
+    leaderStore,
     servers,
     formatChange: sharedStore && new FormatChange({ format: sharedStore.format, servers, clock, logger }),
     autopilot: new Autopilot({ store, tables, table: autopilotTable }),
@@ -124,16 +124,16 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
       Object.assign(own, change)
       await presence?.show()
     },
-    importing: new Catalog({ store: upkeep, tables, datacenter }),
+    importing: new Catalog({ store: leaderStore, tables, datacenter }),
     shared,
     recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
-    ...openWriters(config, { store, upkeep, servers, tables, shared, clock, logger }, closing),
+    ...openWriters(config, { store, leaderStore, servers, tables, shared, clock, logger }, closing),
   }
 }
 
 export interface WriterOptions {
   store: Store
-  upkeep: Store
+  leaderStore: Store
   tables: Tables
   shared: ProxySightings | undefined
   servers: Pick<Servers, 'olderThan'>
@@ -143,14 +143,14 @@ export interface WriterOptions {
 
 /** What writes to the store of one partition. */
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
-  const { store, upkeep, tables, shared, clock, logger } = options
+  const { store, leaderStore, tables, shared, clock, logger } = options
   const catalog = new Catalog({ store, tables, datacenter })
   return {
     catalog,
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, shared, clock, logger }), each => each.close()),
     configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: () => options.servers.olderThan(newerMembersFormat) }),
     kv: new KvStore({ store, tables }),
-    sessions: closing.keep(new Sessions({ store, upkeep, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
+    sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
     transactions: new Transactions({ store, tables, datacenter }),
     queries: new Queries({ store, tables, datacenter }),
   }

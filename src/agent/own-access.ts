@@ -15,7 +15,7 @@ import { createFiles, replaceFile } from '../lib/replace-file.ts'
 import { shellWord } from '../lib/shell-word.ts'
 import type { AclSettings } from '../mesh/acl/settings.ts'
 import type { AclTables } from './acl/acl-tables.ts'
-import type { ListenerAuthority } from './client/node-authority.ts'
+import type { ListenerAuthority } from './client/link/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
 import type { HttpApi } from './http-api.ts'
 

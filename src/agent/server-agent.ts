@@ -9,7 +9,7 @@ import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { CertificateAuthority } from './ca/authority.ts'
-import { Backup, reportUnfinishedRestore } from './catalog/backup.ts'
+import { Backup, reportUnfinishedRestore } from './backup/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
@@ -37,7 +37,7 @@ import { StoreHealth } from './servers/store-health.ts'
 import { storeMetrics } from './store/metrics.ts'
 import type { Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
-import type { Term } from './store/upkeep.ts'
+import type { Term } from './store/leader-election.ts'
 import { whenReadAgain } from './store/keep-watching.ts'
 import { withManagementToken } from './own-access.ts'
 import { factsOf, ownNode } from './own-facts.ts'
@@ -126,7 +126,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const {
       aclRecords,
       members,
-      upkeep,
+      leaderStore,
       importing,
       localNode,
       elected,
@@ -142,12 +142,12 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     store.onWrite = storeMetrics(metrics, writes)
     const isLeading = () => servers.isLeading
     const forAcl = { records: aclRecords, hasOtherServers: !servers.isAlone }
-    const acl = await openAccessControl(config, { ...forAcl, store, upkeep, isLeading, tables, clock, logger }, closing)
+    const acl = await openAccessControl(config, { ...forAcl, store, leaderStore, isLeading, tables, clock, logger }, closing)
     const clusterId = config.connect.caConfig['cluster_id']
     const ca = closing.keep(
       await CertificateAuthority.open({
         store,
-        upkeep,
+        leaderStore,
         isLeading,
         tables,
         datacenter,
@@ -158,7 +158,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       }),
       each => each.close(),
     )
-    const shared = servers.isAlone ? { store: upkeep } : { store, servers }
+    const shared = servers.isAlone ? { store: leaderStore } : { store, servers }
     const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
     const { peerings, peerPort } = await openPeering(config, forPeers, closing)
     const grpcTlsPort = peerPort?.port
@@ -207,7 +207,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
     ]
     const reached = (revision: number) => tables.reached(revision)
-    const leading = closing.keep(new LeaderDuties({ upkeep: elected, duties, reached, clock, logger }), each => each.close())
+    const leading = closing.keep(new LeaderDuties({ leadership: elected, duties, reached, clock, logger }), each => each.close())
     await leading.begin()
 
     const isTemporary = dataPlace(config) === undefined
@@ -340,7 +340,20 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       centralConfig,
       partitions,
     }
-    const cluster = { config, parts, store, upkeep, shared: sightings, recordsOf, ofPartition, writes, health, isTemporary, clock, logger }
+    const cluster = {
+      config,
+      parts,
+      store,
+      leaderStore,
+      shared: sightings,
+      recordsOf,
+      ofPartition,
+      writes,
+      health,
+      isTemporary,
+      clock,
+      logger,
+    }
     closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
     meshMetrics(metrics, { tables, peerings, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
@@ -359,7 +372,7 @@ function openOthers(options: ServerLinksOptions & Omit<ServerRelayOptions, 'link
 
 async function openAccessControl(
   config: AgentConfig,
-  parts: Pick<AccessControlOptions, 'store' | 'upkeep' | 'isLeading' | 'tables' | 'hasOtherServers' | 'records' | 'clock' | 'logger'>,
+  parts: Pick<AccessControlOptions, 'store' | 'leaderStore' | 'isLeading' | 'tables' | 'hasOtherServers' | 'records' | 'clock' | 'logger'>,
   closing: Closing,
 ): Promise<AccessControl> {
   const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config

@@ -11,7 +11,7 @@ import { messageOf, MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { serverApi } from '../wire/server-link.ts'
 import type { Tables } from './catalog/tables.ts'
-import { forwarded, hasToken } from './client/relay.ts'
+import { forwarded, hasToken } from './client/relay/relay.ts'
 import {
   askedNodeHeader,
   fromHeader,
@@ -25,7 +25,7 @@ import type { Reply } from './http/reply.ts'
 import type { ServerLink, ServerLinks } from './server-links.ts'
 import { serversTopic, type ServerRecord } from './servers/server-table.ts'
 import type { Servers } from './servers/servers.ts'
-import { sharedLeaseMs } from './store/upkeep.ts'
+import { sharedLeaseMs } from './store/leader-election.ts'
 
 export interface ServerRelayOptions {
   servers: Servers

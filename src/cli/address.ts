@@ -1,13 +1,8 @@
 /** Addresses as flags give them: `host:port`, the host an IP literal or a name. */
 import { InvalidArgumentError } from 'commander'
 import { createServer } from 'node:net'
-import { CliError } from './context.ts'
-import { hostPort, isLoopbackHost } from '../lib/address.ts'
-
-export interface HostPort {
-  host: string
-  port: number
-}
+import { UserError } from '../lib/user-error.ts'
+import { hostPort, isLoopbackHost, type HostPort } from '../lib/address.ts'
 
 /** Parses a flag for commander. */
 export function parseHostPort(text: string): HostPort {
@@ -40,7 +35,7 @@ export async function checkListenable(address: HostPort, flag: string): Promise<
         : code === 'EADDRNOTAVAIL'
           ? `this machine has no such address; ${flag} is one of its own`
           : `choose another ${flag}`
-    throw new CliError(`cannot listen on ${hostPort(address.host, address.port)} (${code}): ${next}`, 1, { cause: error })
+    throw new UserError(`cannot listen on ${hostPort(address.host, address.port)} (${code}): ${next}`, 1, { cause: error })
   }
   await new Promise(resolve => server.close(resolve))
 }

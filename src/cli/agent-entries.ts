@@ -1,11 +1,11 @@
 /** Reads the config entries of an agent, and the other data that decisions about calls depend on. */
+import { doing } from '../api-client/errors.ts'
+import { UserError } from '../lib/user-error.ts'
 import { EntrySet, readEntry } from '../mesh/explain/entry-set.ts'
 import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.ts'
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
-import type { AgentClient } from './client.ts'
-import { doing } from './command.ts'
-import { CliError } from './context.ts'
+import type { AgentClient } from '../api-client/client.ts'
 
 const kinds = [
   'service-intentions',
@@ -59,7 +59,7 @@ export async function gatewayEntries(client: AgentClient): Promise<ConfigEntry[]
   }
   return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(read))).flat().map(each => {
     const parsed = parseConfigEntry(each)
-    if (!parsed.ok) throw new CliError(`an entry of the agent: ${parsed.text.trim()}`)
+    if (!parsed.ok) throw new UserError(`an entry of the agent: ${parsed.text.trim()}`)
     return parsed.value
   })
 }
@@ -75,6 +75,6 @@ export async function registeredServices(client: AgentClient): Promise<WhatIfCon
 /** Parses an entry. `where` names its source in error messages. */
 export function entryOf(input: unknown, where: string): ConfigEntry {
   const read = readEntry(input)
-  if (!read.ok) throw new CliError(`${where}: ${read.problem.trim()}`)
+  if (!read.ok) throw new UserError(`${where}: ${read.problem.trim()}`)
   return read.entry
 }

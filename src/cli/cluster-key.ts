@@ -1,10 +1,11 @@
 /** The cluster key of an agent on this host, for users who can read it. */
-import { clusterKeyIn } from '../agent/catalog/sealed-state.ts'
-import { unpack } from '../agent/catalog/archive.ts'
+import { clusterKeyIn } from '../agent/backup/sealed-state.ts'
+import { unpack } from '../agent/backup/archive.ts'
 import { parseKeys, readKeyFile, type ClusterKey } from '../agent/store/cluster-key.ts'
 import { messageOf } from '../lib/errors.ts'
-import { readFile, type AgentClient } from './client.ts'
-import { CliError } from './context.ts'
+import type { AgentClient } from '../api-client/client.ts'
+import { UserError } from '../lib/user-error.ts'
+import { readFile } from '../lib/user-input.ts'
 
 export interface FoundKeys {
   file: string
@@ -41,6 +42,6 @@ export async function keysInFile(file: string): Promise<ClusterKey[]> {
   const content = readFile(file)
   const isArchive = content[0] === 0x1f && content[1] === 0x8b
   const text = isArchive ? clusterKeyIn(await unpack([content], () => {})) : content.toString()
-  if (text === undefined) throw new CliError(`${file} does not contain its cluster key; take an archive that does, or an exported key`)
+  if (text === undefined) throw new UserError(`${file} does not contain its cluster key; take an archive that does, or an exported key`)
   return parseKeys(text, file)
 }

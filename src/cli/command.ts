@@ -3,18 +3,21 @@
  * and printing.
  */
 import { Command, CommanderError, InvalidArgumentError } from 'commander'
+import type { HttpFlags } from '../api-client/settings.ts'
 import { formatDuration, parseDuration, readDuration } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
 import { compareText } from '../lib/order.ts'
 import { decodeText } from '../lib/text-file.ts'
-import { checkText } from './agent-path.ts'
+import { checkText } from '../api-client/api-path.ts'
+import { UserError } from '../lib/user-error.ts'
+import { readStdin, readFile } from '../lib/user-input.ts'
 import { normaliseArguments } from './arguments.ts'
-import { addressFlags, AgentClient, readFile, withHttpFlags, type Answer, type HttpFlags } from './client.ts'
+import { AgentClient } from '../api-client/client.ts'
 import { missingCommand, withoutNamespaces } from './consul-names.ts'
-import { CliError, readStdin, type CliContext } from './context.ts'
-import { withNextStep } from './next-steps.ts'
+import type { CliContext } from './context.ts'
+import { addressFlags, withHttpFlags } from './http-flags.ts'
 import { limitPartitionFlag } from './partition-flag.ts'
-import { withOtherAgents, withUsualAgent } from './usual-agent.ts'
+import { withOtherAgents, withDefaultAgent } from '../api-client/default-agent.ts'
 
 export type Register = (program: Command, context: CliContext) => void
 
@@ -54,7 +57,7 @@ export async function run(args: readonly string[], commands: readonly CommandGro
     }
     const message = messageOf(error)
     if (message !== '') context.stderr.write(`${message}\n`)
-    return error instanceof CliError ? error.exitCode : 1
+    return error instanceof UserError ? error.exitCode : 1
   }
 }
 
@@ -80,7 +83,7 @@ export function agentCommand<Flags extends object>(
   const limited = limitPartitionFlag(command)
   command.action(async (...received: unknown[]) => {
     const flags = received.at(-2) as Flags & HttpFlags
-    const client = new AgentClient({ ...(await withUsualAgent(flags, context)), ...limited }, context)
+    const client = new AgentClient({ ...(await withDefaultAgent(flags, context)), ...limited }, context)
     try {
       await action({ client, flags, args: command.args, context, sameAgent: addressFlags(flags) })
     } catch (error) {
@@ -90,23 +93,8 @@ export function agentCommand<Flags extends object>(
   return command
 }
 
-/** Adds `Error <doing x>: ` to error messages of the agent or the network. */
-export async function doing<T>(what: string, work: Promise<T>): Promise<T> {
-  try {
-    return await work
-  } catch (error) {
-    throw new CliError(withNextStep(`Error ${what}: ${messageOf(error)}`), error instanceof CliError ? error.exitCode : 1, { cause: error })
-  }
-}
-
 export function say(context: CliContext, text: string): void {
   context.stdout.write(`${text}\n`)
-}
-
-/** Writes which settings of a request have no effect to stderr, if the agent's answer names any. */
-export function warnOf({ headers }: Pick<Answer, 'headers'>, label: string, context: CliContext): void {
-  const note = headers['x-isthmus-note']
-  if (note !== undefined) context.stderr.write(`${label}: ${[note].flat().join('; ')}\n`)
 }
 
 /** Repeatable `KEY=VALUE`. */
@@ -161,7 +149,7 @@ export function withFormat(command: Command): Command {
 }
 
 export function checkFormat(format: string): Format {
-  if (format !== 'pretty' && format !== 'json') throw new CliError('Invalid format, valid formats are {json|pretty}')
+  if (format !== 'pretty' && format !== 'json') throw new UserError('Invalid format, valid formats are {json|pretty}')
   return format
 }
 
@@ -171,11 +159,6 @@ export async function readValue(text: string, context: CliContext): Promise<Buff
   if (text.startsWith('@')) return readFile(text.slice(1))
   checkText(text, 'the value, which can be given as @file or as - for standard input,')
   return Buffer.from(text)
-}
-
-/** Reads a text file, or standard input for `-`. */
-export async function readText(name: string, context: CliContext): Promise<string> {
-  return name === '-' ? decodeText(await readStdin(context), 'standard input') : decodeText(readFile(name), name)
 }
 
 /** Like `readValue`, for text. `what` names the value in error messages. */

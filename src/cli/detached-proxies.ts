@@ -1,5 +1,5 @@
 /** Warns of sidecars that get no changes, such as those with a deleted token: they enforce the rules that they got last, whatever the agent says. */
-import { apiPath } from './agent-path.ts'
+import { apiPath } from '../api-client/api-path.ts'
 import type { AgentCall } from './command.ts'
 
 interface ProblemsView {

@@ -1,5 +1,5 @@
 /** Says when a list may be empty only because ACLs hide its records, and how to give the command a token. */
-import { giveToken, type AgentClient } from './client.ts'
+import { giveToken, type AgentClient } from '../api-client/client.ts'
 import { say, type AgentCall } from './command.ts'
 
 /** To print after an empty list; undefined if nothing is hidden. */

@@ -6,7 +6,7 @@ import { nearName } from '../lib/near-name.ts'
 import { shellWord } from '../lib/shell-word.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { isSameName } from '../mesh/service-name.ts'
-import type { AgentClient } from './client.ts'
+import type { AgentClient } from '../api-client/client.ts'
 import type { CliContext } from './context.ts'
 
 /** Reads each list once, when it is first needed. */

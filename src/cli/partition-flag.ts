@@ -1,7 +1,7 @@
 /** `--partition`. Every command of the API has it; those of the whole cluster or of one agent take only `default`, and ignore the environment. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
-import { defaultPartition, partitionNameProblem } from '../mesh/partition-name.ts'
-import { CliError, fromEnvironment, type CliContext } from './context.ts'
+import { partitionProblem } from '../api-client/settings.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
 
 /** By the first words of commands: why they have no partition. */
 const withoutPartition: readonly [words: RegExp, reason: string][] = [
@@ -14,7 +14,7 @@ const withoutPartition: readonly [words: RegExp, reason: string][] = [
 export function partitionOption(): Option {
   const what = 'admin partition; default: that of the token, or else of the agent (ISTHMUS_PARTITION, CONSUL_PARTITION)'
   return new Option('--partition <name>', what).argParser(text => {
-    const problem = problemOf(text)
+    const problem = partitionProblem(text)
     if (problem !== undefined) throw new InvalidArgumentError(`${problem}.`)
     return text.toLowerCase()
   })
@@ -31,18 +31,6 @@ export function limitPartitionFlag(command: Command): { partition?: '' } {
     return ''
   })
   return { partition: '' }
-}
-
-/** The flag wins over the environment, also if it is empty. */
-export function namedPartition(flag: string | undefined, context: CliContext): string | undefined {
-  const text = flag ?? fromEnvironment(context, 'PARTITION') ?? ''
-  const problem = problemOf(text)
-  if (problem !== undefined) throw new CliError(flag === undefined ? `CONSUL_PARTITION: ${problem}` : problem)
-  return text.toLowerCase() || undefined
-}
-
-function problemOf(text: string): string | undefined {
-  return text === '' ? undefined : partitionNameProblem(text.toLowerCase())
 }
 
 /** Without the name of the program; each is followed by a blank. */

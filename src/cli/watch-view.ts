@@ -2,11 +2,11 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { messageOf } from '../lib/errors.ts'
-import { apiPath } from './agent-path.ts'
+import { apiPath } from '../api-client/api-path.ts'
+import { UserError } from '../lib/user-error.ts'
 import { indexOf, nextIndex } from './blocking-query.ts'
-import type { AgentClient } from './client.ts'
-import { CliError } from './context.ts'
-import { keyPath, longFlags, typedKey, unquotedFlags } from './kv-api.ts'
+import type { AgentClient } from '../api-client/client.ts'
+import { keyPath, longFlags, typedKey, unquotedFlags } from './commands/kv/api.ts'
 
 /** Named as the flags of `isthmus watch` and the keys in `watches`. */
 export interface WatchParameters {
@@ -42,7 +42,7 @@ interface Pair {
 const pair = (view: Pair) => ({ ...view, Session: view.Session ?? '' })
 
 function needed(value: string | undefined, what: string): string {
-  if (value === undefined) throw new CliError(`Must specify a single ${what} to watch`)
+  if (value === undefined) throw new UserError(`Must specify a single ${what} to watch`)
   return value
 }
 
@@ -67,7 +67,7 @@ export const views: Record<string, (flags: WatchParameters) => View> = {
   }),
   checks: flags => {
     const { service, state } = flags
-    if (service !== undefined && state !== undefined) throw new CliError('Cannot specify service and state')
+    if (service !== undefined && state !== undefined) throw new UserError('Cannot specify service and state')
     const path = service === undefined ? apiPath`/v1/health/state/${state ?? 'any'}` : apiPath`/v1/health/checks/${service}`
     return { path, takes: ['service', 'state'] }
   },
@@ -84,13 +84,13 @@ const parameters = ['key', 'prefix', 'service', 'tag', 'passingonly', 'state', '
 
 export function viewOf(flags: WatchParameters): View {
   const { type } = flags
-  if (type === undefined) throw new CliError('Watch type must be specified')
-  if (type.startsWith('connect_') || type === 'agent_service') throw new CliError(`Type ${type} is not supported in the CLI tool`)
+  if (type === undefined) throw new UserError('Watch type must be specified')
+  if (type.startsWith('connect_') || type === 'agent_service') throw new UserError(`Type ${type} is not supported in the CLI tool`)
   const make = Object.hasOwn(views, type) ? views[type] : undefined
-  if (!make) throw new CliError(`Unsupported watch type: ${type}`)
+  if (!make) throw new UserError(`Unsupported watch type: ${type}`)
   const view = make(flags)
   const odd = parameters.filter(name => flags[name] !== undefined && !view.takes.includes(name))
-  if (odd.length > 0) throw new CliError(`Invalid parameters: [${odd.join(' ')}]`)
+  if (odd.length > 0) throw new UserError(`Invalid parameters: [${odd.join(' ')}]`)
   return view
 }
 

@@ -4,18 +4,20 @@
  */
 import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
-import { AgentClient, flagsFor } from '../cli/client.ts'
-import { statusOf, type CliContext } from '../cli/context.ts'
-import type { Registration } from '../cli/registration/registration.ts'
-import { sidecarsOf, type ServiceView } from '../cli/registration/sidecars-of.ts'
-import { withUsualAgent } from '../cli/usual-agent.ts'
+import { AgentClient } from '../api-client/client.ts'
+import { statusOf } from '../api-client/errors.ts'
+import { flagsFor, type Environment } from '../api-client/settings.ts'
+import type { UserStreams } from '../lib/user-input.ts'
+import type { Registration } from '../registration/registration.ts'
+import { sidecarsOf, type ServiceView } from '../registration/sidecars-of.ts'
+import { withDefaultAgent } from '../api-client/default-agent.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { createLogger, type Logger } from '../lib/log.ts'
 import { whileAlive } from '../lib/while-alive.ts'
-import { leaveProcessToApp } from '../lib/own-handles.ts'
+import { leaveProcessToApp } from '../lib/unref-sockets.ts'
 import { parseMeshName, type Place } from '../mesh/mesh-names.ts'
 import { sidecarId } from '../mesh/service-name.ts'
-import type { UpstreamName } from '../mesh/snapshot.ts'
+import type { UpstreamName } from '../mesh/plan/snapshot.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import { AppSidecar } from './app-sidecar.ts'
@@ -135,13 +137,12 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
 
   async #open(): Promise<AppSidecar> {
     const { service, isFile, agent: given, partition, admin, cacheDir } = this.#settings
-    const context: CliContext = {
+    const context: Environment & UserStreams = {
       env: process.env,
       stdin: (async function* () {})(),
-      stdout: { write: () => {} },
       stderr: { write: text => this.#logger.warn(text.trimEnd()) },
     }
-    const flags = given ? flagsFor(given) : await withUsualAgent({}, context)
+    const flags = given ? flagsFor(given) : await withDefaultAgent({}, context)
     const client = new AgentClient({ ...flags, ...(partition && { partition }) }, context, askMs)
     const registration = isFile ? await this.#register(client, context) : undefined
     const sidecar = (this.#sidecar = new AppSidecar({
@@ -167,10 +168,10 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     return sidecar
   }
 
-  async #register(client: AgentClient, context: CliContext): Promise<Registration> {
+  async #register(client: AgentClient, context: Environment & UserStreams): Promise<Registration> {
     const { service: file, node, address, admin, cacheDir } = this.#settings
     // Only a service from a file needs the parsers and the checks.
-    const { chooseRegistration } = await import('../cli/registration/choose.ts')
+    const { chooseRegistration } = await import('../registration/choose.ts')
     const flags = { node, address, admin, cacheDir }
     const registration = await chooseRegistration({ file, kind: 'sidecar' }, flags, client, context)
     this.#registration = registration

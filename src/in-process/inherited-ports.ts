@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { replaceFile } from '../lib/replace-file.ts'
 import type { Place } from '../mesh/mesh-names.ts'
 import { nameKey } from '../mesh/service-name.ts'
-import { names } from '../mesh/snapshot.ts'
+import { names } from '../mesh/plan/snapshot.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
 import { reaches, type NamedPort, type UpstreamPorts } from './upstream-ports.ts'
 

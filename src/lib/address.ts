@@ -42,3 +42,8 @@ export function isLoopbackHost(host: string): boolean {
 export function hostOfUrl(url: string | URL): string {
   return new URL(url).hostname.replace(/^\[|\]$/g, '')
 }
+
+export interface HostPort {
+  host: string
+  port: number
+}

@@ -5,7 +5,7 @@
  * domain) get no access by themselves.
  */
 import type { JwtRequirement } from './config/intention-entry.ts'
-import { names, type Intentions } from './snapshot.ts'
+import { names, type Intentions } from './plan/snapshot.ts'
 import { precedenceOf } from './config/intention.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
 import { judgePath } from './match/path.ts'

@@ -4,9 +4,9 @@
  */
 import type { Memo } from './memo.ts'
 import { partitionOf } from './partition-name.ts'
-import type { EndpointsPlan, GatewayRoute, RootsPlan } from './plan.ts'
+import type { EndpointsPlan, GatewayRoute, RootsPlan } from './plan/plan.ts'
 import { internalSni, isExternalSniOf, isPeeringServerName, peeringServerName } from './sni.ts'
-import type { Self, SniRoute } from './snapshot.ts'
+import type { Self, SniRoute } from './plan/snapshot.ts'
 
 export interface RouteRow {
   scope: GatewayRoute['scope']

@@ -4,7 +4,7 @@
  */
 import type { Permission, ServiceIntentions } from './config/intention-entry.ts'
 import { precedenceOf } from './config/intention.ts'
-import { names, type Intentions } from './snapshot.ts'
+import { names, type Intentions } from './plan/snapshot.ts'
 import { plainHeaderMatch } from './match/header-match.ts'
 
 type Source = Intentions['sources'][number]

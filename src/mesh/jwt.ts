@@ -1,12 +1,12 @@
 /**
  * The parts of JSON web tokens that need no key: parsing, where a request carries them, and checks of their claims for providers and
- * intentions. A token that does not follow RFC 7515 and 7519 exactly is ignored. Signatures are verified by wire/tokens.ts.
+ * intentions. A token that does not follow RFC 7515 and 7519 exactly is ignored. Signatures are verified by wire/jwt-verifier.ts.
  */
 import { isObject } from '../lib/shape.ts'
 import type { JwtRequirement } from './config/intention-entry.ts'
 import { byteString } from './match/path.ts'
 import { queryParameter } from './match/query-match.ts'
-import type { JwtProviderResource } from './snapshot.ts'
+import type { JwtProviderResource } from './plan/snapshot.ts'
 
 export type Claims = Readonly<Record<string, unknown>>
 

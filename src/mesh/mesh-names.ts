@@ -4,7 +4,7 @@
  */
 import { otherPartition, partitionOf } from './partition-name.ts'
 import { nameKey } from './service-name.ts'
-import type { Self, UpstreamName } from './snapshot.ts'
+import type { Self, UpstreamName } from './plan/snapshot.ts'
 
 /** Where the caller is. */
 export type Place = Pick<Self, 'partition' | 'datacenter'>

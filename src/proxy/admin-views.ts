@@ -1,6 +1,6 @@
 /** The JSON documents of the admin server: the plan and the certificates of a proxy, without private keys. */
 import { X509Certificate } from 'node:crypto'
-import type { GatewayRoute } from '../mesh/plan.ts'
+import type { GatewayRoute } from '../mesh/plan/plan.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import type { Control } from './control/control.ts'
 

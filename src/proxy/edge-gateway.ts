@@ -4,14 +4,14 @@
  */
 import type { Socket } from 'node:net'
 import type { edgeKinds, EdgeListener } from '../mesh/edge/listener.ts'
-import type { SidecarPlan } from '../mesh/plan.ts'
-import { Tokens } from '../wire/tokens.ts'
+import type { SidecarPlan } from '../mesh/plan/plan.ts'
+import { JwtVerifier } from '../wire/jwt-verifier.ts'
 import { sidecarView } from './admin-views.ts'
-import { AgentClient } from './control/agent-client.ts'
+import { InternalClient } from '../api-client/internal-client.ts'
 import { Certificates } from './control/certificates.ts'
 import type { EdgeService } from './edge/edge-call.ts'
 import { OpenPort, type PortOwner } from './edge/open-port.ts'
-import { FailureLog } from './failure-log.ts'
+import { FailureLog } from './telemetry/failure-log.ts'
 import { serveHttp1 } from './http1/connection.ts'
 import { defaultHttp1Limits, type Http1Limits } from './http1/limits.ts'
 import type { Refused } from './http1/request-handler.ts'
@@ -52,7 +52,7 @@ class EdgeGateway extends ProxyBase {
   readonly #services = new Map<string, EdgeService>()
   readonly #clients = new Set<Socket>()
   readonly #keys: ProviderKeys
-  #tokens: Tokens | undefined
+  #tokens: JwtVerifier | undefined
   #health: { listener: Listener; address: string } | undefined
   #plan: SidecarPlan | undefined
   /** The first attempt to bind each port and to load each certificate of the first plan is over. */
@@ -87,7 +87,7 @@ class EdgeGateway extends ProxyBase {
       sockets,
       balancers: new LoadBalancers(logger, options.proxyProtocolFrom),
       failures: new FailureLog(logger),
-      certificates: new Certificates({ agent: new AgentClient(options.agent), proxyId: options.proxyId, logger, onChange }),
+      certificates: new Certificates({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange }),
       limits: { http1, http2, handshakeMs: options.limits?.handshakeMs ?? edgeLimits.handshakeMs },
       service: name => this.#services.get(name) ?? this.#addService(name),
       tokens: () => this.#tokens,
@@ -148,7 +148,7 @@ class EdgeGateway extends ProxyBase {
 
   #bindTokens(): void {
     const { jwtProviders } = this.#plan!
-    this.#tokens = jwtProviders.size > 0 ? new Tokens(jwtProviders, this.#keys.loaded) : undefined
+    this.#tokens = jwtProviders.size > 0 ? new JwtVerifier(jwtProviders, this.#keys.loaded) : undefined
     this.#closedPorts = this.#closedPorts.filter(port => port.hasConnections)
     for (const port of this.#closedPorts) port.reauthorize()
   }

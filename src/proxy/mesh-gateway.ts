@@ -2,8 +2,8 @@
  * A mesh gateway: connects control, the TLS router and the admin server. It has a certificate only if it terminates TLS for some service, or
  * for reverse sessions.
  */
-import type { GatewayPlan } from '../mesh/plan.ts'
-import type { Self } from '../mesh/snapshot.ts'
+import type { GatewayPlan } from '../mesh/plan/plan.ts'
+import type { Self } from '../mesh/plan/snapshot.ts'
 import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { ProxyIdentity } from './identity/tls.ts'

@@ -5,7 +5,7 @@
  */
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import type { Plan } from '../mesh/plan.ts'
+import type { Plan } from '../mesh/plan/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
@@ -14,12 +14,12 @@ import { drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
-import { ProxyMetrics } from './metrics.ts'
-import { MetricsOutlets } from './metrics-outlets.ts'
+import { ProxyMetrics } from './telemetry/metrics.ts'
+import { MetricsOutlets } from './telemetry/metrics-outlets.ts'
 import { certsView } from './admin-views.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
-import { AgentClient } from './control/agent-client.ts'
-import { Recorder } from './records/recorder.ts'
+import { InternalClient } from '../api-client/internal-client.ts'
+import { Recorder } from './telemetry/recorder.ts'
 
 /** How long `ready()` waits for an agent that does not respond. */
 const agentPatienceMs = 3000
@@ -117,7 +117,11 @@ export abstract class ProxyBase implements RunningProxy {
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
     this.#admin = options.admin
     this.#report = options.report
-    this.recorder = new Recorder({ metrics: this.metrics, logger: this.logger, agent: new AgentClient(options.agent, { keepAlive: true }) })
+    this.recorder = new Recorder({
+      metrics: this.metrics,
+      logger: this.logger,
+      agent: new InternalClient(options.agent, { keepAlive: true }),
+    })
     this.control = new Control({
       ...options,
       metrics: this.metrics,

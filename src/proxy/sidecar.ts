@@ -2,7 +2,7 @@
  * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
  * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
-import type { SidecarPlan } from '../mesh/plan.ts'
+import type { SidecarPlan } from '../mesh/plan/plan.ts'
 import { bindSidecar, type SidecarBinding } from './control/binding.ts'
 import { Expose } from './inbound/expose.ts'
 import type { Http1Limits } from './http1/limits.ts'
@@ -12,7 +12,7 @@ import { Inbound } from './inbound/inbound.ts'
 import { drainTimes } from './drain-times.ts'
 import { ProviderKeys } from './keys/provider-keys.ts'
 import { Listener } from './sockets/listener.ts'
-import type { Via } from './metrics.ts'
+import type { Via } from './telemetry/metrics.ts'
 import { Outbound, type UpstreamPort } from './outbound/outbound.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { Upstream } from './upstream/upstream.ts'

@@ -3,12 +3,12 @@
  * it as a sidecar would (terminating/linked-service.ts). A service that is no longer linked loses its connections at once.
  */
 import type { Socket } from 'node:net'
-import type { SidecarPlan } from '../mesh/plan.ts'
+import type { SidecarPlan } from '../mesh/plan/plan.ts'
 import { sidecarView } from './admin-views.ts'
-import { AgentClient } from './control/agent-client.ts'
+import { InternalClient } from '../api-client/internal-client.ts'
 import { gatewayLimits } from './gateway/gateway.ts'
 import { readHello } from './gateway/hello-reader.ts'
-import type { RefusalReason } from './metrics.ts'
+import type { RefusalReason } from './telemetry/metrics.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import { Listener } from './sockets/listener.ts'
 import { LinkedService, type LinkedServiceOptions } from './terminating/linked-service.ts'
@@ -47,7 +47,7 @@ class TerminatingGateway extends ProxyBase {
     // Deferred, so that it sees a plan as a whole.
     const onProgress = () => queueMicrotask(() => this.#progress())
     // One connection for all services: a request at once for each would exceed the agent's limit for this host.
-    const agent = new AgentClient(options.agent, { keepAlive: true })
+    const agent = new InternalClient(options.agent, { keepAlive: true })
     this.#serviceOptions = { proxyId, agent, cacheDir, dnsServers, metrics, recorder, logger, onProgress }
     const services = () => [...this.#services.values()]
     const sum = (count: (upstream: Upstream) => number) =>

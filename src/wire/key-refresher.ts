@@ -7,7 +7,7 @@ import type { Clock, Timer } from '../lib/clock.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import type { KeySource } from '../mesh/config/key-source.ts'
-import { parseKeySet, verifierLimits, type Key } from './tokens.ts'
+import { parseKeySet, verifierLimits, type Key } from './jwt-verifier.ts'
 
 export const refreshTimes = {
   /** A file is polled: a watch misses replaced links and network file systems. */

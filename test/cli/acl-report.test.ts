@@ -1,6 +1,6 @@
 // What an operator reads before ACLs are enforced.
 import t from 'tap'
-import { reportSince, reportText, type ReportView } from '../../src/cli/acl-report.ts'
+import { reportSince, reportText, type ReportView } from '../../src/cli/commands/acl/report.ts'
 
 const nowMs = Date.parse('2026-01-02T00:00:00.000Z')
 const none = { Mode: 'report', DefaultPolicy: 'deny', Tokens: [], CallsWithoutIntention: [] } satisfies ReportView

@@ -9,7 +9,7 @@ const sourcesOf = (bundle: string) =>
 
 const unwanted = {
   commands: /agent\/server-agent|proxy\/proxy-base|grpc-js/,
-  proxy: /agent\/agent\.ts|cli\/kv|grpc-js|lmdb/,
+  proxy: /src\/agent\/agent\.ts|commands\/kv|grpc-js|lmdb/,
   agent: /zod\/v4\/locales\/de/,
 }
 

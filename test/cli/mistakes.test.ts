@@ -2,7 +2,7 @@
 import { chmodSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import t from 'tap'
-import { Child } from '../../src/cli/child.ts'
+import { Child } from '../../src/cli/process/child.ts'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'

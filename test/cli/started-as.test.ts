@@ -1,7 +1,7 @@
 // Commands that `isthmus dev` prints begin as the one that started it.
 import { delimiter } from 'node:path'
 import t from 'tap'
-import { startedAs } from '../../src/cli/dev/started-as.ts'
+import { startedAs } from '../../src/cli/commands/dev/started-as.ts'
 
 t.test('printed commands work in the shell that isthmus was started from', t => {
   const path = ['/usr/bin', '/usr/local/bin'].join(delimiter)

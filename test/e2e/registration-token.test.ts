@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto'
 import t from 'tap'
 import { Backoff } from '../../src/lib/backoff.ts'
 import { silentLogger } from '../../src/lib/log.ts'
-import { AgentClient } from '../../src/proxy/control/agent-client.ts'
+import { InternalClient } from '../../src/api-client/internal-client.ts'
 import { SnapshotClient } from '../../src/proxy/control/snapshot-client.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
@@ -35,7 +35,7 @@ for (const [name, at] of Object.entries({ 'a client agent': client, 'a server': 
     await at.restartAgent()
     let linked: string | undefined
     const snapshots = new SnapshotClient({
-      agent: new AgentClient({ url: `http://127.0.0.1:${at.ports.http}`, token: own.SecretID }),
+      agent: new InternalClient({ url: `http://127.0.0.1:${at.ports.http}`, token: own.SecretID }),
       proxyId,
       logger: silentLogger(),
       backoff: new Backoff({ firstMs: 50, maxMs: 50, jitter: 0 }),

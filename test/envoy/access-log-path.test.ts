@@ -2,7 +2,7 @@
 import t from 'tap'
 import { RefusedSettings } from '../../src/agent/xds/refused-settings.ts'
 import { createLogger } from '../../src/lib/log.ts'
-import type { Self } from '../../src/mesh/snapshot.ts'
+import type { Self } from '../../src/mesh/plan/snapshot.ts'
 
 function scene(env: NodeJS.ProcessEnv) {
   const lines: string[] = []

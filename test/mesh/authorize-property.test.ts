@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { compileIntentions, type AuthorizeContext, type HttpFacts, type Principal } from '../../src/mesh/authorize.ts'
-import type { Intentions } from '../../src/mesh/snapshot.ts'
+import type { Intentions } from '../../src/mesh/plan/snapshot.ts'
 import { parseSpiffeId } from '../../src/mesh/spiffe.ts'
 
 type Source = Intentions['sources'][number]

@@ -1,9 +1,9 @@
 // After any sequence of changes, a plan equals one compiled from scratch, and contains no name outside its owner's trust domain.
 import * as fc from 'fast-check'
 import t from 'tap'
-import { compile, resourceKey, type Plan } from '../../src/mesh/plan.ts'
+import { compile, resourceKey, type Plan } from '../../src/mesh/plan/plan.ts'
 import { externalSni, internalSni } from '../../src/mesh/sni.ts'
-import { names, type Resource } from '../../src/mesh/snapshot.ts'
+import { names, type Resource } from '../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../src/mesh/spiffe.ts'
 
 const own = 'own.consul'

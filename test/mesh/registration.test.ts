@@ -12,7 +12,7 @@ import {
 } from '../../src/mesh/registration.ts'
 import { HealthCheckDefinition } from '../../src/mesh/check.ts'
 import { NodeService, ServiceDefinition } from '../../src/mesh/service.ts'
-import { expandSidecar } from '../../src/agent/local/sidecar.ts'
+import { expandSidecar } from '../../src/mesh/sidecar-service.ts'
 
 interface Registration {
   name?: string

@@ -11,7 +11,7 @@ import {
 } from 'node:http'
 import { connect, createServer as createTcpServer, type AddressInfo, type Server, type Socket } from 'node:net'
 import { silentLogger } from '../../src/lib/log.ts'
-import { names, type Self, type SniRoute, type UpstreamResource } from '../../src/mesh/snapshot.ts'
+import { names, type Self, type SniRoute, type UpstreamResource } from '../../src/mesh/plan/snapshot.ts'
 import { externalSni, internalSni } from '../../src/mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../src/mesh/spiffe.ts'
 import { startGateway, type RunningGateway } from '../../src/proxy/mesh-gateway.ts'

@@ -5,7 +5,7 @@ import type { Logger } from '../../lib/log.ts'
 import { remoteKeysOf } from '../../mesh/config/key-source.ts'
 import type { Token } from '../../mesh/jwt.ts'
 import { KeyRefresher } from '../../wire/key-refresher.ts'
-import { isSignedBy, type Key } from '../../wire/tokens.ts'
+import { isSignedBy, type Key } from '../../wire/jwt-verifier.ts'
 
 export interface LoginContext {
   clock: Clock

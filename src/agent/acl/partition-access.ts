@@ -24,7 +24,7 @@ import { Tokens } from './tokens.ts'
 export interface PartitionAccessOptions {
   store: Store
   /** Deletes expired tokens. */
-  upkeep?: Store
+  leaderStore?: Store
   isLeading?: () => boolean
   tables: Tables
   /** Others write to the store, too. */

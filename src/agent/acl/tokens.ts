@@ -22,8 +22,8 @@ import { isExpired } from './token-resolver.ts'
 export interface TokensOptions {
   store: Store
   /** Deletes expired tokens. Default: `store`. */
-  upkeep?: Store
-  /** This server is the one that does the upkeep. Default: it always is. */
+  leaderStore?: Store
+  /** This server is the leader. Default: it always is. */
   isLeading?: () => boolean
   tables: Tables
   records: AclTables
@@ -226,14 +226,14 @@ export class Tokens {
   }
 
   async #reap(): Promise<void> {
-    const { store, upkeep = store, isLeading = () => true, records, clock, logger } = this.#options
+    const { store, leaderStore = store, isLeading = () => true, records, clock, logger } = this.#options
     if (!isLeading()) return void (this.#timer = clock.after(lookEveryMs, () => void this.#reap()))
     const now = clock.nowMs()
     const due = [...records.expiries].filter(([, expiry]) => !(now < expiry))
     const expired = due.flatMap(([accessorId]) => records.tokens.get(accessorId).value ?? [])
     const batch = expired.slice(0, storeLimits.batchOps / 2)
     try {
-      if (batch.length > 0) await upkeep.txn({ ops: batch.flatMap(deletion) })
+      if (batch.length > 0) await leaderStore.txn({ ops: batch.flatMap(deletion) })
       if (this.#closed) return
       this.#schedule()
     } catch (error) {

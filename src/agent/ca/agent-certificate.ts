@@ -7,7 +7,7 @@ import { addressBytes } from '../../lib/address-bytes.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { certificate, extension, keyIdentifiers, type Signer, type Validity, writtenName } from './certificate.ts'
 import { bits, boolean, explicit, oid, oids, sequence, tagged } from '../../lib/der.ts'
-import { kindOfKey } from './own-root.ts'
+import { kindOfKey } from './imported-root.ts'
 
 /** node-forge writes 32-bit integers. */
 const maxSerial = 2 ** 31 - 1

@@ -31,7 +31,7 @@ import { readConfiguration, readSettings, type CaConfiguration, type CaSettings 
 import { readSigningRequest } from './csr.ts'
 import { LeafCache } from './leaf-cache.ts'
 import { RootRenewal } from './root-renewal.ts'
-import { checkRoot, clusterIdOf, isActive, isSamePem, type OwnRoot, readOwnRoot } from './own-root.ts'
+import { checkRoot, clusterIdOf, isActive, isSamePem, type ImportedRoot, readImportedRoot } from './imported-root.ts'
 import { crossSign, crossSignedValidity, newRoot, signerOf, validIntermediates } from './root.ts'
 
 export interface SignedLeaf {
@@ -54,8 +54,8 @@ export interface OwnLeaf extends SignedLeaf {
 export interface CertificateAuthorityOptions {
   store: Store
   /** For new roots that no client asked for, and to remove old ones. Default: `store`. */
-  upkeep?: Store
-  /** This server is the one that does the upkeep. Default: it always is. */
+  leaderStore?: Store
+  /** This server is the leader. Default: it always is. */
   isLeading?: () => boolean
   tables: Tables
   datacenter: string
@@ -88,7 +88,7 @@ export class CertificateAuthority {
   /** This start has created the cluster's id and first root. */
   readonly isNew: boolean
   readonly #store: Store
-  readonly #upkeep: Store
+  readonly #leaderStore: Store
   readonly #isLeading: () => boolean
   readonly #tables: Tables
   readonly #datacenter: string
@@ -111,7 +111,7 @@ export class CertificateAuthority {
   private constructor(options: CertificateAuthorityOptions, state: State, isNew: boolean) {
     this.isNew = isNew
     this.#store = options.store
-    this.#upkeep = options.upkeep ?? options.store
+    this.#leaderStore = options.leaderStore ?? options.store
     this.#isLeading = options.isLeading ?? (() => true)
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -168,7 +168,7 @@ export class CertificateAuthority {
     return this.#change(async () => {
       const { configuration, active } = this.#state
       const keeps = privateKey === '' && rootCert !== '' && isSamePem(rootCert, active.rootCert)
-      const own = keeps ? undefined : readOwnRoot(privateKey, rootCert)
+      const own = keeps ? undefined : readImportedRoot(privateKey, rootCert)
       const settings = readSettings(wanted.config)
       const { key } = settings
       const otherKind = key.type !== active.privateKeyType || key.bits !== active.privateKeyBits
@@ -192,7 +192,7 @@ export class CertificateAuthority {
         compare: [{ key: keys.caConfiguration(), modRevision: configuration.modifyIndex }, ...compare],
         ops: [putConfiguration(next), ...ops],
       }
-    }, this.#upkeep)
+    }, this.#leaderStore)
   }
 
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
@@ -313,7 +313,7 @@ export class CertificateAuthority {
 
   async #rotation(
     settings: CaSettings,
-    own?: OwnRoot,
+    own?: ImportedRoot,
   ): Promise<{ root: CaRoot; compare: { key: string; modRevision: number }[]; ops: Op[] }> {
     const { active, configuration, signer } = this.#state
     const { serial } = await this.#serials.take()
@@ -404,7 +404,7 @@ export class CertificateAuthority {
         ])
         // The comparison fails if a server that did not know of the rotation signed a leaf in the meantime.
         const compare = [{ key: keys.caLedger(), modRevision }]
-        await this.#upkeep.txn({ compare, ops: [...ops, putLedger({ ...ledger, neededUntilMs })] })
+        await this.#leaderStore.txn({ compare, ops: [...ops, putLedger({ ...ledger, neededUntilMs })] })
         await this.#reload()
       }
     } catch (error) {
@@ -417,7 +417,7 @@ export class CertificateAuthority {
 function isActiveRoot(config: Record<string, unknown>, active: CaRoot): boolean {
   try {
     const { privateKey, rootCert } = readConfiguration({ config })
-    const own = readOwnRoot(privateKey, rootCert)
+    const own = readImportedRoot(privateKey, rootCert)
     return own === undefined || isActive(own, active)
   } catch {
     return false
@@ -462,7 +462,7 @@ async function createCluster(options: CertificateAuthorityOptions): Promise<{ re
     return { revision: store.revision, isNew: false }
   }
   const { configuration, privateKey, rootCert } = readConfiguration({ config: initialConfig })
-  const own = readOwnRoot(privateKey, rootCert)
+  const own = readImportedRoot(privateKey, rootCert)
   const id = clusterId ?? (own?.rootCert === undefined ? undefined : clusterIdOf(own.rootCert)) ?? randomUUID()
   const settings = readSettings(configuration.config)
   if (own?.rootCert !== undefined) checkRoot(own.rootCert, `${id}.consul`, settings.leafTtlMs, clock.nowMs())

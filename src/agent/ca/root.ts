@@ -13,7 +13,7 @@ import {
   writtenName,
 } from './certificate.ts'
 import type { CaSettings } from './configuration.ts'
-import { kindOfKey, type OwnRoot } from './own-root.ts'
+import { kindOfKey, type ImportedRoot } from './imported-root.ts'
 
 const crossSignedMs = 7 * 24 * 3_600_000
 const backdateMs = 60_000
@@ -27,7 +27,7 @@ export async function newRoot(options: {
   serial: number
   settings: CaSettings
   nowMs: number
-  own?: OwnRoot | undefined
+  own?: ImportedRoot | undefined
 }): Promise<{ root: CaRoot; key: KeyObject }> {
   const { clusterId, serial, settings, own } = options
   if (own?.rootCert !== undefined) return { root: rootOf(own.rootCert, own.key, clusterId), key: own.key }

@@ -79,11 +79,11 @@ export const keys = {
   localProxyToken: (serviceId: string) => `local/@token/${part(serviceId)}`,
   /** -> { services, checks }: ids of those that came from configuration files. */
   localConfigured: () => 'local/configured',
-  /** -> { server }, with a lease: the server that does the upkeep of the cluster. */
-  upkeep: () => 'upkeep/server',
+  /** -> { server }, with a lease: the server that leads the cluster. */
+  leader: () => 'upkeep/server',
   /** -> ServerRecord, with a lease: a server that lives, by the id of its node. Only if several share the store. */
   server: (id: string) => `server/${part(id)}`,
-  /** -> { heard, left }, with a lease: what a server last said of proxies without an agent, see servers/proxy-sightings.ts. */
+  /** -> { heard, left }, with a lease: what a server last said of proxies without an agent, see agentless/proxy-sightings.ts. */
   proxySightings: (server: string) => `proxy-sightings/${part(server)}`,
   /** -> how fresh the data of all peers is: see peering/shared-freshness.ts. Only if several servers share the store. */
   importedFreshness: () => 'imported-freshness',

@@ -16,7 +16,7 @@ import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { partitionProblem } from '../../mesh/config/entry-partition.ts'
 import { otherPartition } from '../../mesh/partition-name.ts'
-import { names } from '../../mesh/snapshot.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
 import { asExported } from './partition-exports.ts'
 
 export interface Execution {

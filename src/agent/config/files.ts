@@ -8,7 +8,7 @@ import { isObject } from '../../lib/shape.ts'
 import { decodeText } from '../../lib/text-file.ts'
 import { parseYaml } from '../../lib/yaml-on-demand.ts'
 import { isForeign } from './foreign-files.ts'
-import { formatOf, type ConfigFormat } from './format.ts'
+import { formatOf, type ConfigFormat } from '../../lib/document-format.ts'
 
 export interface ConfigFile {
   path: string

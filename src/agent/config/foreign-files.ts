@@ -1,6 +1,6 @@
 /** Finds YAML files of other programs in a configuration directory, which Consul does not read: those of containers and of monitoring often lie there. */
 import { isObject } from '../../lib/shape.ts'
-import { memberOf } from './divide.ts'
+import { memberOf } from './split-unsupported.ts'
 import { nearKeyHint } from './key-hints.ts'
 import { FileConfig } from './schema.ts'
 import { UnservedConfig } from './unserved.ts'

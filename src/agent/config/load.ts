@@ -8,10 +8,10 @@ import { defaultPartition } from '../../mesh/partition-name.ts'
 import { withPresentAclNames } from './acl-settings.ts'
 import { withAddresses } from './address-template.ts'
 import { checkPartitions, hasScriptChecks } from './definitions.ts'
-import { divide, fileKey } from './divide.ts'
+import { splitUnsupported, fileKey } from './split-unsupported.ts'
 import { environmentFragment } from './environment.ts'
 import { lineOfKey, parseConfigFile, readConfigPath, type ConfigFile } from './files.ts'
-import type { ConfigFormat } from './format.ts'
+import type { ConfigFormat } from '../../lib/document-format.ts'
 import { hostAddresses, readHostNetwork, type HostAddress, type HostNetwork } from './host-addresses.ts'
 import { isClient, missingServers, withFiles } from './join-settings.ts'
 import { nearKeyHint } from './key-hints.ts'
@@ -19,13 +19,13 @@ import { joinSetting, judgeDevServer, judgeMembership, lackingKey } from './memb
 import type { Role } from './noted.ts'
 import { hasClusterKey, hasOwnData, judgeDataOf, judgeStoreOf } from './own-data.ts'
 import { FileConfig, type AgentSettings } from './schema.ts'
-import { settle, type AgentConfig } from './settle.ts'
+import { resolveConfig, type AgentConfig } from './resolve.ts'
 import { tlsKeyHint } from './tls-settings.ts'
 import { checkUnenforcedKeys } from './unenforced-keys.ts'
 import { UnservedConfig } from './unserved.ts'
 import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
-export type { AgentConfig } from './settle.ts'
+export type { AgentConfig } from './resolve.ts'
 
 export interface ConfigSources {
   /** Files, and directories whose .hcl, .json, .yaml and .yml files are read in alphabetical order. */
@@ -56,7 +56,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
       'data_dir cannot be empty; set data_dir (or --data-dir) to a directory that survives restarts, or use --dev to try things out',
     )
   }
-  const settled = settle(file, unserved, dev, host)
+  const settled = resolveConfig(file, unserved, dev, host)
   const { join, etcd } = settled
   if (!join) checkPartitions(settled, defaultPartition)
   judgeDataOf(join ? 'client' : 'server', file.dataDir)
@@ -84,7 +84,7 @@ export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, ne
     warnings.push('script checks run only if the agent has enable_local_script_checks = true, which is not in these files')
   }
   // Chooses no address to advertise, because the agent may run on another host.
-  const settled = settle(file, unserved, false, () => [])
+  const settled = resolveConfig(file, unserved, false, () => [])
   if (file.partition) checkPartitions(settled, file.partition)
   return { ...settled, warnings: [...warnings, ...settled.warnings, ...judgeRole(file, unserved, settled)] }
 }
@@ -134,7 +134,7 @@ function readSources(
     ...read,
     ...Object.entries(given).map(([from, value]) => {
       const renamed: string[] = []
-      const parts = divide(withPresentAclNames(withAddresses(value, host), renamed), FileConfig, UnservedConfig)
+      const parts = splitUnsupported(withPresentAclNames(withAddresses(value, host), renamed), FileConfig, UnservedConfig)
       warnings.push(...renamed.map(each => `${from}: ${each}`))
       note(from, parts.notes)
       return parts
@@ -204,7 +204,7 @@ interface Mistake {
 /** Checks one file before all are merged, so that errors can name it. */
 function checked({ path, value, text }: ConfigFile, warnings: string[], mistakes: Mistake[]) {
   const renamed: string[] = []
-  const parts = divide(withPresentAclNames(value, renamed), FileConfig, UnservedConfig)
+  const parts = splitUnsupported(withPresentAclNames(value, renamed), FileConfig, UnservedConfig)
   warnings.push(...renamed.map(each => `${path}: ${each}`))
   for (const [settings, schema] of [[parts.unserved, UnservedConfig] as const, [parts.served, FileConfig] as const]) {
     for (const key of Object.keys(settings).filter(each => withoutMeaning.has(each))) {

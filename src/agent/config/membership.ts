@@ -7,7 +7,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { judgeConsulData } from './consul-data.ts'
 import { hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
-import type { AgentConfig } from './settle.ts'
+import type { AgentConfig } from './resolve.ts'
 import type { UnservedConfig } from './unserved.ts'
 
 /** The setting for which a server lacks a shared store. Undefined if there is none, or if `bootstrap` or `bootstrap_expect = 1` lets it start alone. */

@@ -11,7 +11,7 @@ import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { virtualAddressTag } from '../catalog/virtual-ips.ts'
 import type { StoredCheck, StoredLocal } from './local-records.ts'
-import { dialAddress } from './sidecar.ts'
+import { dialAddress } from '../../mesh/sidecar-service.ts'
 
 /** Longer than usual TTLs, so that a running app has reported by then. */
 const unknownTtlMs = 5 * 60_000

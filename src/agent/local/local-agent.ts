@@ -2,6 +2,7 @@
  * The services and checks that THIS agent runs. They are written to the store and the catalog before a call returns. The catalog's records
  * of this node are derived from them, never the reverse.
  */
+import { healthCheckOf } from '../../checks/health-check.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -25,13 +26,13 @@ import type { Catalog } from '../catalog/catalog.ts'
 import { keys } from '../catalog/keys.ts'
 import { catalogRecords, unknownTo, type Known } from './catalog-records.ts'
 import { CatalogSync } from './catalog-sync.ts'
-import { healthCheckOf, LocalChecks, unknownCheck, type OutputRule, type ProgramSource } from './local-checks.ts'
+import { LocalChecks, unknownCheck, type OutputRule, type ProgramSource } from './local-checks.ts'
 import { formerNodes } from './local-node.ts'
 import { LocalRecords, type StoredCheck, type StoredLocal } from './local-records.ts'
 import { readBackup, type AgentBackup } from './agent-backup.ts'
 import type { ApiPrograms } from './script-proofs.ts'
 import { SidecarPorts, type PortHistory } from './sidecar-ports.ts'
-import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from './sidecar.ts'
+import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from '../../mesh/sidecar-service.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { RegistrationTokens } from './registration-tokens.ts'

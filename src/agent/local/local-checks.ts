@@ -10,10 +10,10 @@ import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { CheckDefinition, CheckStatus, HealthCheck } from '../../mesh/check.ts'
 import { isAliasCheck, isScriptCheck } from '../../mesh/registration.ts'
-import { Alias, aliasOutcome, lacksReason, type AliasTarget } from './checks/alias.ts'
-import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from './checks/poll.ts'
-import { probeOf, typeOf } from './checks/probes.ts'
-import { limitOutput, Ttl } from './checks/ttl.ts'
+import { Alias, aliasOutcome, lacksReason, type AliasTarget } from '../../checks/alias.ts'
+import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from '../../checks/poll.ts'
+import { probeOf } from '../../checks/probes.ts'
+import { limitOutput, Ttl } from '../../checks/ttl.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { keys } from '../catalog/keys.ts'
@@ -484,31 +484,4 @@ function setOf<T>(map: Map<string, Set<T>>, key: string): Set<T> {
 
 export function unknownCheck(id: string): MeshError {
   return new MeshError('not-found', `Unknown check ID ${JSON.stringify(id)}. Ensure that the check ID is passed, not the check name.`)
-}
-
-/** Builds the check of a definition. For checks within a service, absent members are not printed. */
-export function healthCheckOf(
-  definition: CheckDefinition,
-  place: { node: string; checkId: string; name: string; service?: { id: string; service: string; tags: string[] } },
-  inService: boolean,
-): HealthCheck {
-  const print = (ms: number | undefined) => (inService && !ms ? '' : formatDuration(ms ?? 0))
-  return {
-    node: place.node,
-    checkId: place.checkId,
-    name: place.name,
-    status: definition.status || 'critical',
-    notes: definition.notes ?? '',
-    output: '',
-    serviceId: place.service?.id ?? '',
-    serviceName: place.service?.service ?? '',
-    serviceTags: place.service?.tags ?? [],
-    type: typeOf(definition),
-    interval: print(definition.intervalMs),
-    timeout: print(definition.timeoutMs),
-    exposedPort: 0,
-    definition: {},
-    createIndex: 0,
-    modifyIndex: 0,
-  }
 }

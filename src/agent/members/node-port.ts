@@ -54,8 +54,8 @@ import {
   type NodeHandlers,
 } from './node-callers.ts'
 import type { JoinChannel } from './proofs.ts'
-import { SilenceWatch } from './silence.ts'
-import { Strangers } from './strangers.ts'
+import { IdleTimeout } from './idle-timeout.ts'
+import { UnauthenticatedConnections } from './unauthenticated-connections.ts'
 
 export interface NodePortOptions extends NodeCallerOptions {
   host: string
@@ -122,7 +122,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   const { ca, serverCalls = {}, clock, logger } = options
   const sessions = new Map<ServerHttp2Session, ConnectedNode | undefined>()
   const socketOf = new WeakMap<ServerHttp2Session, TLSSocket>()
-  const silence = new SilenceWatch<ServerHttp2Session>({
+  const silence = new IdleTimeout<ServerHttp2Session>({
     clock,
     maxMs: nodePortLimits.silentMs,
     onSilent: session => {
@@ -188,7 +188,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   })
   const sockets = new OpenSockets()
   sockets.follow(tls)
-  const strangers = new Strangers(maxStrangers)
+  const strangers = new UnauthenticatedConnections(maxStrangers)
   tls.on('connection', socket => {
     socket.on('error', () => socket.destroy())
     strangers.add(socket)

@@ -12,7 +12,7 @@ import type { Tables } from '../catalog/tables.ts'
 import type { AutopilotSettings } from '../servers/autopilot.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { Store } from '../store/store.ts'
-import { sharedLeaseMs } from '../store/upkeep.ts'
+import { sharedLeaseMs } from '../store/leader-election.ts'
 import { Member, putMember, type MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 

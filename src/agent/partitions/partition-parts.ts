@@ -20,7 +20,7 @@ import type { Duty } from '../servers/duties.ts'
 import { Snapshots } from '../snapshots/snapshots.ts'
 import { PartitionStore } from '../store/partition-store.ts'
 import type { Store } from '../store/store.ts'
-import type { Term } from '../store/upkeep.ts'
+import type { Term } from '../store/leader-election.ts'
 import { leftNodes } from '../traffic/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../traffic/traffic.ts'
 
@@ -38,7 +38,7 @@ export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<Traffi
   config: AgentConfig
   parts: ServerParts
   store: Store
-  upkeep: Store
+  leaderStore: Store
   recordsOf: (tables: Tables) => { records: AclTables; members: MemberTable }
   ofPartition: NodeService['ofPartition']
   isTemporary: boolean
@@ -53,17 +53,17 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const partition = tables.partitionName
   const logger = cluster.logger.child({ partition })
   const within = (engine: Store) => new PartitionStore(engine, partition, () => tables.existsSince)
-  const [store, upkeep] = [within(cluster.store), within(cluster.upkeep)]
+  const [store, leaderStore] = [within(cluster.store), within(cluster.leaderStore)]
   const { records, members } = cluster.recordsOf(tables)
-  const writers = openWriters(config, { store, upkeep, tables, shared, servers, clock, logger }, closing)
+  const writers = openWriters(config, { store, leaderStore, tables, shared, servers, clock, logger }, closing)
   const { catalog, sessions, queries } = writers
 
-  const forAcl = { store, upkeep, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
+  const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
   const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
   const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
   closing.keep(acl.tokens, each => each.close()).start()
   closing.keep(acl.logins, each => each.close())
-  const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? upkeep : store, tables, logger })
+  const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? leaderStore : store, tables, logger })
   closing.keep(peerings, each => each.close())
   // No node of the partition is this agent's own.
   const facts = { ...cluster.parts.config, partition, nodeName: '' }
@@ -90,7 +90,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
     names,
     duties: [
       ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
-      { start: () => new Catalog({ store: upkeep, tables, datacenter }).collectImported(), stop: () => {} },
+      { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
       { start: () => sessions.start(), stop: () => sessions.close() },
     ],
     termOf: term => ({

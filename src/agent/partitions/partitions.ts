@@ -13,7 +13,7 @@ import { partitionsTopic } from '../catalog/topics.ts'
 import type { AgentParts, PartitionList } from '../http/parts.ts'
 import type { WiredPartition } from './partition-parts.ts'
 import type { Duty } from '../servers/duties.ts'
-import type { Term } from '../store/upkeep.ts'
+import type { Term } from '../store/leader-election.ts'
 
 export interface PartitionsOptions {
   records: PartitionRecords

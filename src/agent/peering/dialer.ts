@@ -6,7 +6,7 @@
 import { Backoff } from '../../lib/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Term } from '../store/upkeep.ts'
+import type { Term } from '../store/leader-election.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { readHeartbeat } from '../../wire/freshness.ts'
 import { grpcCodes, typeUrls } from '../../wire/peer-stream.ts'

@@ -11,7 +11,7 @@ import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { keepWatching } from '../store/keep-watching.ts'
 import type { Store, Watch } from '../store/store.ts'
-import type { Term } from '../store/upkeep.ts'
+import type { Term } from '../store/leader-election.ts'
 
 /** Below the time for which data counts as fresh, less the interval of digests. */
 const writeEveryMs = 10_000

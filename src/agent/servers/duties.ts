@@ -5,7 +5,7 @@
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Term, Upkeep } from '../store/upkeep.ts'
+import type { Term, LeaderElection } from '../store/leader-election.ts'
 
 export interface Duty {
   start(term: Term): Promise<void>
@@ -13,7 +13,7 @@ export interface Duty {
 }
 
 export interface LeaderDutiesOptions {
-  upkeep: Pick<Upkeep, 'term' | 'onChange' | 'resign'>
+  leadership: Pick<LeaderElection, 'term' | 'onChange' | 'resign'>
   /** They are started in this order, and stopped in the reverse one. */
   duties: readonly Duty[]
   /** Resolves when this server has seen all writes up to a revision. */
@@ -39,13 +39,13 @@ export class LeaderDuties {
 
   /** Fails if the only server of a store cannot start a duty. One of several tries again later. */
   async begin(): Promise<void> {
-    const { upkeep } = this.#options
-    if (upkeep.term?.number === 0) await this.#follow()
+    const { leadership } = this.#options
+    if (leadership.term?.number === 0) await this.#follow()
     else {
       this.#change()
       await this.#changing
     }
-    upkeep.onChange(() => this.#change())
+    leadership.onChange(() => this.#change())
   }
 
   /** Resolves when the duties of the present term have begun. */
@@ -58,7 +58,7 @@ export class LeaderDuties {
     this.#timer?.cancel()
     await this.#changing
     await this.#stop()
-    await this.#options.upkeep.resign()
+    await this.#options.leadership.resign()
   }
 
   #change(): void {
@@ -74,8 +74,8 @@ export class LeaderDuties {
   }
 
   async #follow(): Promise<void> {
-    const { upkeep, duties, reached, logger } = this.#options
-    const term = this.#closed ? undefined : upkeep.term
+    const { leadership, duties, reached, logger } = this.#options
+    const term = this.#closed ? undefined : leadership.term
     if (term === this.#term) return
     await this.#stop()
     if (!term) return

@@ -5,7 +5,7 @@ import type { Logger } from '../../lib/log.ts'
 import { keys } from '../catalog/keys.ts'
 import { endLease } from '../store/end-lease.ts'
 import type { Lease, Store } from '../store/store.ts'
-import { sharedLeaseMs } from '../store/upkeep.ts'
+import { sharedLeaseMs } from '../store/leader-election.ts'
 import type { ServerRecord } from './server-table.ts'
 
 export interface PresenceOptions {

@@ -1,5 +1,5 @@
 /**
- * The servers that share the store of one cluster. Each keeps a record with a lease, which ends with its process. The election of `store/upkeep.ts`
+ * The servers that share the store of one cluster. Each keeps a record with a lease, which ends with its process. The election of `store/leader-election.ts`
  * names the one that leads: it does what only one of them may do at a time.
  */
 import * as z from 'zod'
@@ -67,7 +67,7 @@ export class ServerTable implements PrivateTable {
 }
 
 export class ElectionTable implements PrivateTable {
-  readonly prefix = keys.upkeep()
+  readonly prefix = keys.leader()
   readonly #topics: Topics
   /** The id of the elected server; undefined while there is none. */
   leader: string | undefined

@@ -1,7 +1,7 @@
 /** This server among those of its cluster: which there are, and which of them leads. A server with a store of its own is alone, and leads. */
 import type { Reading } from '../catalog/topics.ts'
 import type { Store, StoreMember } from '../store/store.ts'
-import { sharedLeaseMs, type Upkeep } from '../store/upkeep.ts'
+import { sharedLeaseMs, type LeaderElection } from '../store/leader-election.ts'
 import type { ElectionTable, ServerRecord, ServerTable } from './server-table.ts'
 
 export type { StoreMember } from '../store/store.ts'
@@ -13,7 +13,7 @@ export interface ServersOptions {
   own: () => ServerRecord
   table: ServerTable
   election: ElectionTable
-  upkeep: Pick<Upkeep, 'fence' | 'wasLost'>
+  leadership: Pick<LeaderElection, 'fence' | 'wasLost'>
   store: Pick<Store, 'lease' | 'txn' | 'members' | 'lagMs' | 'problem'>
 }
 
@@ -32,9 +32,9 @@ export class Servers {
     return this.#options.own()
   }
 
-  /** True while this server leads, as far as it knows; the writes of upkeep are refused once another one does. */
+  /** True while this server leads, as far as it knows; the leader's writes are refused once another one does. */
   get isLeading(): boolean {
-    return this.#options.upkeep.fence !== undefined
+    return this.#options.leadership.fence !== undefined
   }
 
   /** The server that leads; undefined during an election. */
@@ -77,13 +77,13 @@ export class Servers {
    * does not lead.
    */
   async handOver(to: string): Promise<boolean> {
-    const { store, upkeep } = this.#options
-    const { fence } = upkeep
+    const { store, leadership } = this.#options
+    const { fence } = leadership
     if (!fence) return false
     const lease = await store.lease(sharedLeaseMs)
     const value = Buffer.from(JSON.stringify({ server: to }))
     const { ok } = await store.txn({ compare: [fence], ops: [{ op: 'put', key: fence.key, value, lease: lease.id }] })
-    await upkeep.wasLost(fence)
+    await leadership.wasLost(fence)
     return ok
   }
 

@@ -6,7 +6,7 @@ import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog
 import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { compileSources } from '../../mesh/intention-sources.ts'
-import { names as resourceNames, type Self } from '../../mesh/snapshot.ts'
+import { names as resourceNames, type Self } from '../../mesh/plan/snapshot.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {

@@ -4,7 +4,7 @@
  */
 import { aggregateStatus, type AggregateStatus } from '../../mesh/check.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { Endpoint, Endpoints, Self } from '../../mesh/snapshot.ts'
+import type { Endpoint, Endpoints, Self } from '../../mesh/plan/snapshot.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { isDown } from './endpoints.ts'
 import { appOf, isDraining } from './sidecar.ts'

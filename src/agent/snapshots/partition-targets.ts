@@ -4,7 +4,7 @@
  */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { internalSni } from '../../mesh/sni.ts'
-import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/snapshot.ts'
+import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { passedThrough } from '../catalog/chains.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'

@@ -2,7 +2,7 @@
 import { splitHostPort } from '../../lib/address.ts'
 import { allowsReverse, maxReverseGateways } from '../../mesh/peer-way.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering.ts'
-import { addressOf, type Endpoint, type Reverse } from '../../mesh/snapshot.ts'
+import { addressOf, type Endpoint, type Reverse } from '../../mesh/plan/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /**

@@ -1,5 +1,5 @@
 /** Adds the CA roots with which a proxy verifies others: those of the local cluster and of the peers it deals with. */
-import { names, type Resource } from '../../mesh/snapshot.ts'
+import { names, type Resource } from '../../mesh/plan/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { hasEnded } from '../../mesh/peering.ts'
 

@@ -4,8 +4,8 @@
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
-import { resourceKey } from '../../mesh/plan.ts'
-import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot.ts'
+import { resourceKey } from '../../mesh/plan/plan.ts'
+import type { Resource, ResourceKind, ResourceValue } from '../../mesh/plan/snapshot.ts'
 import { ReadSet } from '../catalog/read-set.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Reading } from '../catalog/topics.ts'

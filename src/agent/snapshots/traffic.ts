@@ -12,7 +12,7 @@ import { numberOf } from '../../mesh/proxy-settings.ts'
 import type { ServiceResolver } from '../../mesh/config/routing-entry.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import type { Upstream } from '../../mesh/service.ts'
-import type { UpstreamResource } from '../../mesh/snapshot.ts'
+import type { UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { otherPartition } from '../../mesh/partition-name.ts'
 
 export interface TrafficSources {

@@ -4,16 +4,16 @@ import { missingCertificates } from '../../mesh/edge/binding.ts'
 import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
 import type { CertificateFit, EdgeFacts } from '../../mesh/explain/why-edge.ts'
 import type { WhyCertificate } from '../../mesh/explain/why-report.ts'
-import type { SidecarPlan } from '../../mesh/plan.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { Head } from '../../mesh/routing/forwarded.ts'
-import { Tokens } from '../../wire/tokens.ts'
+import { JwtVerifier } from '../../wire/jwt-verifier.ts'
 import { edgeSources } from '../catalog/edge-sources.ts'
 import { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 
 export function edgeFacts({ self, listeners, jwtProviders }: SidecarPlan, { tables }: SnapshotContext): EdgeFacts {
   const sources = edgeSources(tables, new ReadSet())
-  const tokens = new Tokens(jwtProviders)
+  const tokens = new JwtVerifier(jwtProviders)
   const ofApi = (port: number) =>
     (tables.configEntry('api-gateway', self.service).value?.listeners ?? [])
       .filter(each => each.port === port)

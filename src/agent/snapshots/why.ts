@@ -8,19 +8,19 @@ import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Peering } from '../../mesh/peering.ts'
-import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan.ts'
+import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { consumersIn, partitionConsumersIn } from '../../mesh/routing/exported.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { type CheckServiceNode, leadsToService, NodeService, type Upstream } from '../../mesh/service.ts'
-import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot.ts'
+import type { Endpoint, Intentions, Resource } from '../../mesh/plan/snapshot.ts'
 import type { CalledSidecar } from '../../mesh/explain/why-intentions.ts'
 import type { LinkFacts } from '../../mesh/explain/why-linked.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ImportedFacts } from '../../mesh/explain/why-target.ts'
 import type { CallerFacts, PartitionFacts, PeerFacts, WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
-import { Tokens } from '../../wire/tokens.ts'
+import { JwtVerifier } from '../../wire/jwt-verifier.ts'
 import { readChain } from '../catalog/chains.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
@@ -280,7 +280,7 @@ function judgeOf(service: string, context: SnapshotContext): CalledSidecar | und
   const [linked] = (whole as SidecarPlan).linked.values()
   const plan = linked?.plan ?? whole
   const intentions = resources.find(({ kind }) => kind === 'intentions')!.value as Intentions
-  const tokens = new Tokens((plan as SidecarPlan).jwtProviders)
+  const tokens = new JwtVerifier((plan as SidecarPlan).jwtProviders)
   return { plan: plan as SidecarPlan, intentions, tokens: request => tokens.explain(request) }
 }
 

@@ -1,6 +1,6 @@
 /** Reports partial backups and restores: their clients get status 200, and most ignore the rest of the response. */
 import { shortTime } from '../../mesh/traffic-summary.ts'
-import type { BackupStatus } from '../catalog/backup-status.ts'
+import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Found } from './problems.ts'
 
 /** An operator may accept the loss, so this problem expires. */

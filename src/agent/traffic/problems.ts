@@ -13,7 +13,7 @@ import {
   type Rates,
 } from '../../mesh/traffic-summary.ts'
 import type { Target } from '../../wire/traffic-report.ts'
-import { proxyNodeLimits } from '../catalog/proxy-nodes.ts'
+import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
 import { explainClosed } from './failure-causes.ts'
 import { rounded, type Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'

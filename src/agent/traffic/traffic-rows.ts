@@ -24,7 +24,7 @@ import {
   type TrafficReport,
 } from '../../wire/traffic-report.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
-import { isProxyNode } from '../catalog/proxy-nodes.ts'
+import { isProxyNode } from '../agentless/proxy-nodes.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'

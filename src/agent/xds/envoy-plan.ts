@@ -12,18 +12,18 @@ import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/fo
 import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
 import { takeNewEndpoints, type Compiled } from '../../mesh/envoy/new-endpoints.ts'
 import { translate } from '../../mesh/envoy/translate.ts'
-import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan.ts'
-import type { AgentClient } from '../../proxy/control/agent-client.ts'
+import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan/plan.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
 import { bytesOf, readJson } from '../../wire/envoy/messages.ts'
-import { parseKeySet } from '../../wire/tokens.ts'
+import { parseKeySet } from '../../wire/jwt-verifier.ts'
 import type { Resources } from './exchange.ts'
 import { Keyring } from './keyring.ts'
 import { RefusedSettings } from './refused-settings.ts'
 
 export interface EnvoyPlanOptions {
-  agent: AgentClient
+  agent: InternalClient
   proxyId: string
   /** Set for a gRPC client: the certificate providers that it has. It keeps its certificate itself. */
   grpcProviders: readonly string[] | undefined

@@ -8,7 +8,7 @@ import { plainAddress, type Origin } from '../../lib/origin.ts'
 import { isLoopbackHost } from '../../lib/address.ts'
 import type { ResourceType } from '../../mesh/envoy/forms.ts'
 import { partitionNameProblem } from '../../mesh/partition-name.ts'
-import { AgentClient } from '../../proxy/control/agent-client.ts'
+import { InternalClient } from '../../api-client/internal-client.ts'
 import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
 import type { DiscoveryCall } from '../../wire/envoy/service.ts'
 import { internalApi } from '../../wire/internal-api.ts'
@@ -42,7 +42,7 @@ export class EnvoyStream {
   readonly #abort = new AbortController()
   readonly #silence: NodeJS.Timeout
   #logger: Logger
-  #proxy: (EnvoyState & { agent: AgentClient; plan: EnvoyPlan }) | undefined
+  #proxy: (EnvoyState & { agent: InternalClient; plan: EnvoyPlan }) | undefined
   #isServing = false
 
   constructor(call: DiscoveryCall, options: EnvoyStreamOptions) {
@@ -91,7 +91,7 @@ export class EnvoyStream {
       this.#options.serveApi(theirs, { kind: isLoopbackHost(address) ? 'loopback' : 'tcp', address })
       return ours
     }
-    const agent = new AgentClient(
+    const agent = new InternalClient(
       { url: 'http://localhost', token: token?.toString(), node: nodeName || undefined, partition },
       { connect },
     )

@@ -1,13 +1,13 @@
 /** Keeps the certificates of an Envoy valid: its own, one for each service behind a terminating gateway, and those that an edge gateway shows to clients. */
 import type { Logger } from '../../lib/log.ts'
 import type { EnvoyKeys } from '../../mesh/envoy/tls.ts'
-import type { Plan } from '../../mesh/plan.ts'
-import type { AgentClient } from '../../proxy/control/agent-client.ts'
+import type { Plan } from '../../mesh/plan/plan.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 import { Certificates } from '../../proxy/control/certificates.ts'
 import { Leaf } from '../../proxy/control/leaf.ts'
 
 export interface KeyringOptions {
-  agent: AgentClient
+  agent: InternalClient
   proxyId: string
   logger: Logger
   onChange(): void

@@ -4,8 +4,8 @@
  */
 import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/access-log-directories.ts'
 import type { Logger } from '../../lib/log.ts'
-import { refusedText } from '../../mesh/envoy/own-json.ts'
-import type { Self } from '../../mesh/snapshot.ts'
+import { refusedText } from '../../mesh/envoy/escape-hatches.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
 
 export class RefusedSettings {
   readonly #logger: Logger

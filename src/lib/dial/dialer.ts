@@ -7,7 +7,7 @@ import { connect, isIP, type Socket, type TcpNetConnectOpts } from 'node:net'
 import { abortAfter, inTime } from '../abort.ts'
 import { hostPort } from '../address.ts'
 import { systemClock, type Clock } from '../clock.ts'
-import { ownHandle } from '../own-handles.ts'
+import { unrefInApp } from '../unref-sockets.ts'
 import { keepAlive } from './keep-alive.ts'
 import { readProxySettings, type ProxySettings } from './proxy-settings.ts'
 import { openTunnel, proxyName, type ProxyError } from './proxy-tunnel.ts'
@@ -152,7 +152,7 @@ export class Dialer {
 
   async #attempt(host: string, { port, socketOptions, onSocket }: DialTarget, signal: AbortSignal): Promise<Connected> {
     const startedMs = performance.now()
-    const socket = ownHandle(connect({ noDelay: true, ...socketOptions, host, port })).on('error', () => {})
+    const socket = unrefInApp(connect({ noDelay: true, ...socketOptions, host, port })).on('error', () => {})
     onSocket?.(socket)
     try {
       await once(socket, 'connect', { signal })

@@ -5,7 +5,7 @@
  */
 import { failoverLimits, firstTarget, followHealth, type FailoverState } from '../failover.ts'
 import type { Locality } from '../node.ts'
-import type { Endpoint } from '../snapshot.ts'
+import type { Endpoint } from '../plan/snapshot.ts'
 import { Loads } from './load.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 

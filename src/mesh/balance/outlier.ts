@@ -12,7 +12,7 @@
  *
  * Health checks are separate: unhealthy endpoints are not in any picker.
  */
-import { addressOf, type Endpoint } from '../snapshot.ts'
+import { addressOf, type Endpoint } from '../plan/snapshot.ts'
 import type { OutlierLimits } from './config.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 

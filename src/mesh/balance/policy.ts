@@ -1,5 +1,5 @@
 /** Creates the picker for a balancing policy. It takes over the state of the previous one: position, loads, and ages. */
-import type { Endpoint } from '../snapshot.ts'
+import type { Endpoint } from '../plan/snapshot.ts'
 import type { Balance } from './config.ts'
 import { LeastLoaded } from './least-loaded.ts'
 import type { Loads } from './load.ts'

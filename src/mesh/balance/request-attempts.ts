@@ -3,8 +3,8 @@
  * upstream, and how long it may take. The codec reports how an attempt ended; the answer is whether the request is sent again. Invariant: every
  * count that is begun at an upstream (requests, retry budget, load) is ended once, by `end`, however the request went.
  */
-import type { Endpoint } from '../snapshot.ts'
-import { addressOf } from '../snapshot.ts'
+import type { Endpoint } from '../plan/snapshot.ts'
+import { addressOf } from '../plan/snapshot.ts'
 import type { Circuit } from './circuit.ts'
 import { defaultRetryLimits, type RetryLimits } from './config.ts'
 import type { Load } from './load.ts'

@@ -1,10 +1,10 @@
 /** How an Envoy takes calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and the way on to a cluster. */
-import type { SidecarPlan } from '../plan.ts'
-import type { Self } from '../snapshot.ts'
+import type { SidecarPlan } from '../plan/plan.ts'
+import type { Self } from '../plan/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { alpnOf, httpManager, rbacFilter, tcpProxy, tracingOf } from './filters.ts'
 import { extension, regex, seconds, typed, type Json } from './forms.ts'
-import type { Guards } from './own-json.ts'
+import type { Guards } from './escape-hatches.ts'
 import { pathScript, plainPath } from './path-forms.ts'
 import { rbacRules, type Judged } from './rbac.ts'
 import { anyPath, routeTable } from './routes.ts'

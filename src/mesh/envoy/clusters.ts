@@ -1,10 +1,10 @@
 /** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
-import type { UpstreamPlan } from '../plan.ts'
+import type { UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2 } from '../protocol.ts'
-import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../snapshot.ts'
+import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../plan/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
-import { readOwn } from './own-json.ts'
+import { readEscapeHatch } from './escape-hatches.ts'
 import { clientTls, verifiedBy } from './tls.ts'
 
 /** Has no endpoints: for a target that cannot be reached. */
@@ -74,7 +74,7 @@ export class Clusters {
   /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
   #own({ name: upstream, resource, endpoints, realm }: UpstreamPlan): string | undefined {
     const text = resource.listen && this.#self.envoy?.upstreams?.[upstream]?.clusterJson
-    const own = readOwn(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
+    const own = readEscapeHatch(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
     if (own === undefined) return undefined
     // One text may be that of several upstreams, whose calls must not mix.
     const wanted = own['name'] as string

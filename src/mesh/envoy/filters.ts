@@ -1,9 +1,9 @@
 /** The filters with which a listener of an Envoy ends, for requests or for bytes, with their access logs; and the listeners of gateways. */
 import { isHttp2 } from '../protocol.ts'
-import type { Self } from '../snapshot.ts'
+import type { Self } from '../plan/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, listenerAt, sameStream, type Json } from './forms.ts'
-import { readOwn } from './own-json.ts'
+import { readEscapeHatch } from './escape-hatches.ts'
 
 export const rbacFilter = 'envoy.filters.http.rbac'
 export const routerFilter = extension('envoy.filters.http.router', 'filters.http.router.v3.Router')
@@ -30,7 +30,7 @@ export function addByServerName(into: Configuration, self: Self, chains: Readonl
 
 /** Members of an HTTP connection manager, by `envoy_listener_tracing_json`. */
 export function tracingOf(into: Configuration, { envoy }: Self): Json | undefined {
-  const tracing = readOwn(into, 'envoy_listener_tracing_json', envoy?.listenerTracingJson, 'tracing')
+  const tracing = readEscapeHatch(into, 'envoy_listener_tracing_json', envoy?.listenerTracingJson, 'tracing')
   return tracing && { tracing }
 }
 

@@ -3,9 +3,9 @@
  * the roots come from files, which its bootstrap names as providers (gRFC A29).
  */
 import { hostOf } from '../mesh-names.ts'
-import type { SidecarPlan, UpstreamPlan } from '../plan.ts'
+import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2 } from '../protocol.ts'
-import { addressOf, names, type Endpoint } from '../snapshot.ts'
+import { addressOf, names, type Endpoint } from '../plan/snapshot.ts'
 import { balanceOf } from './clusters.ts'
 import { Configuration, type Surroundings } from './configuration.ts'
 import { routerFilter } from './filters.ts'

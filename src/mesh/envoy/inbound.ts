@@ -1,12 +1,12 @@
 /** The listeners at which an Envoy takes calls for its app: the public one with the intentions, and those of exposed paths. */
-import type { SidecarPlan } from '../plan.ts'
-import type { Self } from '../snapshot.ts'
+import type { SidecarPlan } from '../plan/plan.ts'
+import type { Self } from '../plan/snapshot.ts'
 import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, refusalLogs } from './filters.ts'
 import { balanced, listenerAt } from './forms.ts'
-import { guarded, readOwn } from './own-json.ts'
+import { guarded, readEscapeHatch } from './escape-hatches.ts'
 import { routeTable } from './routes.ts'
 
 /** No service can have this name. */
@@ -15,7 +15,7 @@ export const inboundRoutes = '?inbound'
 export function addInbound(into: Configuration, plan: SidecarPlan): void {
   const { self } = plan
   const { localClusterJson, publicListenerJson, isBalanced } = self.envoy ?? {}
-  const ownApp = readOwn(into, 'envoy_local_cluster_json', localClusterJson, 'cluster')
+  const ownApp = readEscapeHatch(into, 'envoy_local_cluster_json', localClusterJson, 'cluster')
   const cluster = (ownApp?.['name'] as string | undefined) ?? 'local_app'
   // Envoy's own limit for a cluster is 1,024 connections.
   const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
@@ -31,7 +31,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
       access_log: refusalLogs(self),
       ...balanced(isBalanced),
     })
-  const own = readOwn(into, 'envoy_public_listener_json', publicListenerJson, 'listener')
+  const own = readEscapeHatch(into, 'envoy_public_listener_json', publicListenerJson, 'listener')
   if (own) into.add('listener', own['name'] as string, () => guarded(own, callers.guards()), callers.from)
   else if (publicListenerJson === undefined) into.add('listener', listenerAt('public_listener', self.listen, {}).name, usual, callers.from)
   addExposed(into, self, self.expose)

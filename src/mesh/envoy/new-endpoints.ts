@@ -2,8 +2,8 @@
  * The short way for a change of health at an upstream of a sidecar: only its endpoints are made again, not the routes and clusters of all upstreams. The result
  * equals that of `translate`, as long as no other resource of a sidecar depends on endpoints that are IP addresses.
  */
-import type { Plan, Resources } from '../plan.ts'
-import type { Endpoint } from '../snapshot.ts'
+import type { Plan, Resources } from '../plan/plan.ts'
+import type { Endpoint } from '../plan/snapshot.ts'
 import { assignment } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { isIpAddress } from './forms.ts'

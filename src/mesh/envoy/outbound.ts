@@ -1,13 +1,13 @@
 /** The listeners at which the app of an Envoy calls its upstreams. */
 import { partitionOf } from '../partition-name.ts'
-import type { SidecarPlan } from '../plan.ts'
+import type { SidecarPlan } from '../plan/plan.ts'
 import { isHttpLike } from '../protocol.ts'
-import { names, type Self } from '../snapshot.ts'
+import { names, type Self } from '../plan/snapshot.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
 import { balanced, listenerAt } from './forms.ts'
-import { readOwn } from './own-json.ts'
+import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
 
 export function addOutbound(into: Configuration, plan: SidecarPlan): void {
@@ -42,7 +42,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
 /** With a renamed cluster, the listener would lead to the one of another upstream. */
 function addOwnListener(into: Configuration, upstream: string, text: string, hasRenamedCluster: boolean): void {
   const key = `envoy_listener_json of ${upstream}`
-  const own = readOwn(into, key, text, 'listener')
+  const own = readEscapeHatch(into, key, text, 'listener')
   if (own === undefined) return
   const name = own['name'] as string
   if (hasRenamedCluster || into.has('listener', name))

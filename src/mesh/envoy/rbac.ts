@@ -1,6 +1,6 @@
 /** The intentions of a service as rules of Envoy's RBAC, which allow what authorize.ts allows. */
 import type { CallerRules } from '../authorize.ts'
-import type { Intentions } from '../snapshot.ts'
+import type { Intentions } from '../plan/snapshot.ts'
 import { realmOf } from '../spiffe.ts'
 import { quoted, regex, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'

@@ -10,7 +10,7 @@ import {
   type RouteMatch,
 } from '../config/routing-entry.ts'
 import { isEditable } from '../match/header-edit.ts'
-import type { ChainPlan, UpstreamPlan } from '../plan.ts'
+import type { ChainPlan, UpstreamPlan } from '../plan/plan.ts'
 import { routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'
 import { regex, seconds, type Json } from './forms.ts'

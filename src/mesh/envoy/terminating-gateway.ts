@@ -1,7 +1,7 @@
 /** An Envoy as a terminating gateway: a filter chain for each server name of a linked service, with the certificate and the intentions of that service. */
-import type { SidecarPlan, UpstreamPlan } from '../plan.ts'
+import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2, isHttpLike } from '../protocol.ts'
-import type { Endpoint, LinkedService } from '../snapshot.ts'
+import type { Endpoint, LinkedService } from '../plan/snapshot.ts'
 import { Callers } from './callers.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'

@@ -1,7 +1,7 @@
 /** The TLS of an Envoy. Certificates and roots are secrets of their own, so that a renewal closes no connection. */
 import { noTlsLimits, type TlsLimits } from '../config/mesh-tls.ts'
 import type { EdgeCertificate } from '../edge/listener.ts'
-import type { RootsPlan } from '../plan.ts'
+import type { RootsPlan } from '../plan/plan.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, sameStream, type Json } from './forms.ts'
 import { joinedPems } from '../../lib/pem.ts'

@@ -1,5 +1,5 @@
 /** Turns the plan of a proxy into the resources with which an Envoy does the same. */
-import type { Plan } from '../plan.ts'
+import type { Plan } from '../plan/plan.ts'
 import { Configuration, type Surroundings } from './configuration.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
 import { addInbound } from './inbound.ts'

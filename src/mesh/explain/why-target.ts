@@ -4,8 +4,8 @@
  */
 import { isHttp2, isHttpLike } from '../protocol.ts'
 import { describeFreshness, type Freshness } from '../freshness.ts'
-import type { UpstreamPlan } from '../plan.ts'
-import type { Endpoint } from '../snapshot.ts'
+import type { UpstreamPlan } from '../plan/plan.ts'
+import type { Endpoint } from '../plan/snapshot.ts'
 import type { WhyCertificate, WhyEndpoint, WhyStep } from './why-report.ts'
 
 export interface ServingInstances {

@@ -3,8 +3,8 @@
  * certificate replaces as a whole.
  */
 import type { X509Certificate } from 'node:crypto'
-import type { SidecarPlan } from '../../mesh/plan.ts'
-import { Tokens, type LoadedKeys } from '../../wire/tokens.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
+import { JwtVerifier, type LoadedKeys } from '../../wire/jwt-verifier.ts'
 import { readBundle } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
@@ -16,7 +16,7 @@ export interface SidecarBinding {
   /** The same roots as PEM, for the TLS handshake. */
   inboundPems: readonly string[]
   /** Verifies tokens of callers. Undefined if the plan has no token providers. */
-  tokens: Tokens | undefined
+  tokens: JwtVerifier | undefined
 }
 
 /** `keys` are those of the providers that have a `keySource`. Without them, the tokens of these providers are refused. */
@@ -24,6 +24,6 @@ export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity, keys?: R
   const bundles = new Map([...new Set(plan.inboundRoots.values())].map(roots => [roots, readBundle(roots.pems)]))
   const inboundRoots = new Map([...plan.inboundRoots].map(([realm, roots]) => [realm, bundles.get(roots)!]))
   const inboundPems = [...bundles.keys()].flatMap(({ pems }) => pems)
-  const tokens = plan.jwtProviders.size > 0 ? new Tokens(plan.jwtProviders, keys) : undefined
+  const tokens = plan.jwtProviders.size > 0 ? new JwtVerifier(plan.jwtProviders, keys) : undefined
   return { plan, identity, inboundRoots, inboundPems, tokens }
 }

@@ -10,7 +10,7 @@ import type { Logger } from '../../lib/log.ts'
 import { decode, encode } from '../../lib/shape.ts'
 import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
 import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/edge-keys.ts'
-import type { AgentClient } from './agent-client.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 
 export const certificateLimits = { checkEveryMs: 2000, fileBytes: 1024 * 1024 } as const
 
@@ -20,7 +20,7 @@ export interface KeyPair {
 }
 
 export interface CertificatesOptions {
-  agent: Pick<AgentClient, 'put'>
+  agent: Pick<InternalClient, 'put'>
   proxyId: string
   logger: Logger
   onChange: () => void

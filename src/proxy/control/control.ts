@@ -7,20 +7,20 @@ import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { PeerWay } from '../../mesh/peer-way.ts'
-import { compile, type Plan } from '../../mesh/plan.ts'
-import { resourceKey } from '../../mesh/plan.ts'
-import { names, type Asks, type Resource, type Roots, type Self } from '../../mesh/snapshot.ts'
+import { compile, type Plan } from '../../mesh/plan/plan.ts'
+import { resourceKey } from '../../mesh/plan/plan.ts'
+import { names, type Asks, type Resource, type Roots, type Self } from '../../mesh/plan/snapshot.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { partitionOf } from '../../mesh/partition-name.ts'
 import { realmOf } from '../../mesh/spiffe.ts'
-import { AgentClient } from './agent-client.ts'
+import { InternalClient } from '../../api-client/internal-client.ts'
 import { DefaultCalls } from './default-calls.ts'
 import { ProxyCache } from './cache.ts'
 import { OwnCache } from './own-cache.ts'
 import { Leaf } from './leaf.ts'
 import { warnOfMissingRules } from './missing-rules.ts'
-import type { ProxyMetrics } from '../metrics.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { hasOlderRules } from './older-rules.ts'
 import { SnapshotClient, type Failure } from './snapshot-client.ts'
 import { TrafficReporter } from './traffic-reporter.ts'
@@ -55,7 +55,7 @@ const ownEndMs = 3000
 
 export class Control {
   readonly #options: ControlOptions
-  readonly #agent: AgentClient
+  readonly #agent: InternalClient
   readonly #client: SnapshotClient
   readonly #leaf: Leaf
   readonly #cache: ProxyCache | undefined
@@ -77,7 +77,7 @@ export class Control {
   constructor(options: ControlOptions) {
     const { proxyId, logger, metrics } = options
     this.#options = options
-    const agent = (this.#agent = new AgentClient(options.agent))
+    const agent = (this.#agent = new InternalClient(options.agent))
     this.#defaultCalls = new DefaultCalls({ agent, proxyId, logger, signal: this.#abort.signal })
     const { cacheDir } = options
     this.#cache = cacheDir ? new ProxyCache(cacheDir, proxyId, logger) : undefined

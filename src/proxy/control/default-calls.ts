@@ -7,12 +7,12 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import { abortAfter } from '../../lib/abort.ts'
-import type { AgentClient } from './agent-client.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 
 const limits = { callers: 1000, timeoutMs: 3000, repeatMs: 30_000 } as const
 
 interface DefaultCallsOptions {
-  agent: Pick<AgentClient, 'put'>
+  agent: Pick<InternalClient, 'put'>
   proxyId: string
   /** At a terminating gateway: the linked service. */
   service?: string

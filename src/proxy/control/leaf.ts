@@ -13,7 +13,7 @@ import { decode, encode } from '../../lib/shape.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { partitionOfId } from '../../mesh/spiffe.ts'
 import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
-import type { AgentClient } from './agent-client.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 import { createCsr, createKey } from '../../lib/signing-request.ts'
 import { isTrustedChain, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
@@ -21,7 +21,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 const rootChangeJitterMs = 30_000
 
 export interface LeafOptions {
-  agent: Pick<AgentClient, 'put'>
+  agent: Pick<InternalClient, 'put'>
   proxyId: string
   /** At a terminating gateway: the linked service that the certificate is for. */
   service?: string

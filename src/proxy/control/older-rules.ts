@@ -2,7 +2,7 @@
  * A client agent that restarts while no server answers sends the snapshot on its disk, which may be older than the one that a running proxy has. Taking it
  * would undo a deny.
  */
-import type { Resource, Self, SyncMarker } from '../../mesh/snapshot.ts'
+import type { Resource, Self, SyncMarker } from '../../mesh/plan/snapshot.ts'
 
 type Resources = ReadonlyMap<string, Resource>
 

@@ -9,10 +9,10 @@ import { Backoff } from '../../lib/backoff.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { LineReader } from '../../lib/line-reader.ts'
 import type { Logger } from '../../lib/log.ts'
-import { resourceKey } from '../../mesh/plan.ts'
-import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../../mesh/snapshot.ts'
+import { resourceKey } from '../../mesh/plan/plan.ts'
+import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../../mesh/plan/snapshot.ts'
 import { internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
-import { readText, type AgentClient } from './agent-client.ts'
+import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 
 export const snapshotLimits = {
   maxLineLength: 4 * 1024 * 1024,
@@ -46,7 +46,7 @@ export function parseLine(text: string): Resource | SyncMarker | undefined {
 }
 
 export interface SnapshotClientOptions {
-  agent: AgentClient
+  agent: InternalClient
   proxyId: string
   logger: Logger
   /** Called with a complete snapshot: for the first sync of each connection, and for each later one that changed something. */

@@ -7,12 +7,12 @@ import { randomUUID } from 'node:crypto'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Plan } from '../../mesh/plan.ts'
+import type { Plan } from '../../mesh/plan/plan.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs } from '../../wire/traffic-report.ts'
-import { durationBoundsMs } from '../durations.ts'
-import type { ProxyMetrics } from '../metrics.ts'
-import { AgentClient } from './agent-client.ts'
+import { durationBoundsMs } from '../telemetry/durations.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import { InternalClient } from '../../api-client/internal-client.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
 import { UpstreamWarnings } from './upstream-warnings.ts'
 
@@ -29,7 +29,7 @@ const sampleMs = { asked: 1000, unasked: trafficWindowMs / 2 } as const
 
 export class TrafficReporter {
   readonly #options: TrafficReporterOptions
-  readonly #agent: AgentClient
+  readonly #agent: InternalClient
   readonly #process = randomUUID().slice(0, 13)
   /** Oldest first. The first one is the start of the window. */
   readonly #samples: TrafficSample[]
@@ -43,7 +43,7 @@ export class TrafficReporter {
     this.#options = options
     this.#warnings = new UpstreamWarnings(options.logger)
     // A kept connection saves a TLS handshake for each report, but counts against the limit that the proxies of an agent's host share.
-    this.#agent = new AgentClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
+    this.#agent = new InternalClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
     this.#samples = [takeSample(metrics, performance.now())]
   }

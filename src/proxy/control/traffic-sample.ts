@@ -1,7 +1,7 @@
 /** Copies the counters of a proxy, and says what was counted between two copies. Requests pay nothing for it. */
-import type { Plan } from '../../mesh/plan.ts'
+import type { Plan } from '../../mesh/plan/plan.ts'
 import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
-import type { ProxyMetrics } from '../metrics.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { deniedBetween, missingTarget, namesOf, remoteTarget, shortened, targetsInUse } from './traffic-targets.ts'
 
 export interface TrafficSample {

@@ -7,7 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { faultShares, explainFailures, ownerName } from '../../mesh/failure-words.ts'
 import { shown } from '../../mesh/service-name.ts'
-import type { Self } from '../../mesh/snapshot.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
 /** A fault is logged again only after `quietMs` without it. */

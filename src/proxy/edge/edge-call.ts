@@ -17,11 +17,11 @@ import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
-import type { Carried, Tokens } from '../../wire/tokens.ts'
-import type { FailureLog } from '../failure-log.ts'
+import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
+import type { FailureLog } from '../telemetry/failure-log.ts'
 import { noWebSockets, type Refused } from '../http1/request-handler.ts'
 import { fitsHttp1 } from '../http2/http1-carrier.ts'
-import type { RequestTallies } from '../metrics.ts'
+import type { RequestTallies } from '../telemetry/metrics.ts'
 import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
 import { noRouter, type Router } from '../outbound/router.ts'
 
@@ -43,7 +43,7 @@ export interface EdgePort {
   readonly logger: Logger
   service(name: string): EdgeService
   /** Undefined if no rule of the gateway asks for a token. */
-  tokens(): Tokens | undefined
+  tokens(): JwtVerifier | undefined
 }
 
 /** The other end of a connection. */

@@ -13,7 +13,7 @@ import type { Http2Limits } from '../http2/limits.ts'
 import { OutboundHttp1 } from '../outbound/outbound-http1.ts'
 import { connectTranslated, RoutedRequest } from '../outbound/outbound-http2.ts'
 import type { Acquire, Client } from '../outbound/outbound-request.ts'
-import type { RecordedConnection } from '../records/request-record.ts'
+import type { RecordedConnection } from '../telemetry/request-record.ts'
 import { EdgeCall, type EdgeClient, type EdgePort } from './edge-call.ts'
 
 export interface EdgeLimits {

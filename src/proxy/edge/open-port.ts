@@ -7,15 +7,15 @@ import type { Logger } from '../../lib/log.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
-import type { Tokens } from '../../wire/tokens.ts'
-import type { FailureLog } from '../failure-log.ts'
+import type { JwtVerifier } from '../../wire/jwt-verifier.ts'
+import type { FailureLog } from '../telemetry/failure-log.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { resetSocket } from '../io/socket-reset.ts'
-import type { ProxyMetrics, RefusalReason, RequestTallies } from '../metrics.ts'
+import type { ProxyMetrics, RefusalReason, RequestTallies } from '../telemetry/metrics.ts'
 import { serveOutboundTcp } from '../outbound/outbound-tcp.ts'
 import { retire } from '../io/retire.ts'
-import type { Recorder } from '../records/recorder.ts'
+import type { Recorder } from '../telemetry/recorder.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { LoadBalancers } from '../sockets/load-balancers.ts'
@@ -36,7 +36,7 @@ export interface PortOwner {
   certificates: Certificates
   limits: EdgeLimits & { handshakeMs: number }
   service(name: string): EdgeService
-  tokens(): Tokens | undefined
+  tokens(): JwtVerifier | undefined
   /** Counts a connection until it closes. False if there are too many. */
   admit(socket: Socket): boolean
   isDraining(): boolean
@@ -76,7 +76,7 @@ export class OpenPort implements EdgePort {
     return this.#owner.service(name)
   }
 
-  tokens(): Tokens | undefined {
+  tokens(): JwtVerifier | undefined {
     return this.#owner.tokens()
   }
 

@@ -1,7 +1,7 @@
 /** Reads the ClientHello of a connection, with limits on time and bytes, and leaves the connection paused. */
 import type { EventEmitter } from 'node:events'
 import type { ByteStream } from '../io/byte-stream.ts'
-import type { RefusalReason } from '../metrics.ts'
+import type { RefusalReason } from '../telemetry/metrics.ts'
 import { maxHelloBytes, peekServerName } from './sni-peek.ts'
 
 export interface HelloOutcomes {

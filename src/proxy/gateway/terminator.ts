@@ -5,18 +5,18 @@
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import { FailureLog } from '../failure-log.ts'
+import { FailureLog } from '../telemetry/failure-log.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
-import type { GatewayPlan, GatewayRoute } from '../../mesh/plan.ts'
+import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import { noRouter } from '../outbound/router.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { defaultHttp2Limits } from '../http2/limits.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { serveMux } from '../mux/mux-connection.ts'
-import type { ProxyMetrics, RequestTallies } from '../metrics.ts'
+import type { ProxyMetrics, RequestTallies } from '../telemetry/metrics.ts'
 import { OutboundHttp1 } from '../outbound/outbound-http1.ts'
 import type { Client } from '../outbound/outbound-request.ts'
 import { OutboundHttp2 } from '../outbound/outbound-http2.ts'
@@ -26,7 +26,7 @@ import { normalizedServerName, TlsServer, type Caller } from '../identity/tls-se
 import { chooseAlpn, muxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstreams, type RoutedPlan } from '../outbound/upstreams.ts'
 import { xfccElement } from '../identity/xfcc.ts'
-import type { Recorder } from '../records/recorder.ts'
+import type { Recorder } from '../telemetry/recorder.ts'
 
 /** An exported service whose requests end here. */
 interface ExportedService {

@@ -7,11 +7,11 @@ import { createServer, type Server, type TLSSocket } from 'node:tls'
 import type { Logger } from '../../lib/log.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
-import type { ProxyMetrics, RefusalReason } from '../metrics.ts'
+import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { authenticate, presentedChain, type PeerIdentity, type RootsOf } from './peer-identity.ts'
 import { contextKey, contextOptions, type ProxyIdentity } from './tls.ts'
-import type { Recorder } from '../records/recorder.ts'
+import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 
 export const tlsServerLimits = {

@@ -1,10 +1,10 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
-import type { RequestRecord } from '../records/request-record.ts'
+import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import type { SidecarPlan } from '../../mesh/plan.ts'
-import type { Endpoint } from '../../mesh/snapshot.ts'
-import { failureText, type FailureLog, type TimeSettings } from '../failure-log.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
+import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import { failureText, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
 
 type Self = SidecarPlan['self']

@@ -3,8 +3,8 @@
  * their in-flight requests may finish under the present intentions. A change of their exports or roots ends that.
  */
 import { compileIntentions, type Authorizer } from '../../mesh/authorize.ts'
-import type { RootsPlan, SidecarPlan } from '../../mesh/plan.ts'
-import { names } from '../../mesh/snapshot.ts'
+import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
 import { retireLimits } from '../io/retire.ts'
 
 /** Time for requests that were sent by the route before it was removed. */

@@ -4,12 +4,12 @@ import type { SidecarBinding } from '../control/binding.ts'
 import type { RequestHandler, Opened, Outcome, Refused, UpstreamStream } from '../http1/request-handler.ts'
 import type { RequestHead } from '../http1/head.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
-import type { FailureLog } from '../failure-log.ts'
+import type { FailureLog } from '../telemetry/failure-log.ts'
 import { reportUnanswered } from './app-dialer.ts'
 import type { AppPool } from './app-pools.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
-import { recordRequest, type DecisionLabel, type RequestTallies } from '../metrics.ts'
-import { RequestRecord, type ReadableHead, type RecordedConnection } from '../records/request-record.ts'
+import { recordRequest, type DecisionLabel, type RequestTallies } from '../telemetry/metrics.ts'
+import { RequestRecord, type ReadableHead, type RecordedConnection } from '../telemetry/request-record.ts'
 
 export interface InboundHttp1Options {
   authorizer: InboundAuthorizer

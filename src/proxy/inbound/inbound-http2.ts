@@ -9,13 +9,13 @@ import type { Outcome, Refused } from '../http1/request-handler.ts'
 import type { HandledRequest, Http2RequestHandler } from '../http2/request-handler.ts'
 import type { RequestFields } from '../http2/fields.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
-import type { Carried } from '../../wire/tokens.ts'
-import type { FailureLog } from '../failure-log.ts'
+import type { Carried } from '../../wire/jwt-verifier.ts'
+import type { FailureLog } from '../telemetry/failure-log.ts'
 import { reportUnanswered } from './app-dialer.ts'
 import type { AppHttp2Pool } from './app-pools.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
-import { recordRequest, type DecisionLabel, type RequestTallies } from '../metrics.ts'
-import { RequestRecord, type ReadableHead, type RecordedConnection } from '../records/request-record.ts'
+import { recordRequest, type DecisionLabel, type RequestTallies } from '../telemetry/metrics.ts'
+import { RequestRecord, type ReadableHead, type RecordedConnection } from '../telemetry/request-record.ts'
 
 export interface InboundHttp2Options {
   authorizer: InboundAuthorizer

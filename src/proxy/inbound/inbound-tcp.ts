@@ -6,12 +6,12 @@ import type { TLSSocket } from 'node:tls'
 import type { Decision } from '../../mesh/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import type { Tally } from '../metrics.ts'
+import type { Tally } from '../telemetry/metrics.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { AppDialer } from './app-dialer.ts'
 import type { OutsideService } from './outside-service.ts'
-import type { RecordedConnection } from '../records/request-record.ts'
+import type { RecordedConnection } from '../telemetry/request-record.ts'
 
 /** How long the bytes of a denied caller are discarded. Unread bytes would turn the end of its connection into a reset. */
 const deniedLingerMs = 1000

@@ -4,7 +4,7 @@ import type { HttpFacts } from '../../mesh/authorize.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import type { Outcome, Refused } from '../http1/request-handler.ts'
-import type { RequestRecord } from '../records/request-record.ts'
+import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 
 export interface OutsideService {

@@ -7,8 +7,8 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isSameJson } from '../../lib/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
-import type { JwtProviderResource } from '../../mesh/snapshot.ts'
-import type { Key, LoadedKeys } from '../../wire/tokens.ts'
+import type { JwtProviderResource } from '../../mesh/plan/snapshot.ts'
+import type { Key, LoadedKeys } from '../../wire/jwt-verifier.ts'
 import type { KeyRefresher } from '../../wire/key-refresher.ts'
 
 /** Longest time that a starting proxy waits for keys. */

@@ -19,7 +19,7 @@ import type { Http2Limits } from '../http2/limits.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundRequest, type Acquire, type Client, type OutboundOptions } from './outbound-request.ts'
-import type { RecordedConnection } from '../records/request-record.ts'
+import type { RecordedConnection } from '../telemetry/request-record.ts'
 
 export interface OutboundHttp2Options extends OutboundOptions {
   limits: Http2Limits

@@ -12,13 +12,13 @@ import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
-import { failureText, limitReached, type FailureLog, type TimeSettings } from '../failure-log.ts'
-import { recordRequest, type RequestTallies } from '../metrics.ts'
+import { failureText, limitReached, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
+import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Routed, Router } from './router.ts'
-import { isUnreached } from '../records/call-facts.ts'
-import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../records/request-record.ts'
+import { isUnreached } from '../telemetry/call-facts.ts'
+import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
 
 export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no-route' }
 /** The failure that the server's sidecar reported. */

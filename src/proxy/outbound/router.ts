@@ -4,10 +4,10 @@
  */
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import { firstTarget, followHealth, type FailoverState } from '../../mesh/failover.ts'
-import type { ChainPlan } from '../../mesh/plan.ts'
+import type { ChainPlan } from '../../mesh/plan/plan.ts'
 import { chooseSplit, plainRoute, route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
-import type { ProxyMetrics } from '../metrics.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 
 /** The route, split and resolver that apply to a request. */

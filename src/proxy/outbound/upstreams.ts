@@ -3,10 +3,10 @@
  * plan is closed when its requests have ended, or at once if its cluster is trusted no longer.
  */
 import type { Logger } from '../../lib/log.ts'
-import type { ChainPlan, UpstreamPlan } from '../../mesh/plan.ts'
-import type { Self } from '../../mesh/snapshot.ts'
+import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
-import type { ProxyMetrics } from '../metrics.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstream } from '../upstream/upstream.ts'
 import { ChainRouter, SingleRoute, type Router } from './router.ts'

@@ -8,9 +8,9 @@ import { chmodSync, lstatSync, renameSync } from 'node:fs'
 import { isIP, SocketAddress, type AddressInfo, type Server } from 'node:net'
 import { dirname, join } from 'node:path'
 import type { MeshError } from '../../lib/errors.ts'
-import { ownHandle } from '../../lib/own-handles.ts'
+import { unrefInApp } from '../../lib/unref-sockets.ts'
 import { clearSocketFile, fitsSocketPath, maxSocketPathBytes, removeSocketFile, unsharedStats } from '../../lib/socket-file.ts'
-import type { OutletSettings } from '../metrics-outlets.ts'
+import type { OutletSettings } from '../telemetry/metrics-outlets.ts'
 
 /** Where to listen. `path` takes precedence. */
 export interface BindAddress {
@@ -151,7 +151,7 @@ export class ListeningSockets {
   }
 
   #own<S extends Server>(name: string, server: S, { path }: BindAddress): S {
-    ownHandle(server).prependListener('connection', ownHandle)
+    unrefInApp(server).prependListener('connection', unrefInApp)
     const ino = path === undefined ? undefined : inode(path)
     this.#owned.set(server, { name, file: path === undefined || ino === undefined ? undefined : { path, ino } })
     this.#changed()

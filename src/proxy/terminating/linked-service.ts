@@ -4,26 +4,26 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
-import type { LinkedPlan, SidecarPlan } from '../../mesh/plan.ts'
-import type { AgentClient } from '../control/agent-client.ts'
+import type { LinkedPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
 import { bindSidecar, type SidecarBinding } from '../control/binding.ts'
 import { ProxyCache } from '../control/cache.ts'
 import { DefaultCalls } from '../control/default-calls.ts'
 import { Leaf } from '../control/leaf.ts'
-import { FailureLog } from '../failure-log.ts'
+import { FailureLog } from '../telemetry/failure-log.ts'
 import { defaultHttp2Limits } from '../http2/limits.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Inbound } from '../inbound/inbound.ts'
 import { ProviderKeys } from '../keys/provider-keys.ts'
-import type { ProxyMetrics } from '../metrics.ts'
-import type { Recorder } from '../records/recorder.ts'
+import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import type { Recorder } from '../telemetry/recorder.ts'
 import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
 import { retireLimits } from '../io/retire.ts'
 
 export interface LinkedServiceOptions {
   proxyId: string
-  agent: AgentClient
+  agent: InternalClient
   cacheDir: string | undefined
   dnsServers: readonly string[]
   metrics: ProxyMetrics

@@ -11,7 +11,7 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { trustOnly } from '../../lib/tls-trust.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
-import type { Endpoint, LinkedService } from '../../mesh/snapshot.ts'
+import type { Endpoint, LinkedService } from '../../mesh/plan/snapshot.ts'
 import { dialPlain, dialPublicTls, type Dialed } from '../upstream/dial.ts'
 import type { OutsideDialer } from '../upstream/upstream-dialer.ts'
 

@@ -1,6 +1,6 @@
 /** Logs that the certificate of a server is not valid at this time, for one upstream at most every 5 minutes. */
 import type { Logger } from '../../lib/log.ts'
-import type { UpstreamPlan } from '../../mesh/plan.ts'
+import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { DateFault } from '../identity/peer-identity.ts'
 
 const everyMs = 5 * 60_000

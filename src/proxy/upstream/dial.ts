@@ -9,7 +9,7 @@ import { connect as connectTls, type ConnectionOptions, type SecureContext, type
 import { dialer } from '../../lib/dial/dialer.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { timerDelay } from '../../lib/duration.ts'
-import { ownHandle } from '../../lib/own-handles.ts'
+import { unrefInApp } from '../../lib/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../sockets/socket-reads.ts'
 import { dateFault, authenticate, presentedChain, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
 
@@ -154,7 +154,7 @@ export function serverIdentity(
 /** Undefined if Node throws, as it does for an invalid port: endpoints come from peers. */
 function tryOpen<S extends Socket>(open: () => S): S | undefined {
   try {
-    return ownHandle(open())
+    return unrefInApp(open())
   } catch {
     return undefined
   }

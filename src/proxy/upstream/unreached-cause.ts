@@ -1,10 +1,10 @@
 /** Says in the words of `why` why an upstream gives no connection. */
 import { hostPort } from '../../lib/address.ts'
 import { detailMarks } from '../../mesh/failure-words.ts'
-import type { UpstreamPlan } from '../../mesh/plan.ts'
-import { isBehindGateways, type Endpoint } from '../../mesh/snapshot.ts'
-import { subsetOf } from '../records/call-facts.ts'
-import type { Cause } from '../records/request-record.ts'
+import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
+import { isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { subsetOf } from '../telemetry/call-facts.ts'
+import type { Cause } from '../telemetry/request-record.ts'
 import type { DialFailure } from './dial.ts'
 
 export interface FailedDial {

@@ -1,8 +1,8 @@
 /** The gateways through which an upstream is reached: which of them are near, how many connections each gets, and which are kept warm. */
 import { Distances } from '../../mesh/balance/distances.ts'
 import { pickable, type Picker } from '../../mesh/balance/picker.ts'
-import type { UpstreamPlan } from '../../mesh/plan.ts'
-import { addressOf, type Endpoint } from '../../mesh/snapshot.ts'
+import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
+import { addressOf, type Endpoint } from '../../mesh/plan/snapshot.ts'
 import type { PoolGateways } from './connection-pool.ts'
 import { dialPlain } from './dial.ts'
 import { runLimits } from './sticky-run.ts'

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { maxConditions, withinLimit } from '../../../src/agent/catalog/conditions.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import type { Operation } from '../../../src/agent/catalog/transactions.ts'
+import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { Compare, Op } from '../../../src/agent/store/store.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
 import { seeded } from '../../support/seeded.ts'

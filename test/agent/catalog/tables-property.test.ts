@@ -5,7 +5,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { Tables, type Reading } from '../../../src/agent/catalog/tables.ts'
-import type { Operation } from '../../../src/agent/catalog/transactions.ts'
+import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { CheckServiceNode } from '../../../src/mesh/service.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
 

@@ -1,6 +1,6 @@
 /** Access control of another host over the real connection to its server. */
 import t, { type Test } from 'tap'
-import { Connection, type NodeIdentity } from '../../../src/agent/client/connection.ts'
+import { Connection, type NodeIdentity } from '../../../src/agent/client/link/connection.ts'
 import type { NodeCall } from '../../../src/agent/members/joined-node.ts'
 import { startNodePort } from '../../../src/agent/members/node-port.ts'
 import { systemClock } from '../../../src/lib/clock.ts'

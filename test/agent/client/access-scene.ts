@@ -4,9 +4,9 @@
  */
 import { randomUUID } from 'node:crypto'
 import type { Test } from 'tap'
-import type { KeptTokens } from '../../../src/agent/client/kept-tokens.ts'
-import { ClientAccess, KeptClusterAcl } from '../../../src/agent/client/client-access.ts'
-import type { ServerLink } from '../../../src/agent/client/server-link.ts'
+import type { TokenCache } from '../../../src/agent/client/acl/token-cache.ts'
+import { ClientAccess, KeptClusterAcl } from '../../../src/agent/client/acl/client-access.ts'
+import type { ServerLink } from '../../../src/agent/client/link/server-link.ts'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
 import type { JoinedNode, NodeCall } from '../../../src/agent/members/joined-node.ts'
 import { accessCalls } from '../../../src/agent/members/token-answer.ts'
@@ -85,7 +85,7 @@ export interface AccessScene {
 
 export interface AccessSceneOptions {
   server?: AgentPartsOptions
-  keptTokens?: KeptTokens
+  keptTokens?: TokenCache
   remote?: Partial<AclSettings['remote']>
   tokens?: AclSettings['tokens']
   clock?: Clock

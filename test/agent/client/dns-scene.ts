@@ -1,7 +1,7 @@
 // The DNS server of an agent on another host, beside a server of the same catalog and with the same settings.
 import type { Test } from 'tap'
-import { RemoteNames } from '../../../src/agent/client/dns-names.ts'
-import { startClientDnsServer } from '../../../src/agent/client/dns-server.ts'
+import { RemoteNames } from '../../../src/agent/client/dns/names.ts'
+import { startClientDnsServer } from '../../../src/agent/client/dns/server.ts'
 import { openResolver, type Resolver } from '../../../src/agent/acl/resolver.ts'
 import type { DnsServer } from '../../../src/agent/dns/listener.ts'
 import { NameService } from '../../../src/agent/dns/name-service.ts'

@@ -1,7 +1,7 @@
 /** Agents that join several servers of one cluster over real sockets. */
 import type { Test } from 'tap'
-import { Connection } from '../../../src/agent/client/connection.ts'
-import { Membership } from '../../../src/agent/client/membership.ts'
+import { Connection } from '../../../src/agent/client/link/connection.ts'
+import { Membership } from '../../../src/agent/client/link/membership.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'

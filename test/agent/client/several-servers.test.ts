@@ -1,7 +1,7 @@
 /** Agents and several servers of one cluster: an agent knows all servers, and goes to another one when its own ends. */
 import { X509Certificate } from 'node:crypto'
 import t from 'tap'
-import { join as joinCluster } from '../../../src/agent/client/joining.ts'
+import { join as joinCluster } from '../../../src/agent/client/link/joining.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { messageOf } from '../../../src/lib/errors.ts'
 import { createKey } from '../../../src/lib/signing-request.ts'

@@ -5,7 +5,7 @@ import { buffer, text } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
 import { agentWithHttp, type AgentPartsOptions } from '../../support/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { readArchive } from '../../../src/agent/catalog/archive-with-key.ts'
+import { readArchive } from '../../../src/agent/backup/archive-with-key.ts'
 
 /** Not by fetch, which gives up an upload when the answer comes first. */
 function put(url: string, body: Iterable<Buffer>): Promise<{ status: number | undefined; text: string }> {

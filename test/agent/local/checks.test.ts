@@ -2,12 +2,12 @@
 import http from 'node:http'
 import net, { type AddressInfo } from 'node:net'
 import t from 'tap'
-import { aliasOutcome } from '../../../src/agent/local/checks/alias.ts'
-import { checkHttp } from '../../../src/agent/local/checks/http.ts'
-import { Poll, timeoutOf, withThresholds } from '../../../src/agent/local/checks/poll.ts'
-import { parseAddress } from '../../../src/agent/local/checks/connect.ts'
-import { checkTcp } from '../../../src/agent/local/checks/tcp.ts'
-import { limitOutput, Ttl } from '../../../src/agent/local/checks/ttl.ts'
+import { aliasOutcome } from '../../../src/checks/alias.ts'
+import { checkHttp } from '../../../src/checks/http.ts'
+import { Poll, timeoutOf, withThresholds } from '../../../src/checks/poll.ts'
+import { parseAddress } from '../../../src/checks/connect.ts'
+import { checkTcp } from '../../../src/checks/tcp.ts'
+import { limitOutput, Ttl } from '../../../src/checks/ttl.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 
 const never = new AbortController().signal

@@ -1,8 +1,8 @@
 /** A server's node port that admits agents, and agents that join through it, over real TLS connections on loopback. */
 import type { Test } from 'tap'
-import { Connection } from '../../../src/agent/client/connection.ts'
-import { IdentityFile, type Identity } from '../../../src/agent/client/identity.ts'
-import { join, type Applicant, type JoinMeans } from '../../../src/agent/client/joining.ts'
+import { Connection } from '../../../src/agent/client/link/connection.ts'
+import { IdentityFile, type Identity } from '../../../src/agent/client/link/identity.ts'
+import { join, type Applicant, type JoinMeans } from '../../../src/agent/client/link/joining.ts'
 import { openResolver, type Resolver } from '../../../src/agent/acl/resolver.ts'
 import { Admission, type AdmissionOptions } from '../../../src/agent/members/admission.ts'
 import { JoinTokens } from '../../../src/agent/members/join-tokens.ts'

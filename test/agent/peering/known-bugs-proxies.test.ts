@@ -5,7 +5,7 @@
 import t, { type Test } from 'tap'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
-import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan.ts'
+import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan/plan.ts'
 import type { Upstream } from '../../../src/mesh/service.ts'
 import { externalSni } from '../../../src/mesh/sni.ts'
 import { Cluster, until } from './cluster.ts'

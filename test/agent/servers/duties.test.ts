@@ -1,7 +1,7 @@
 /** When the duties of the leading server are started and stopped. */
 import t from 'tap'
 import { LeaderDuties } from '../../../src/agent/servers/duties.ts'
-import type { Term } from '../../../src/agent/store/upkeep.ts'
+import type { Term } from '../../../src/agent/store/leader-election.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 
@@ -9,7 +9,7 @@ function scene({ isAlone = false } = {}) {
   const clock = new FakeClock()
   const happened: string[] = []
   let tell = () => {}
-  const upkeep = {
+  const leadership = {
     term: undefined as Term | undefined,
     onChange: (listener: () => void) => void (tell = listener),
     resign: async () => void happened.push('resign'),
@@ -23,13 +23,13 @@ function scene({ isAlone = false } = {}) {
     stop: () => void happened.push('stop'),
   }
   const reached = async (revision: number) => void happened.push(`reached ${revision}`)
-  const duties = new LeaderDuties({ upkeep, duties: [duty], reached, clock, logger: silentLogger() })
+  const duties = new LeaderDuties({ leadership, duties: [duty], reached, clock, logger: silentLogger() })
   const elect = async (number?: number) => {
-    upkeep.term = number === undefined ? undefined : ({ number, holds: true } as Term)
+    leadership.term = number === undefined ? undefined : ({ number, holds: true } as Term)
     tell()
     await settle()
   }
-  if (isAlone) upkeep.term = { number: 0, holds: true } as Term
+  if (isAlone) leadership.term = { number: 0, holds: true } as Term
   return { clock, duties, elect, state, happened: () => happened.splice(0) }
 }
 

@@ -5,7 +5,7 @@
 import t from 'tap'
 import { readChain, readChainOnce } from '../../../src/agent/catalog/chains.ts'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
-import { compile, resourceKey } from '../../../src/mesh/plan.ts'
+import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
 import { externalSni } from '../../../src/mesh/sni.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { entryOf } from '../../support/chain-entries.ts'

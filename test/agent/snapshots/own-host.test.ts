@@ -4,7 +4,7 @@ import { keys } from '../../../src/agent/catalog/keys.ts'
 import { OwnHost, type SentResource } from '../../../src/agent/snapshots/own-host.ts'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { Node } from '../../../src/mesh/node.ts'
-import type { Endpoints, Self } from '../../../src/mesh/snapshot.ts'
+import type { Endpoints, Self } from '../../../src/mesh/plan/snapshot.ts'
 import { eventually } from '../../support/until.ts'
 import { World } from './world.ts'
 

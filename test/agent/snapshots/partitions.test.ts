@@ -1,7 +1,7 @@
 // What the proxies and the API of one admin partition get of another.
 import t from 'tap'
-import { compile, resourceKey } from '../../../src/mesh/plan.ts'
-import type { Resource } from '../../../src/mesh/snapshot.ts'
+import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
+import type { Resource } from '../../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { rootToken, teamScene } from '../../support/team-scene.ts'
 import { eventually } from '../../support/until.ts'

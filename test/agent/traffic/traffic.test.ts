@@ -1,7 +1,7 @@
 // The traffic summary of one server, from reports that the test sends: sums, permissions, limits, and the text of `isthmus top`.
 import t, { type Test } from 'tap'
 import { keptReportLimits, ProxyReports } from '../../../src/agent/traffic/proxy-reports.ts'
-import { topLines } from '../../../src/cli/top/top-lines.ts'
+import { topLines } from '../../../src/cli/commands/top/top-lines.ts'
 import { decode } from '../../../src/lib/shape.ts'
 import { TrafficSummary } from '../../../src/mesh/traffic-summary.ts'
 import { proxyKey, trafficReportPath, type TrafficReport } from '../../../src/wire/traffic-report.ts'

@@ -5,7 +5,7 @@ import { balancePolicies, defaultBalance, type Balance } from '../../../src/mesh
 import { tierOf } from '../../../src/mesh/balance/locality.ts'
 import { pickerOf } from '../../../src/mesh/balance/policy.ts'
 import { failoverLimits } from '../../../src/mesh/failover.ts'
-import type { Endpoint } from '../../../src/mesh/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
 import { countsOf, endpoint, seeded } from './endpoints.ts'
 
 const { failBackMs } = failoverLimits

@@ -3,7 +3,7 @@ import t from 'tap'
 import { defaultOutlierLimits, type OutlierLimits } from '../../../src/mesh/balance/config.ts'
 import { ejectionLimits, Outlier } from '../../../src/mesh/balance/outlier.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
-import { addressOf } from '../../../src/mesh/snapshot.ts'
+import { addressOf } from '../../../src/mesh/plan/snapshot.ts'
 import { endpoint, endpoints, seeded } from './endpoints.ts'
 
 const none: ReadonlySet<string> = new Set()

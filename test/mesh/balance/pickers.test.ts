@@ -9,7 +9,7 @@ import type { Picker } from '../../../src/mesh/balance/picker.ts'
 import { isHashing, pickerOf } from '../../../src/mesh/balance/policy.ts'
 import { Random } from '../../../src/mesh/balance/random.ts'
 import { RingHash } from '../../../src/mesh/balance/ring-hash.ts'
-import type { Endpoint } from '../../../src/mesh/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
 import { countsOf, endpoint, endpoints, seeded } from './endpoints.ts'
 
 const balance = (policy: Balance['policy'], more: Partial<Balance> = {}): Balance => ({ ...defaultBalance, policy, ...more })

@@ -4,9 +4,9 @@ import type { Configuration, Surroundings } from '../../../src/mesh/envoy/config
 import { resourceTypes, type Json, type ResourceType } from '../../../src/mesh/envoy/forms.ts'
 import { takeNewEndpoints, type Compiled } from '../../../src/mesh/envoy/new-endpoints.ts'
 import { translate } from '../../../src/mesh/envoy/translate.ts'
-import { compile, resourceKey } from '../../../src/mesh/plan.ts'
+import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
 import { internalSni } from '../../../src/mesh/sni.ts'
-import { names, type Resource } from '../../../src/mesh/snapshot.ts'
+import { names, type Resource } from '../../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { seeded } from '../../support/seeded.ts'
 

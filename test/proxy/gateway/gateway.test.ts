@@ -3,14 +3,14 @@ import { connect, createServer, type AddressInfo, type Server, type Socket } fro
 import { connect as connectTls } from 'node:tls'
 import t, { type Test } from 'tap'
 import { createLogger, parseLogLine, silentLogger } from '../../../src/lib/log.ts'
-import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan.ts'
+import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan/plan.ts'
 import { peeringServerName } from '../../../src/mesh/sni.ts'
-import { names, type Endpoint, type Resource } from '../../../src/mesh/snapshot.ts'
+import { names, type Endpoint, type Resource } from '../../../src/mesh/plan/snapshot.ts'
 import { Gateway, type GatewayLimits } from '../../../src/proxy/gateway/gateway.ts'
-import { ProxyMetrics } from '../../../src/proxy/metrics.ts'
+import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { apiSni, dbSni, endpointAt, gatewaySelf, until, westDomain } from '../../support/proxy-scene.ts'
-import { Recorder } from '../../../src/proxy/records/recorder.ts'
+import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
 
 const serverSni = peeringServerName(gatewaySelf().datacenter, westDomain)
 

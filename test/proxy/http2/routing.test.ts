@@ -1,6 +1,6 @@
 /** Calls over HTTP/2 through a chain: routes and their edits, and a target that cannot be reached. */
 import t from 'tap'
-import { names } from '../../../src/mesh/snapshot.ts'
+import { names } from '../../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
 import { apiId, apiSni, eastDomain, endpointAt, until, upstreamOf } from '../../support/proxy-scene.ts'

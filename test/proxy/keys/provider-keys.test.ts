@@ -8,10 +8,10 @@ import type { TLSSocket } from 'node:tls'
 import { promisify } from 'node:util'
 import t, { type Test } from 'tap'
 import { createLogger, parseLogLine, type LogLine } from '../../../src/lib/log.ts'
-import type { JwtProviderResource } from '../../../src/mesh/snapshot.ts'
+import type { JwtProviderResource } from '../../../src/mesh/plan/snapshot.ts'
 import { ProviderKeys } from '../../../src/proxy/keys/provider-keys.ts'
 import { maxKeySetBytes } from '../../../src/proxy/keys/read-key-set.ts'
-import { Tokens } from '../../../src/wire/tokens.ts'
+import { JwtVerifier } from '../../../src/wire/jwt-verifier.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { keySet, providerWith, signingKey, startKeyServer, type KeyServer, type SigningKey } from '../../support/key-server.ts'
 import { Mint } from '../../support/mint.ts'
@@ -37,7 +37,7 @@ async function follow(t: Test, keySetSettings: object) {
   }
   await change(keySetSettings)
   const accepts = (key: SigningKey, claims?: object) => {
-    const tokens = new Tokens(providers, keys.loaded)
+    const tokens = new JwtVerifier(providers, keys.loaded)
     return tokens.read({ headers: ['authorization', key.bearer(claims)] }, () => tokens).claims('login') !== undefined
   }
   const pass = (ms: number) => clock.advance(ms).then(idle)

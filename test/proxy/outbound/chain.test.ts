@@ -7,8 +7,8 @@ import t from 'tap'
 import { noRouter } from '../../../src/proxy/outbound/router.ts'
 import { RequestHead } from '../../../src/proxy/http1/head.ts'
 import { defaultHttp1Limits } from '../../../src/proxy/http1/limits.ts'
-import { FailureLog } from '../../../src/proxy/failure-log.ts'
-import { ProxyMetrics } from '../../../src/proxy/metrics.ts'
+import { FailureLog } from '../../../src/proxy/telemetry/failure-log.ts'
+import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { OutboundHttp1 } from '../../../src/proxy/outbound/outbound-http1.ts'
 import { unrouted } from '../../../src/proxy/outbound/outbound-request.ts'
 import { routeLimits } from '../../../src/mesh/routing/routing.ts'
@@ -32,7 +32,7 @@ import {
   until,
   upstreamOf,
 } from '../../support/proxy-scene.ts'
-import { Recorder } from '../../../src/proxy/records/recorder.ts'
+import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
 import { Socket } from 'node:net'
 
 t.test('routes, splits and what they do to a request and its answer', async t => {

@@ -5,7 +5,7 @@ import { createSecureContext, createServer } from 'node:tls'
 import t from 'tap'
 import { caCertificate, leafCertificate, newPrivateKey, privateKeyPem } from '../../../src/agent/ca/certificate.ts'
 import type { Logger } from '../../../src/lib/log.ts'
-import type { UpstreamPlan } from '../../../src/mesh/plan.ts'
+import type { UpstreamPlan } from '../../../src/mesh/plan/plan.ts'
 import { DateWarning } from '../../../src/proxy/upstream/date-warning.ts'
 import { dialTls } from '../../../src/proxy/upstream/dial.ts'
 

@@ -2,7 +2,7 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
-import type { Endpoint } from '../../../src/mesh/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
 import { poolLimits, type PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { endpointAt, Load, metricOf, sidecarSelf, startInstance, startScene, until } from '../../support/proxy-scene.ts'
 import { ownNow } from '../../support/own-time.ts'

@@ -4,7 +4,7 @@ import { connect, type AddressInfo } from 'node:net'
 import { createServer } from 'node:tls'
 import t, { type Test } from 'tap'
 import { defaultCircuitLimits } from '../../../src/mesh/balance/config.ts'
-import type { UpstreamResource } from '../../../src/mesh/snapshot.ts'
+import type { UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
 import {
   converse,
   dbId,

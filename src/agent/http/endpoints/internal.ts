@@ -10,7 +10,7 @@ import type { ZodType } from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { HealthCheck } from '../../../mesh/check.ts'
-import type { Asks, SnapshotLine } from '../../../mesh/snapshot.ts'
+import type { Asks, SnapshotLine } from '../../../mesh/plan/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
 import {

@@ -1,5 +1,5 @@
 /**
- * Registers the node of a proxy that has no agent on its host (catalog/proxy-nodes.ts). `service:write` for its services is enough if the name of the
+ * Registers the node of a proxy that has no agent on its host (agentless/proxy-nodes.ts). `service:write` for its services is enough if the name of the
  * node begins with one of them, as in `api--host1`; any other name needs `node:write`.
  */
 import { hash } from 'node:crypto'
@@ -10,7 +10,7 @@ import { nameKey } from '../../../mesh/service-name.ts'
 import { ownNodePrefix } from '../../../wire/internal-api.ts'
 import { ProxyNodeReport } from '../../../wire/proxy-node-report.ts'
 import { checkedNode, checkedService } from '../../catalog/catalog.ts'
-import { isProxyNode } from '../../catalog/proxy-nodes.ts'
+import { isProxyNode } from '../../agentless/proxy-nodes.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import { handlerDemands } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'

@@ -14,7 +14,7 @@ import type { RegisterRequest } from '../../catalog/catalog.ts'
 import { livenessId } from '../../catalog/liveness-check.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { LocalAgent } from '../../local/local-agent.ts'
-import { sidecarCheckIds } from '../../local/sidecar.ts'
+import { sidecarCheckIds } from '../../../mesh/sidecar-service.ts'
 import type { Asked } from '../needs.ts'
 
 export const writeService = (name: string): Permission => ({ resource: 'service', access: 'write', name })

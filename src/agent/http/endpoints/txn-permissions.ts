@@ -5,7 +5,7 @@
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import type { NodeService } from '../../../mesh/service.ts'
-import type { Operation, Outcome } from '../../catalog/transactions.ts'
+import type { Operation, Outcome } from '../../kv/transactions.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { Caller } from '../caller.ts'
 import { checkPermissions, deregisterPermissions, servicePermissions, writeNode } from './registration-permissions.ts'

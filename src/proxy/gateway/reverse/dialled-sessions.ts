@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { hostPort } from '../../../lib/address.ts'
-import type { FailureLog } from '../../failure-log.ts'
+import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'

@@ -3,7 +3,7 @@
  * only among the sessions of the peer that the certificate proves.
  */
 import type { TLSSocket } from 'node:tls'
-import type { RootsPlan } from '../../../mesh/plan.ts'
+import type { RootsPlan } from '../../../mesh/plan/plan.ts'
 import { authenticate, presentedChain, readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
 import type { ClientContexts, ProxyIdentity } from '../../identity/tls.ts'
 import { dialTls, type Dialed } from '../../upstream/dial.ts'

@@ -8,22 +8,22 @@ import type { TLSSocket } from 'node:tls'
 import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { PeerWay } from '../../../mesh/peer-way.ts'
-import type { GatewayPlan, ReversePlan } from '../../../mesh/plan.ts'
-import { addressOf } from '../../../mesh/snapshot.ts'
-import { FailureLog } from '../../failure-log.ts'
+import type { GatewayPlan, ReversePlan } from '../../../mesh/plan/plan.ts'
+import { addressOf } from '../../../mesh/plan/snapshot.ts'
+import { FailureLog } from '../../telemetry/failure-log.ts'
 import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller } from '../../identity/tls-server.ts'
 import { ClientContexts, type ProxyIdentity } from '../../identity/tls.ts'
 import { TimerWheel } from '../../io/timer-wheel.ts'
-import type { ProxyMetrics } from '../../metrics.ts'
+import type { ProxyMetrics } from '../../telemetry/metrics.ts'
 import type { MuxStream } from '../../mux/stream.ts'
-import type { Recorder } from '../../records/recorder.ts'
+import type { Recorder } from '../../telemetry/recorder.ts'
 import { useSharedBuffer } from '../../sockets/socket-reads.ts'
 import { AcceptedSessions, type NoStream } from './accepted-sessions.ts'
 import { DialledSessions } from './dialled-sessions.ts'
 import { parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
-import { WayFinder } from './way-finder.ts'
+import { ReachabilityProbe } from './reachability-probe.ts'
 
 export interface ReverseOptions {
   metrics: ProxyMetrics
@@ -40,7 +40,7 @@ interface Peer {
   plan: ReversePlan
   /** By address. */
   dialled: Map<string, DialledSessions>
-  accepted: { sessions: AcceptedSessions; finder: WayFinder } | undefined
+  accepted: { sessions: AcceptedSessions; finder: ReachabilityProbe } | undefined
 }
 
 interface PeerGateway extends Caller {
@@ -155,7 +155,7 @@ export class ReverseSessions {
     const peer: Peer = { plan, dialled: new Map(), accepted: undefined }
     if (plan.role === 'accept') {
       const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs)
-      const finder = new WayFinder({
+      const finder = new ReachabilityProbe({
         facts: () => ({ tls: this.#tlsOf(peer), addresses: peer.plan.gateways, told: peer.plan.way, rttMs: sessions.rttMs }),
         hasSession: () => sessions.usable > 0,
         report: way => this.#options.reportWay(name, way),

@@ -10,7 +10,7 @@ import { Presence } from '../../../../src/agent/servers/presence.ts'
 import { ElectionTable, ServerRecord, ServerTable } from '../../../../src/agent/servers/server-table.ts'
 import { Servers } from '../../../../src/agent/servers/servers.ts'
 import type { Store } from '../../../../src/agent/store/store.ts'
-import { Upkeep } from '../../../../src/agent/store/upkeep.ts'
+import { LeaderElection } from '../../../../src/agent/store/leader-election.ts'
 
 export interface MemberOptions {
   store: Store
@@ -23,7 +23,7 @@ export interface MemberOptions {
 
 export class Member {
   readonly servers: Servers
-  readonly #upkeep: Upkeep
+  readonly #leadership: LeaderElection
   readonly #presence: Presence
   readonly #options: MemberOptions & { tables: Tables; own: ServerRecord }
   #duties: LeaderDuties | undefined
@@ -31,21 +31,21 @@ export class Member {
   constructor(options: MemberOptions & { tables: Tables; own: ServerRecord; table: ServerTable; election: ElectionTable }) {
     const { store, guarded, clock, logger, own, table, election } = options
     this.#options = options
-    this.#upkeep = new Upkeep({ store: guarded, key: keys.upkeep(), server: own.id, isAlone: false, clock, logger })
-    this.servers = new Servers({ isAlone: false, own: () => own, table, election, upkeep: this.#upkeep, store })
+    this.#leadership = new LeaderElection({ store: guarded, key: keys.leader(), server: own.id, isAlone: false, clock, logger })
+    this.servers = new Servers({ isAlone: false, own: () => own, table, election, leadership: this.#leadership, store })
     this.#presence = new Presence({ store, own: () => own, clock, logger })
   }
 
   /** Shows itself to the others, and does the duty whenever it leads. */
   async begin(duty: Duty, catalog: Catalog): Promise<void> {
     const { tables, own, clock, logger } = this.#options
-    await this.#upkeep.start()
+    await this.#leadership.start()
     await this.#presence.show()
     const service = { id: 'consul', service: 'consul', port: own.grpcTlsPort, meta: { grpc_tls_port: String(own.grpcTlsPort) } }
     // The store may not answer now.
     await catalog.register({ node: own.node, address: own.address, service }).catch(() => {})
     const reached = (revision: number) => tables.reached(revision)
-    this.#duties = new LeaderDuties({ upkeep: this.#upkeep, duties: [duty], reached, clock, logger })
+    this.#duties = new LeaderDuties({ leadership: this.#leadership, duties: [duty], reached, clock, logger })
     await this.#duties.begin()
   }
 

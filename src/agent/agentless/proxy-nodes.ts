@@ -1,0 +1,429 @@
+/**
+ * Nodes of proxies that have no agent on their host: a container, or a single program. Such a proxy reports its node itself, with everything on it,
+ * and repeats the report every few seconds. The server decides whether it still runs: its snapshot stream ended, or it has been silent for too long. Then the
+ * node's health check is critical, and later the node is removed. Of several servers, the one where the node was registered decides, and the others tell it
+ * what they hear of the proxy.
+ */
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { messageOf, MeshError } from '../../lib/errors.ts'
+import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { Permission } from '../../mesh/acl/permission.ts'
+import type { HealthCheck } from '../../mesh/check.ts'
+import type { Node } from '../../mesh/node.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import { nameKey } from '../../mesh/service-name.ts'
+import type { NodeService } from '../../mesh/service.ts'
+import type { Catalog } from '../catalog/catalog.ts'
+import { livenessId, proxyLivenessName } from '../catalog/liveness-check.ts'
+import type { Tables } from '../catalog/tables.ts'
+
+/** Metadata of such a node: the server that judges it, if several share the store. */
+const mark = 'isthmus-proxy-node'
+
+export const proxyNodeLimits = {
+  /** A proxy that was killed closes its stream. One that only reconnects has this long to open another. */
+  reconnectMs: 500,
+  /** After this time without a report, the host is gone or cut off. */
+  silentMs: 15_000,
+  /** Proxies reconnect when a server is back from a restart or a pause. */
+  restartMs: 30_000,
+  /** A timer that fires this late shows that the server was paused. */
+  pauseMs: 2500,
+  /** A lost node is removed after this time. */
+  removeMs: 300_000,
+  sweepMs: 2500,
+  /** Other servers have this long to say that a proxy has a stream there. */
+  objectionMs: 1000,
+} as const
+
+/** What servers tell each other of proxies, by the ids of their processes. */
+export interface ProxyNews {
+  heard: readonly string[]
+  /** Their streams have ended. */
+  left: readonly string[]
+}
+
+/** The other servers that share the store. */
+export interface SharedProxies {
+  readonly ownId: string
+  isAlive(server: string): boolean
+  /** True if this server judges the nodes that were registered at `server`. */
+  judges(server: string): boolean
+  tell(news: Partial<ProxyNews>, when: 'soon' | 'later'): void
+  onNews(listener: (news: ProxyNews) => void): { close(): void }
+}
+
+/** Everything on the node. */
+export interface ProxyNodeSet {
+  /** Its id is that of the proxy's process. */
+  node: Node
+  services: readonly NodeService[]
+  checks: readonly HealthCheck[]
+}
+
+interface Life {
+  name: string
+  /** Of the process that has the node. */
+  id: string
+  /** Monotonic ms. */
+  heardMs: number
+  streams: number
+  /** When the proxy closed its last stream. */
+  leftMs?: number
+  lostMs?: number
+  last?: LastReport
+  /** By this server, since the last look. */
+  isJudged: boolean
+  /** By this process. */
+  wasHeard?: true
+}
+
+/** Most reports are the same as the one before: they need no parsing and no comparison. */
+interface LastReport {
+  digest: string
+  permissions: readonly Permission[]
+  /** Of the catalog's records of the node. */
+  index: number
+}
+
+export interface ProxyNodesOptions {
+  tables: Tables
+  catalog: Pick<Catalog, 'change' | 'deregister'>
+  /** Absent for a server that is alone. */
+  shared?: SharedProxies | undefined
+  clock: Clock
+  logger: Logger
+}
+
+export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
+  return meta?.[mark] !== undefined
+}
+
+function portsOf(services: readonly NodeService[]): string {
+  return services
+    .map(({ id, port }) => `${id} ${port}`)
+    .sort()
+    .join()
+}
+
+export class ProxyNodes {
+  readonly #options: ProxyNodesOptions
+  readonly #lives = new Map<string, Life>()
+  /** Names by id. */
+  readonly #names = new Map<string, string>()
+  readonly #locks = new KeyedMutex()
+  readonly #timers = new Set<Timer>()
+  readonly #subscriptions: { close(): void }[]
+  /** Before the ids in the news of servers: a proxy chooses its id, and may choose that of one in another partition. */
+  readonly #idPrefix: string
+  #isSweepDue = false
+  /** After a pause, no proxy counts as lost before this time. */
+  #graceUntilMs = 0
+  #nodesIndex = -1
+  #closed = false
+
+  constructor(options: ProxyNodesOptions) {
+    this.#options = options
+    const { tables, shared } = options
+    this.#idPrefix = tables.partitionName === defaultPartition ? '' : `${tables.partitionName}/`
+    const nodes = tables.subscribe(
+      () => ['nodes'],
+      () => this.#sweepLater(),
+    )
+    this.#subscriptions = shared ? [nodes, shared.onNews(news => this.#learn(news))] : [nodes]
+    this.#sweepLater()
+  }
+
+  /**
+   * The permissions that the last report of the node needed, if this one is the same and the catalog still has what it said. Then call `heard`, if they are
+   * granted.
+   */
+  repeated(node: string, digest: string): readonly Permission[] | undefined {
+    const life = this.#lives.get(nameKey(node))
+    const isSame = life?.last?.digest === digest && life.lostMs === undefined && life.last.index === this.#indexOf(node)
+    return isSame ? life.last!.permissions : undefined
+  }
+
+  heard(node: string): void {
+    const life = this.#lives.get(nameKey(node))
+    if (life) this.#hear(life)
+  }
+
+  /** Writes what differs from the catalog. Throws `conflict` if the name belongs to another node. */
+  report({ node, services, checks }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
+    return this.#locked(node.node, async () => {
+      this.#refuseTaken(node, services)
+      const { node: name, address } = node
+      const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
+      const health = { checkId: livenessId, name: proxyLivenessName, status: 'passing', output: 'The proxy is connected to a server' }
+      await this.#options.catalog.change({
+        register: [
+          { ...base, check: health },
+          ...services.map(service => ({ ...base, service, checks: checks.filter(each => each.serviceId === service.id) })),
+        ],
+        deregister: this.#surplus(name, services, checks),
+      })
+      const life = this.#lifeOf(node)
+      this.#give(life, node.id)
+      life.isJudged = this.#judges(life)
+      this.#hear(life)
+      if (life.lostMs !== undefined) this.#options.logger.info({ node: name }, 'the proxy of this node is back')
+      life.lostMs = undefined
+      if (last) life.last = { ...last, index: this.#indexOf(name) }
+    })
+  }
+
+  /** The node of a proxy by the id of its process, which is unique where names are not. */
+  nameOf(id: string): string | undefined {
+    if (!this.#names.has(id)) this.#takeStock()
+    return this.#names.get(id)
+  }
+
+  /** Removes the node, unless another process has it by now. */
+  leave({ node: name, id }: Pick<Node, 'node' | 'id'>): Promise<void> {
+    return this.#locked(name, async () => {
+      if (this.#options.tables.node(name).value?.id === id) await this.#remove(name)
+    })
+  }
+
+  /** Called for each snapshot stream of a proxy. `end` says whether the proxy closed it, and not the server. */
+  streaming(node: string): { end(byProxy: boolean): void } {
+    const known = this.#options.tables.node(node).value
+    if (!known || !isProxyNode(known)) return { end() {} }
+    const life = this.#lifeOf(known)
+    life.streams += 1
+    // Another server may have said that it left.
+    if (life.leftMs !== undefined) this.#options.shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
+    life.leftMs = undefined
+    return {
+      end: byProxy => {
+        life.streams -= 1
+        if (life.streams > 0 || !byProxy) return
+        this.#options.shared?.tell({ left: [this.#idPrefix + life.id] }, 'soon')
+        this.#leave(life)
+      },
+    }
+  }
+
+  close(): void {
+    this.#closed = true
+    for (const each of this.#subscriptions) each.close()
+    for (const timer of this.#timers) timer.cancel()
+  }
+
+  #hear(life: Life): void {
+    const { clock, shared } = this.#options
+    life.heardMs = clock.monotonicMs()
+    life.wasHeard = true
+    if (shared && !this.#judges(life)) shared.tell({ heard: [this.#idPrefix + life.id] }, 'later')
+  }
+
+  /** It closed its last stream here, or at another server. */
+  #leave(life: Life): void {
+    life.leftMs = this.#options.clock.monotonicMs()
+    this.#after(this.#reconnectMs, () => this.#judge(life))
+  }
+
+  /** What another server says. */
+  #learn({ heard, left }: ProxyNews): void {
+    const lifeOf = (id: string) =>
+      id.startsWith(this.#idPrefix) ? this.#lives.get(nameKey(this.nameOf(id.slice(this.#idPrefix.length)) ?? '')) : undefined
+    const { clock, shared } = this.#options
+    for (const life of heard.map(lifeOf)) {
+      if (!life) continue
+      life.heardMs = clock.monotonicMs()
+      // That server has made the node healthy again.
+      life.lostMs = undefined
+    }
+    for (const life of left.map(lifeOf)) {
+      if (!life) continue
+      if (life.streams > 0) shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
+      else this.#leave(life)
+    }
+  }
+
+  get #reconnectMs(): number {
+    return proxyNodeLimits.reconnectMs + (this.#options.shared ? proxyNodeLimits.objectionMs : 0)
+  }
+
+  #judges({ name }: Pick<Life, 'name'>): boolean {
+    const { shared, tables } = this.#options
+    return shared?.judges(tables.node(name).value?.meta?.[mark] ?? '') ?? true
+  }
+
+  /** The mark of a node that is registered now. It stays as it is while its server lives. */
+  #judgeFor(name: string): string {
+    const { shared, tables } = this.#options
+    if (!shared) return 'true'
+    const present = tables.node(name).value?.meta?.[mark] ?? ''
+    return shared.isAlive(present) ? present : shared.ownId
+  }
+
+  #refuseTaken({ node: name, id, address }: Node, services: readonly NodeService[]): void {
+    const known = this.#options.tables.node(name).value
+    if (known === undefined || known.id === id) return
+    if (!isProxyNode(known)) {
+      throw new MeshError(
+        'conflict',
+        `node ${JSON.stringify(name)} is registered by an agent or another program; choose another name (--node)`,
+      )
+    }
+    const life = this.#lifeOf(known)
+    const isGone = life.lostMs !== undefined || (life.streams === 0 && life.leftMs !== undefined)
+    if (isGone || (this.#options.shared && this.#isCritical(name))) return
+    // Both were restarted: the former process has not reported to this one, and the new one has its address and ports.
+    const isUnheard = !this.#options.shared && life.streams === 0 && !life.wasHeard
+    const former = this.#options.tables.nodeServices(name).value?.services ?? []
+    if (isUnheard && known.address === address && portsOf(former) === portsOf(services)) return
+    throw new MeshError(
+      'conflict',
+      `node ${JSON.stringify(name)} belongs to another running proxy, at ${known.address}; choose another name (--node)`,
+    )
+  }
+
+  #indexOf(node: string): number {
+    const { tables } = this.#options
+    return tables.indexOf([...tables.nodeServices(node).topics, ...tables.checksOfNode(node).topics])
+  }
+
+  #surplus(node: string, services: readonly NodeService[], checks: readonly HealthCheck[]) {
+    const { tables } = this.#options
+    const gone = (tables.nodeServices(node).value?.services ?? []).filter(each => !services.some(({ id }) => id === each.id))
+    const surplus = tables
+      .checksOfNode(node)
+      .value.filter(({ checkId, serviceId }) => checkId !== livenessId && !gone.some(({ id }) => id === serviceId))
+      .filter(each => !checks.some(({ checkId }) => checkId === each.checkId))
+    return [...gone.map(({ id }) => ({ node, serviceId: id })), ...surplus.map(({ checkId }) => ({ node, checkId }))]
+  }
+
+  #lifeOf({ node: name, id }: Pick<Node, 'node' | 'id'>, heardMs = this.#options.clock.monotonicMs()): Life {
+    const key = nameKey(name)
+    let life = this.#lives.get(key)
+    if (!life) {
+      life = { name, id, heardMs, streams: 0, isJudged: this.#options.shared === undefined }
+      this.#lives.set(key, life)
+      this.#names.set(id, name)
+      this.#sweepLater()
+    }
+    return life
+  }
+
+  /** Another process may take the name of one that is gone. */
+  #give(life: Life, id: string): void {
+    this.#names.delete(life.id)
+    this.#names.set(id, life.name)
+    life.id = id
+  }
+
+  /** Another server has given the name to another process. */
+  #replace(life: Life, id: string): void {
+    this.#give(life, id)
+    life.heardMs = this.#options.clock.monotonicMs()
+    life.leftMs = life.lostMs = life.last = undefined
+  }
+
+  /** Nodes that were stored before this server started, or came with a backup, and those that another client removed. */
+  #takeStock(): void {
+    const { tables, clock, shared } = this.#options
+    const index = tables.indexOf(['nodes'])
+    if (index === this.#nodesIndex) return
+    this.#nodesIndex = index
+    const present = new Set<string>()
+    for (const node of tables.nodes().value) {
+      if (!isProxyNode(node)) continue
+      const key = nameKey(node.node)
+      present.add(key)
+      const { restartMs, silentMs } = proxyNodeLimits
+      const life = this.#lifeOf(node, clock.monotonicMs() + restartMs - silentMs)
+      if (shared && life.id !== node.id) this.#replace(life, node.id)
+    }
+    for (const life of this.#lives.values()) if (!present.has(nameKey(life.name)) && life.streams === 0) this.#forget(life)
+  }
+
+  /** No timer runs while there is no such node: most partitions have none. */
+  #sweepLater(): void {
+    if (this.#isSweepDue) return
+    this.#isSweepDue = true
+    this.#after(proxyNodeLimits.sweepMs, () => this.#sweep())
+  }
+
+  #sweep(): void {
+    this.#isSweepDue = false
+    this.#takeStock()
+    for (const life of this.#lives.values()) this.#judge(life)
+    if (this.#lives.size > 0) this.#sweepLater()
+  }
+
+  #judge(life: Life): void {
+    // Removed meanwhile. The name may belong to another process by now.
+    if (this.#lives.get(nameKey(life.name)) !== life) return
+    const { clock, logger } = this.#options
+    const now = clock.monotonicMs()
+    const wasJudged = life.isJudged
+    life.isJudged = this.#judges(life)
+    if (!life.isJudged) return void (life.lostMs = undefined)
+    const { restartMs, silentMs, removeMs } = proxyNodeLimits
+    // Its server has ended, so that the proxy may still be on its way to another one.
+    if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + restartMs - silentMs)
+    const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
+    const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
+    if (!isLost || now < this.#graceUntilMs) return
+    const isOverdue = life.lostMs !== undefined && now - life.lostMs >= removeMs
+    if (life.lostMs !== undefined && !isOverdue) return
+    life.lostMs ??= now
+    const work = async () => {
+      // It was heard meanwhile.
+      if (life.lostMs === undefined || this.#lives.get(nameKey(life.name)) !== life || this.#closed) return
+      if (isOverdue && this.#isCritical(life.name)) return this.#remove(life.name)
+      if (isOverdue) return void (life.lostMs = undefined)
+      logger.warn({ node: life.name }, 'the proxy of this node is gone; its instances get no more calls')
+      await this.#fail(life.name, hasLeft ? 'The proxy has closed its connection' : 'The proxy is silent')
+    }
+    this.#locked(life.name, work).catch((error: unknown) => {
+      if (!isOverdue) life.lostMs = undefined
+      if (!this.#closed) logger.warn({ node: life.name, error: messageOf(error) }, 'writing the state of a proxy failed; retrying')
+    })
+  }
+
+  /** Also after another server has found the proxy lost. */
+  #isCritical(node: string): boolean {
+    return this.#options.tables.checkOf(node, livenessId)?.status === 'critical'
+  }
+
+  async #fail(node: string, output: string): Promise<void> {
+    const { tables, catalog } = this.#options
+    const check = tables.checkOf(node, livenessId)
+    if (!check) return
+    await catalog.change({ register: [{ node, skipNodeUpdate: true, check: { ...check, status: 'critical', output } }] })
+  }
+
+  async #remove(name: string): Promise<void> {
+    await this.#options.catalog.deregister({ node: name })
+    const life = this.#lives.get(nameKey(name))
+    if (life) this.#forget(life)
+    this.#options.logger.info({ node: name }, 'node of a proxy removed')
+  }
+
+  #forget({ name, id }: Life): void {
+    this.#lives.delete(nameKey(name))
+    this.#names.delete(id)
+  }
+
+  #locked(name: string, work: () => Promise<void>): Promise<void> {
+    return this.#locks.run(nameKey(name), work)
+  }
+
+  #after(ms: number, work: () => void): void {
+    if (this.#closed) return
+    const { clock } = this.#options
+    const dueMs = clock.monotonicMs() + ms
+    const timer = clock.after(ms, () => {
+      const nowMs = clock.monotonicMs()
+      if (nowMs - dueMs > proxyNodeLimits.pauseMs) this.#graceUntilMs = nowMs + proxyNodeLimits.restartMs
+      this.#timers.delete(timer)
+      if (!this.#closed) work()
+    })
+    this.#timers.add(timer)
+  }
+}

@@ -1,0 +1,120 @@
+/**
+ * What the servers of a cluster tell each other about proxies without an agent. Behind a load balancer, the snapshot stream of a proxy and its reports may
+ * reach different servers, and one of them judges whether it lives. Each server has one small record for this. It is written only about proxies that another
+ * server judges, and when a stream ends.
+ */
+import * as z from 'zod'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { keys } from '../catalog/keys.ts'
+import type { ProxyNews, SharedProxies } from './proxy-nodes.ts'
+import type { Change } from '../catalog/records.ts'
+import type { PrivateTable } from '../catalog/tables.ts'
+import { endLease } from '../store/end-lease.ts'
+import type { Lease, Store } from '../store/store.ts'
+import type { Servers } from '../servers/servers.ts'
+
+/** Ids of processes; outside the default partition as `PARTITION/ID`. */
+const News = z.object({ heard: z.array(z.string()), left: z.array(z.string()) })
+
+export class SightingsTable implements PrivateTable {
+  readonly prefix = keys.proxySightings('')
+  /** Called with what another server, or this one, has written. */
+  listener: ((server: string, news: ProxyNews) => void) | undefined
+
+  apply({ path, value }: Change): void {
+    const news = News.safeParse(value)
+    if (news.success) this.listener?.(path[0]!, news.data)
+  }
+
+  clear(): void {}
+}
+
+export interface ProxySightingsOptions {
+  servers: Pick<Servers, 'own' | 'isAlive' | 'isLeading'>
+  table: SightingsTable
+  store: Store
+  clock: Clock
+  logger: Logger
+}
+
+const delayMs = { soon: 50, later: 5000 } as const
+/** The record ends by itself when there is no news. */
+const leaseMs = 60_000
+
+export class ProxySightings implements SharedProxies {
+  readonly #options: ProxySightingsOptions
+  readonly #heard = new Set<string>()
+  readonly #left = new Set<string>()
+  readonly #listeners = new Set<(news: ProxyNews) => void>()
+  #timer: Timer | undefined
+  #dueMs = Number.POSITIVE_INFINITY
+  #lease: Lease | undefined
+  #writing: Promise<void> = Promise.resolve()
+  #closed = false
+
+  constructor(options: ProxySightingsOptions) {
+    this.#options = options
+    options.table.listener = (server, news) => {
+      if (server !== this.ownId) for (const listener of this.#listeners) listener(news)
+    }
+  }
+
+  get ownId(): string {
+    return this.#options.servers.own.id
+  }
+
+  isAlive(server: string): boolean {
+    return this.#options.servers.isAlive(server)
+  }
+
+  /** The leading server judges the nodes that were registered at servers which have ended. */
+  judges(server: string): boolean {
+    const { servers } = this.#options
+    return server === servers.own.id || (servers.isLeading && !servers.isAlive(server))
+  }
+
+  tell({ heard = [], left = [] }: Partial<ProxyNews>, when: 'soon' | 'later'): void {
+    for (const id of heard) this.#heard.add(id)
+    for (const id of left) this.#left.add(id)
+    const { clock } = this.#options
+    const dueMs = clock.monotonicMs() + delayMs[when]
+    if (dueMs >= this.#dueMs || this.#closed) return
+    this.#dueMs = dueMs
+    this.#timer?.cancel()
+    this.#timer = clock.after(delayMs[when], () => {
+      this.#dueMs = Number.POSITIVE_INFINITY
+      this.#writing = this.#writing.then(() => this.#write())
+    })
+  }
+
+  /** Each partition has a listener, and picks the ids of its own proxies. */
+  onNews(listener: (news: ProxyNews) => void): { close(): void } {
+    this.#listeners.add(listener)
+    return { close: () => void this.#listeners.delete(listener) }
+  }
+
+  async close(): Promise<void> {
+    this.#closed = true
+    this.#timer?.cancel()
+    await endLease(this.#writing, () => this.#lease)
+  }
+
+  async #write(): Promise<void> {
+    const { store, logger } = this.#options
+    const news = { heard: [...this.#heard], left: [...this.#left] }
+    this.#heard.clear()
+    this.#left.clear()
+    try {
+      if (!(await this.#lease?.renew())) this.#lease = await store.lease(leaseMs)
+      const value = Buffer.from(JSON.stringify(news))
+      await store.txn({ ops: [{ op: 'put', key: keys.proxySightings(this.ownId), value, lease: this.#lease!.id }] })
+    } catch (error) {
+      logger.warn(
+        { error: messageOf(error) },
+        'the other servers were not told which proxies this one hears of; they may take some for lost',
+      )
+    }
+  }
+}

@@ -1,0 +1,22 @@
+/** Whether the latest backup and restore were complete. Kept in the store, because the leading server reports it, also after a restart. */
+import type { Store } from '../store/store.ts'
+import { keys } from '../catalog/keys.ts'
+
+export interface BackupStatus {
+  unfinishedRestore: { startedMs: number } | undefined
+  /** `missing` has noun phrases, such as "the CA". */
+  partialRestore: { atMs: number; missing: string[] } | undefined
+  isBackupPartial: boolean
+}
+
+export async function readBackupStatus(store: Pick<Store, 'get'>): Promise<BackupStatus> {
+  const read = async <T>(key: string) => {
+    const record = await store.get(key)
+    return record && (JSON.parse(Buffer.from(record.value).toString()) as T)
+  }
+  return {
+    unfinishedRestore: await read(keys.restore()),
+    partialRestore: await read(keys.partialRestore()),
+    isBackupPartial: (await read(keys.partialBackup())) !== undefined,
+  }
+}

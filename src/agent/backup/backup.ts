@@ -1,0 +1,277 @@
+/**
+ * Saves and restores everything in the store. With the secrets in an archive, a restored cluster has the identity of
+ * the saved one. Local services are saved, too; on a restore the agent decides which of them to take over. A restore takes many
+ * transactions. A record marks it from before the first to after the last, so that a start can tell that it was interrupted.
+ */
+import { createHash, type Hash } from 'node:crypto'
+import type { Readable } from 'node:stream'
+import { messageOf, MeshError } from '../../lib/errors.ts'
+import type { Clock } from '../../lib/clock.ts'
+import type { Logger } from '../../lib/log.ts'
+import { filterInSlices, forEachInSlices, mapInSlices } from '../../lib/slices.ts'
+import { inTime } from '../../lib/abort.ts'
+import { batches } from '../store/batches.ts'
+import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
+import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
+import type { SealedStore } from '../store/sealed-store.ts'
+import type { Entry, Op, Store, WatchHandler } from '../store/store.ts'
+import { pack, unpack } from './archive.ts'
+import { readBackupStatus, type BackupStatus } from './backup-status.ts'
+import { continueIndexes, isOfEveryServer } from './continued-indexes.ts'
+import { generationIn, nextGeneration } from '../catalog/generation.ts'
+import { keys } from '../catalog/keys.ts'
+import { migrations } from '../catalog/open-store.ts'
+import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
+import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
+import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
+import { Tables } from '../catalog/tables.ts'
+
+export interface BackupOptions {
+  store: SealedStore
+  tables: Tables
+  clock: Clock
+  logger: Logger
+  node: { id: string; address: string }
+  /** Limits the unpacked size of an archive, in bytes. */
+  maxUnpackedBytes: number
+  /**
+   * Reads the archive's records of the agent itself and refuses malformed ones before anything is changed. The returned function is called
+   * after the restore, to update everything in memory that depends on the store.
+   */
+  prepareRestore: (local: readonly Saved[]) => () => Promise<void>
+  /** Default: those of this build. */
+  migrations?: readonly Migration[] | undefined
+  /** Called when the cluster key was replaced, for what is sealed beside the store. */
+  onNewKey: () => void
+}
+
+/** What the caller of a restore may do. */
+export interface RestoreAccess {
+  /** `Seal.prove` over the SHA-256 digest of the archive: the caller has the cluster key. Empty for none. */
+  keyProof: string
+  /** The caller has a management token. */
+  isManagement: boolean
+}
+
+const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
+
+/** `sealed`: as the caller has asked. `withheld`: sealed because the caller may not read them, which makes the backup partial. */
+export type SavedSecrets = 'opened' | 'sealed' | 'withheld'
+
+/** A backup also works while the store accepts no writes. */
+const statusWriteMs = 1000
+
+const isLocal = (key: string) => key.startsWith('local/')
+
+export class Backup {
+  readonly #options: BackupOptions
+  readonly #migrations: readonly Migration[]
+  #restoring = false
+
+  constructor(options: BackupOptions) {
+    this.#options = options
+    this.#migrations = options.migrations ?? migrations
+  }
+
+  /** Where the cluster key is, and its id. */
+  get key(): { file: string; id: string } {
+    const { keyFile, seal } = this.#options.store
+    return { file: keyFile, id: seal.keyId }
+  }
+
+  /** Takes over a new cluster key from its file. Returns the number of records that were sealed with it. */
+  async sealAgain(): Promise<number> {
+    const { store, tables, logger } = this.#options
+    const records = await store.sealAgain()
+    await tables.reached(store.revision)
+    this.#options.onNewKey()
+    if (records > 0)
+      logger.info(
+        { keyId: store.seal.keyId, records },
+        'the cluster key was replaced; the secrets in the store are sealed with the new one',
+      )
+    return records
+  }
+
+  status(): Promise<BackupStatus> {
+    return readBackupStatus(this.#options.store)
+  }
+
+  /** An archive of the store as of one revision, and that revision. */
+  async save(secrets: SavedSecrets = 'sealed'): Promise<{ archive: Readable; revision: number }> {
+    const { store, clock, logger, node } = this.#options
+    await inTime(clock, statusWriteMs, this.#recordBackup(secrets === 'withheld'), () => new Error('timed out')).catch((error: unknown) =>
+      logger.warn({ error: messageOf(error) }, 'cannot record whether this backup is complete'),
+    )
+    const { entries, revision } = await (secrets === 'opened' ? store : store.engine).list('')
+    const all = await filterInSlices(entries, ({ key }) => !isOfEveryServer(key))
+    if (secrets !== 'opened') all.push(sealedMark)
+    const stateBytes = await stateLength(all)
+    const meta = {
+      // Consul reads the state of version 1 as its own and panics on it, at every later start too. It refuses version 2 and runs on.
+      Version: 2,
+      ID: `2-${revision}-${clock.nowMs()}`,
+      Index: revision,
+      Term: 2,
+      Peers: null,
+      Configuration: { Servers: [{ Suffrage: 0, ID: node.id, Address: node.address }] },
+      ConfigurationIndex: 1,
+      Size: stateBytes,
+      DataFormat: latestFormat(this.#migrations),
+    }
+    const contents = { meta: Buffer.from(JSON.stringify(meta)), state: stateOf(all), stateBytes }
+    return { archive: pack(contents, clock.nowMs()), revision }
+  }
+
+  async #recordBackup(isPartial: boolean): Promise<void> {
+    if ((await this.status()).isBackupPartial === isPartial) return
+    if (isPartial) this.#options.logger.warn('a backup without a management token has sealed secrets; keep a copy of the cluster key')
+    await this.#write([statusOp(keys.partialBackup(), isPartial && {})])
+  }
+
+  /**
+   * Replaces everything by the contents of an archive, as far as the caller may. Nothing is changed until all of it was read and checked.
+   * Returns what was not restored, and what to do about it.
+   */
+  async restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, access: RestoreAccess = noAccess): Promise<string[]> {
+    if (this.#restoring) throw new MeshError('conflict', 'a restore is under way; wait for it to end')
+    this.#restoring = true
+    try {
+      const { store, clock, logger, maxUnpackedBytes } = this.#options
+      const state = new StateReader()
+      const digest = createHash('sha256')
+      const meta = await unpack(digested(archive, digest), chunk => state.push(chunk), maxUnpackedBytes)
+      store.readKeysAgain()
+      const hasKey = store.seal.isProof(access.keyProof, digest.digest())
+      const { saved, closed, strippedBy } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
+      await tryOut(saved)
+      const finish = this.#options.prepareRestore(await filterInSlices(saved, ({ key }) => isLocal(key)))
+      await this.#write([statusOp(keys.restore(), { startedMs: clock.nowMs() })])
+      await continueIndexes(this.#options, meta)
+      if (hasKey) this.#addKeys(meta)
+      const { notes, missing } = await this.#replace(saved, closed, hasKey || access.isManagement)
+      if (strippedBy.size > 0) {
+        missing.push('the secrets of checks, queries, auth methods or inline certificates')
+        notes.push(
+          `Secrets of checks, queries, auth methods or inline certificates were not restored: import the cluster key ${[...strippedBy].join(', ')} and repeat the restore.`,
+        )
+      }
+      await finish()
+      await this.#write([
+        statusOp(keys.restore(), false),
+        statusOp(keys.partialRestore(), missing.length > 0 && { atMs: clock.nowMs(), missing }),
+      ])
+      // Not every client shows the answer.
+      for (const note of notes) logger.warn(note)
+      return notes
+    } finally {
+      this.#restoring = false
+    }
+  }
+
+  #inPresentFormat(saved: readonly Saved[], meta: Buffer): Promise<Saved[]> {
+    const { DataFormat: format = firstFormat } = JSON.parse(meta.toString()) as { DataFormat?: number }
+    const latest = latestFormat(this.#migrations)
+    if (!(format <= latest)) {
+      throw refuseState(
+        `its data have format ${format}, and this isthmus reads formats up to ${latest}; install a version as new as that which saved it`,
+      )
+    }
+    const steps = stepsFrom(format, this.#migrations)
+    return mapInSlices(saved, each => {
+      const next = migrated(each, steps)
+      return next === each ? each : next && { key: next.key, value: Buffer.from(next.value) }
+    })
+  }
+
+  /** The archive's key opens later archives of the same cluster, too. */
+  #addKeys(meta: Buffer): void {
+    const { store } = this.#options
+    const text = clusterKeyIn(meta)
+    if (text === undefined) return
+    addToKeyFile(store.keyFile, parseKeys(text, 'the key in the archive'))
+    store.readKeysAgain()
+  }
+
+  async #replace(saved: readonly Saved[], closed: ReadonlyMap<string, string>, isTrusted: boolean): Promise<RestorePlan> {
+    const { store, clock, logger } = this.#options
+    const { entries } = await store.list('')
+    const present = new Map<string, Entry>()
+    await forEachInSlices(entries, entry => present.set(entry.key, entry))
+    const plan = await planRestore({ saved, closed, present, isTrusted, keyFile: store.keyFile })
+    const { replaces, takes, isTakeover } = plan
+    const wanted = new Map<string, Buffer>()
+    await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
+    const [ofCa, ofPartitions, ofMode, others]: [Op[], Op[], Op[], Op[]] = [[], [], [], []]
+    const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : others)
+    await forEachInSlices(entries, ({ key }) => {
+      if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
+    })
+    await forEachInSlices(wanted, ([key, value]) => {
+      if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0))) opsFor(key).push({ op: 'put', key, value })
+    })
+    const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
+    const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
+    const takeover: Op[] = isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
+    // Change all records of the CA in one transaction, and with them what tells hosts that they are now those of this server.
+    await this.#write([...takeover, ...ofCa])
+    await this.#write(others)
+    // A partition appears when all of it is there, and goes when nothing is left.
+    await this.#write(ofPartitions)
+    // Once it counts, only the tokens of the archive can repeat a restore that was cut short.
+    await this.#write(ofMode)
+    if (isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')
+    return plan
+  }
+
+  async #write(ops: readonly Op[]): Promise<void> {
+    const { store, tables } = this.#options
+    for (const batch of batches(ops)) {
+      const { revision } = await store.txn({ ops: batch })
+      await tables.reached(revision)
+    }
+  }
+}
+
+/** For the start of a server. It starts all the same: the restore may be repeated over its API, or be under way at another server. */
+export async function reportUnfinishedRestore(store: Pick<Store, 'get'>, logger: Logger): Promise<void> {
+  const { unfinishedRestore } = await readBackupStatus(store)
+  if (unfinishedRestore === undefined) return
+  logger.error(
+    { started: new Date(unfinishedRestore.startedMs).toISOString() },
+    'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
+  )
+}
+
+function statusOp(key: string, status: object | false): Op {
+  return status ? { op: 'put', key, value: Buffer.from(JSON.stringify(status)) } : { op: 'delete', key }
+}
+
+async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash): AsyncGenerator<Buffer> {
+  for await (const chunk of archive) {
+    digest.update(chunk)
+    yield chunk
+  }
+}
+
+/** Loads the entries into temporary tables: an entry that the tables cannot read would stop them now and at every start. */
+async function tryOut(saved: readonly Saved[]): Promise<void> {
+  let handler: WatchHandler
+  const tables = await Tables.open({
+    revision: 1,
+    list: () => Promise.resolve({ entries: [], revision: 1 }),
+    watch(_prefix, _after, given) {
+      handler = given
+      return { close() {} }
+    },
+  })
+  try {
+    await forEachInSlices(saved, ({ key, value }) =>
+      handler.onBatch({ revision: 2, events: [{ key, value, createRevision: 2, modRevision: 2 }] }),
+    )
+  } catch (error) {
+    throw refuseState(`an entry of state.bin is malformed: ${messageOf(error)}`)
+  } finally {
+    tables.close()
+  }
+}

@@ -1,0 +1,244 @@
+/**
+ * Decides what a restore takes from an archive. The CA is replaced only by a caller with the cluster key or a management token, because any local user can send
+ * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
+ */
+import { filterInSlices } from '../../lib/slices.ts'
+import type { AclToken } from '../../mesh/acl/records.ts'
+import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
+import type { StoredPeering } from '../../mesh/peering.ts'
+import { floorPrefix, type Entry } from '../store/store.ts'
+import { belongsToStore } from './continued-indexes.ts'
+import { generationIn } from '../catalog/generation.ts'
+import { joinedRecords, recordsOfServers } from './joined-records.ts'
+import { keys } from '../catalog/keys.ts'
+import type { CaRoot } from '../catalog/records.ts'
+import type { Saved } from './saved-state.ts'
+import { managementPolicyId } from '../../mesh/acl/builtin-policies.ts'
+import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
+
+export interface RestoreRequest {
+  /** Opened as far as possible. */
+  saved: readonly Saved[]
+  /** Records that did not open, with the ids of the keys that sealed them. */
+  closed: ReadonlyMap<string, string>
+  present: ReadonlyMap<string, Entry>
+  /** The caller has the key of this cluster, or a management token. */
+  isTrusted: boolean
+  keyFile: string
+}
+
+export interface RestorePlan {
+  /** False for present records that stay, and for saved ones that are not restored. */
+  replaces: (key: string) => boolean
+  /** False for saved records that are not restored, although a present one under their key is deleted. */
+  takes: (key: string) => boolean
+  /** This server takes the place of the one that was saved, which may still run. */
+  isTakeover: boolean
+  /** What was not restored and what to do about it, for the caller. */
+  notes: string[]
+  /** What was not restored, as noun phrases. */
+  missing: string[]
+}
+
+export const isCa = (key: string) => key.startsWith('ca/') || key.startsWith('ca-key/')
+export const isPartition = (key: string) => key.startsWith(keys.partition(''))
+const isLocal = (key: string) => key.startsWith('local/')
+const isAcl = (key: string) => keyInPartition(key).startsWith('acl/')
+const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''))
+const isPeeringSecret = (key: string) => keyInPartition(key).startsWith(keys.peeringSecrets(''))
+
+const maxNamedTokens = 20
+const onlyWithKey = 'the caller has neither a management token nor the cluster key'
+
+/** Most records are of these kinds, and no decision depends on them. */
+const bulk = /^(?:kv|node|service|check|config|session|floor|virtual-ip|imported|imported-data)\//
+
+export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
+  const decides = ({ key }: { key: string }) => !bulk.test(keyInPartition(key))
+  const saved = await filterInSlices(whole.saved, decides)
+  const present = new Map((await filterInSlices(whole.present.values(), decides)).map(entry => [entry.key, entry]))
+  const request = { ...whole, saved, present }
+  const { closed, isTrusted } = request
+  const sameCluster = clusterOf(saved.find(({ key }) => key === keys.caConfiguration())) === clusterOf(present.get(keys.caConfiguration()))
+  const activeRoot = saved.find(({ key, value }) => key.startsWith(keys.caRoot('')) && (parse(value) as CaRoot).active)
+  const rootKey = activeRoot && keys.caKey((parse(activeRoot.value) as CaRoot).id)
+  const hasRootKey = saved.some(({ key }) => key === rootKey)
+  // The same cluster keeps its present CA: serial numbers must not repeat, and a newer root must not be lost.
+  const takesCa = !sameCluster && isTrusted && hasRootKey
+  const saves = saved.find(({ key }) => key === keys.generation())
+  // An older data_dir of the same cluster may be given the data of the server that replaced it.
+  const isTakeover = takesCa || (sameCluster && generationIn(saves) > generationIn(present.get(keys.generation())))
+  const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key))
+  // Without their tokens, restored policies would lock out every operator.
+  const keepsAcl = !isTrusted || lostTokens.length > 0
+  const savedMode = modeOf(saved.find(({ key }) => key === keys.aclMode()))
+  // Later the mode is changed only by its command. A new cluster has none, and would be open with the data of one that enforced ACLs.
+  const takesMode = !keepsAcl && !present.has(keys.aclMode()) && savedMode !== 'off'
+  const takes = (key: string) => !isPeeringSecret(key) || sameCluster || takesCa
+  const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()])
+  const isOfServers = recordsOfServers(present.values())
+  const partitions = new Set(saved.map(({ key }) => key).filter(isPartition))
+  const replaces = (key: string) => {
+    const place = placeOf(key)
+    // Nothing stays of a partition that the archive does not have, and each that it has gets the policy for its operators.
+    if (place && !partitions.has(keys.partition(place.partition))) return whole.present.has(key) && !key.startsWith(floorPrefix)
+    if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
+    if (belongsToStore(key)) return false
+    if (
+      isLocal(key) ||
+      isOfNodes(key) ||
+      isOfServers(key) ||
+      (key === keys.aclMode() && !takesMode) ||
+      key === keys.leader() ||
+      key === keys.generation() ||
+      (isCa(key) && !takesCa) ||
+      (isAcl(key) && keepsAcl)
+    )
+      return false
+    // A record that does not open may still be here.
+    return !(closed.has(key) && whole.present.has(key))
+  }
+  const notes: string[] = []
+  const missing: string[] = []
+  if (!sameCluster && !takesCa) {
+    missing.push('the CA')
+    notes.push(caNote(request, rootKey === undefined ? undefined : closed.get(rootKey)))
+  }
+  if (keepsAcl && (lostTokens.length > 0 || saved.some(({ key }) => isToken(key)))) {
+    const why = lostTokens.length > 0 ? `their cluster key ${closed.get(lostTokens[0]!)} is not here` : onlyWithKey
+    missing.push('ACL tokens and policies')
+    notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
+  }
+  if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
+  notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
+  const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
+  const names = saved.flatMap(record => {
+    const peering = openPeering(record)
+    return peering === undefined || remaining.has(peering.secretsKey) ? [] : peering.shown
+  })
+  const deleted = [...present.keys()]
+    .filter(key => isPartition(key) && !partitions.has(key))
+    .map(key => key.slice(keys.partition('').length))
+  if (deleted.length > 0)
+    notes.push(`These partitions are not in the archive, and were deleted with all that was in them: ${deleted.join(', ')}.`)
+  if (names.length > 0) {
+    missing.push('the secrets of peerings')
+    notes.push(
+      `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
+    )
+  }
+  if (sameCluster) notes.push(...reopenedPeeringNotes(request))
+  const lost = await servicesOfOtherServers(request, whole.saved)
+  if (lost.length > 0) {
+    missing.push('the services of other servers')
+    notes.push(
+      `An archive has what the agent of one server runs. Register these services at theirs again, unless its configuration files do: ${lost.join(', ')}.`,
+    )
+  }
+  return { replaces, takes, isTakeover, notes, missing }
+}
+
+/** Undefined for any other record, and for a peering that has ended. */
+function openPeering(
+  record: { key: string; value: Uint8Array } | undefined,
+): { id: string; shown: string; secretsKey: string } | undefined {
+  if (record === undefined || !keyInPartition(record.key).startsWith(keys.peering(''))) return undefined
+  const { state, id, name } = parse(record.value) as StoredPeering
+  if (state === 'DELETING' || state === 'TERMINATED') return undefined
+  const partition = placeOf(record.key)?.partition
+  if (partition === undefined) return { id, shown: name, secretsKey: keys.peeringSecrets(id) }
+  return { id, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
+}
+
+/** Such a peer can call the exported services at once, even if it has ended its side. */
+function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
+  const names = saved.flatMap(record => {
+    const peering = openPeering(record)
+    return peering === undefined || openPeering(present.get(record.key))?.id === peering.id ? [] : peering.shown
+  })
+  if (names.length === 0) return []
+  return [
+    `Peerings that were ended after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. Delete those that were revoked once more.`,
+  ]
+}
+
+/** `SERVICE on NODE` for the servers beside the one that was saved, unless they live: then they know it themselves. */
+async function servicesOfOtherServers({ saved, present }: RestoreRequest, all: readonly Saved[]): Promise<string[]> {
+  const own = saved.find(({ key }) => key === keys.localNode())
+  const others = saved
+    .filter(({ key }) => key.startsWith(keys.server('')) && !present.has(key))
+    .map(({ value }) => parse(value) as { id: string; node: string })
+    .filter(({ id }) => own && id !== (parse(own.value) as { id: string }).id)
+  const prefixes = others.map(({ node }) => keys.service(node, ''))
+  const services = await filterInSlices(all, ({ key }) => prefixes.some(prefix => key.startsWith(prefix)))
+  return others.flatMap(({ node }) =>
+    services
+      .filter(({ key }) => key.startsWith(keys.service(node, '')) && key !== keys.service(node, 'consul'))
+      .map(({ value }) => `${(parse(value) as { service: string }).service} on ${node}`),
+  )
+}
+
+/** Callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup count again. */
+function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boolean): string[] {
+  const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
+  const own = [...present.values()].filter(({ key }) => isToken(key))
+  const deleted = own.filter(({ key }) => !restored.has(key) && !closed.has(key))
+  const added = [...restored.values()].filter(({ key }) => !present.has(key))
+  const count = ({ length }: unknown[], whose: string) => `${length} of ${whose} ${length === 1 ? 'was' : 'were'}`
+  const notes: string[] = []
+  if (deleted.length > 0) {
+    notes.push(
+      `ACL tokens and policies were replaced by those of the archive: ${count(deleted, 'this cluster')} deleted, ${count(added, 'the archive')} added. Use a token of the archive, or the initial management token of the configuration.`,
+    )
+  }
+  // Another cluster, such as a new one, does not know which tokens were made or revoked after the backup.
+  if (!sameCluster) return notes
+  if (deleted.length > 0) {
+    notes.push(
+      `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them keeps the intentions and exports from before the restore until its token file has a valid one; "isthmus top" names these proxies.`,
+    )
+  }
+  if (added.length > 0)
+    notes.push(`Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. Delete those that were revoked once more.`)
+  return notes
+}
+
+function tokenNames(records: readonly { value: Uint8Array }[]): string {
+  const names = records.slice(0, maxNamedTokens).map(({ value }) => {
+    const { accessorId, description, serviceIdentities = [] } = parse(value) as AclToken
+    const facts = [
+      ...serviceIdentities.map(({ serviceName }) => `service ${serviceName}`),
+      ...(description ? [JSON.stringify(description)] : []),
+    ]
+    return facts.length === 0 ? accessorId : `${accessorId} (${facts.join(', ')})`
+  })
+  return `${names.join(', ')}${records.length > names.length ? ` and ${records.length - names.length} more` : ''}`
+}
+
+/** Says whether requests are judged as in the saved cluster. */
+function modeNote(before: AclMode, present: AclMode, isTaken: boolean): string[] {
+  if (isTaken) return [`The ACL mode is ${before}, as it was in the saved cluster: use the tokens of the archive.`]
+  if (aclModes.indexOf(present) >= aclModes.indexOf(before)) return []
+  return [`The ACL mode of the saved cluster was ${before}, and here it is ${present}; to change it: isthmus acl mode ${before}`]
+}
+
+function modeOf(record: { value: Uint8Array } | undefined): AclMode {
+  return (record && (parse(record.value) as { mode?: AclMode }).mode) ?? 'off'
+}
+
+function caNote({ isTrusted, keyFile }: RestoreRequest, keyId: string | undefined): string {
+  const kept = 'The CA was not restored; this cluster keeps its own.'
+  if (keyId !== undefined) {
+    return `${kept} The archive is sealed with the cluster key ${keyId}, which is not in ${keyFile}: add it with "isthmus operator key import FILE", then repeat "isthmus snapshot restore FILE".`
+  }
+  if (isTrusted) return `${kept} The archive does not contain the key of its root.`
+  return `${kept} Only a user who can read ${keyFile} may replace it: run "isthmus snapshot restore FILE" on this host as the agent's user or as root, or use a management token.`
+}
+
+function clusterOf(record: { value: Uint8Array } | undefined): unknown {
+  return record && (parse(record.value) as { clusterId?: string }).clusterId
+}
+
+function parse(value: Uint8Array): unknown {
+  return JSON.parse(Buffer.from(value).toString())
+}

@@ -1,0 +1,116 @@
+/**
+ * A root certificate and key supplied by an operator (`RootCert`, `PrivateKey`). They are checked before anything changes, so that no
+ * cluster signs with a pair that its proxies would refuse. Errors name the member and the next step, and never contain the key.
+ */
+import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
+import { MeshError } from '../../lib/errors.ts'
+import type { CaRoot } from '../catalog/tables.ts'
+import { type KeyKind, writtenName } from './certificate.ts'
+
+export interface ImportedRoot {
+  key: KeyObject
+  /** Undefined if only a key was supplied: the CA then creates a root with it. */
+  rootCert: string | undefined
+}
+
+const curveBits: Record<string, number> = { secp224r1: 224, prime256v1: 256, secp384r1: 384, secp521r1: 521 }
+const smallestRsaBits = 2048
+/** Tolerated difference to the clock of the machine that made the certificate. */
+const clockSkewMs = 60_000
+
+/** Reads the pair from a configuration; undefined if it contains no key. */
+export function readImportedRoot(keyPem: string, certPem: string): ImportedRoot | undefined {
+  if (keyPem === '') {
+    if (certPem !== '') throw refused('must provide a private key when providing a root cert')
+    return undefined
+  }
+  const key = readKey(keyPem)
+  return { key, rootCert: certPem === '' ? undefined : readRoot(certPem, key) }
+}
+
+function readKey(text: string): KeyObject {
+  let key: KeyObject
+  try {
+    key = createPrivateKey(text)
+  } catch {
+    const encrypted = /ENCRYPTED/.test(text)
+      ? 'it is encrypted; decrypt it first (openssl pkey -in FILE)'
+      : 'give one PEM block PRIVATE KEY'
+    throw refused(`PrivateKey cannot be read: ${encrypted}`)
+  }
+  if (kindOfKey(key) === undefined) {
+    throw refused(
+      `PrivateKey is of a kind that is not supported; use EC (224, 256, 384 or 521 bits) or RSA of at least ${smallestRsaBits} bits`,
+    )
+  }
+  return key
+}
+
+/** Undefined for a key type that a CA here cannot use. */
+export function kindOfKey(key: KeyObject): KeyKind | undefined {
+  const { namedCurve = '', modulusLength = 0 } = key.asymmetricKeyDetails ?? {}
+  if (key.asymmetricKeyType === 'rsa') return modulusLength >= smallestRsaBits ? { type: 'rsa', bits: modulusLength } : undefined
+  const bits = key.asymmetricKeyType === 'ec' ? curveBits[namedCurve] : undefined
+  return bits === undefined ? undefined : { type: 'ec', bits }
+}
+
+function readRoot(text: string, key: KeyObject): string {
+  const blocks = text.match(/-----BEGIN CERTIFICATE-----/g)?.length ?? 0
+  if (blocks !== 1) throw refused(`RootCert has ${blocks} PEM blocks CERTIFICATE; give the root certificate alone`)
+  let certificate: X509Certificate
+  try {
+    certificate = new X509Certificate(text)
+  } catch {
+    throw refused('RootCert cannot be read; give one PEM block CERTIFICATE')
+  }
+  if (!certificate.checkPrivateKey(key)) throw refused('PrivateKey is not the key of RootCert; give the two that belong together')
+  if (!certificate.ca)
+    throw refused('RootCert is not the certificate of a CA; it needs basicConstraints CA:TRUE, and keyCertSign in its keyUsage')
+  const pem = `${certificate.toString().trimEnd()}\n`
+  writtenName(pem)
+  return pem
+}
+
+/** Checks that depend on the cluster and the time. */
+export function checkRoot(rootCert: string, trustDomain: string, leafTtlMs: number, nowMs: number): void {
+  const certificate = new X509Certificate(rootCert)
+  const [from, to] = [certificate.validFrom, certificate.validTo]
+  if (Date.parse(to) <= nowMs) throw refused(`RootCert ended on ${to}; give one that is valid`)
+  if (Date.parse(from) > nowMs + clockSkewMs)
+    throw refused(`RootCert is not valid before ${from}; wait, or look at the clock of this machine`)
+  // The CA replaces a root this long before it expires.
+  const spareMs = Math.min(3 * leafTtlMs, (Date.parse(to) - Date.parse(from)) / 3)
+  if (Date.parse(to) - spareMs <= nowMs)
+    throw refused(`RootCert ends on ${to}, too soon for the leaves that it is to sign; give a newer one`)
+  const wanted = `spiffe://${trustDomain}`
+  const uris = urisOf(certificate)
+  if (uris.length === 1 && uris[0]!.toLowerCase() === wanted) return
+  throw refused(
+    `RootCert must name this cluster as its only URI, ${wanted} (openssl req -addext "subjectAltName=URI:${wanted}"); it has ${uris.join(', ') || 'none'}`,
+  )
+}
+
+/** The cluster id in a root's name; undefined if there is none. */
+export function clusterIdOf(rootCert: string): string | undefined {
+  return /^spiffe:\/\/([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.consul$/i
+    .exec(urisOf(new X509Certificate(rootCert))[0] ?? '')?.[1]
+    ?.toLowerCase()
+}
+
+export function isSamePem(a: string, b: string): boolean {
+  return a.replaceAll(/\s/g, '') === b.replaceAll(/\s/g, '')
+}
+
+/** True if the supplied root, or key alone, is the active one. */
+export function isActive({ key, rootCert }: ImportedRoot, active: CaRoot): boolean {
+  return rootCert === undefined ? new X509Certificate(active.rootCert).checkPrivateKey(key) : isSamePem(rootCert, active.rootCert)
+}
+
+function urisOf(certificate: X509Certificate): string[] {
+  const names = (certificate.subjectAltName ?? '').split(', ')
+  return names.filter(name => name.startsWith('URI:')).map(name => name.slice('URI:'.length))
+}
+
+function refused(problem: string): MeshError {
+  return new MeshError('invalid', `error configuring provider: ${problem}`)
+}

@@ -1,0 +1,144 @@
+/**
+ * Access control of an agent that is not a server: the mode of its cluster, its own tokens, and the resolver. The mode is kept in the store of this
+ * agent, so that a start without servers does not open it.
+ */
+import type { Clock } from '../../../lib/clock.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import type { Logger } from '../../../lib/log.ts'
+import type { DefaultPolicy } from '../../../mesh/acl/compile-rules.ts'
+import type { AclMode, AclSettings } from '../../../mesh/acl/settings.ts'
+import { ClusterAcl } from '../../../wire/token-rules.ts'
+import type { AccessControlOptions } from '../../acl/access-control.ts'
+import { aclModeTopic } from '../../acl/acl-tables.ts'
+import type { AgentAccess } from '../../acl/agent-access.ts'
+import { AgentTokenCheck } from '../../acl/agent-token-check.ts'
+import { AgentTokens } from '../../acl/agent-tokens.ts'
+import { Denials } from '../../acl/denials.ts'
+import { putRecord } from '../../catalog/commit.ts'
+import { keys } from '../../catalog/keys.ts'
+import type { Change } from '../../catalog/records.ts'
+import type { PrivateTable } from '../../catalog/tables.ts'
+import type { Topics } from '../../catalog/topics.ts'
+import type { TokenCache } from './token-cache.ts'
+import { RemoteResolver } from './remote-resolver.ts'
+import type { ServerLink } from '../link/server-link.ts'
+import type { CheckDefinition } from '../../../mesh/check.ts'
+import type { NodeSet } from '../../../wire/node-link.ts'
+import { isCoveredByService } from '../../local/token-catalog.ts'
+
+/** What the cluster last said. Each write of the record has open requests and streams judged anew. */
+export class KeptClusterAcl implements PrivateTable {
+  readonly prefix = 'acl/mode/'
+  readonly #topics: Topics
+  value: ClusterAcl | undefined
+
+  constructor(topics: Topics) {
+    this.#topics = topics
+  }
+
+  apply({ value }: Change): void {
+    this.value = ClusterAcl.safeParse(value).data
+    this.#topics.touch(aclModeTopic)
+  }
+
+  clear(): void {
+    this.value = undefined
+  }
+}
+
+export interface ClientAccessOptions {
+  link: ServerLink
+  store: Pick<AccessControlOptions['store'], 'txn' | 'seal'>
+  /** Of the tables of this agent. */
+  kept: KeptClusterAcl
+  /** Without it, what tokens may do is in memory only. */
+  keptTokens?: TokenCache | undefined
+  settings: AclSettings
+  dataDir: string | undefined
+  node: string
+  clock: Clock
+  logger: Logger
+}
+
+export class ClientAccess implements AgentAccess {
+  readonly #options: ClientAccessOptions
+  readonly settings: AclSettings
+  readonly denials: Denials
+  readonly agentTokens: AgentTokens
+  readonly resolver: RemoteResolver
+  readonly #ownTokens: AgentTokenCheck
+
+  constructor(options: ClientAccessOptions) {
+    const { settings, kept, dataDir, store } = options
+    this.#options = options
+    this.settings = settings
+    this.denials = new Denials(options)
+    this.agentTokens = new AgentTokens(settings, dataDir, store.seal)
+    const { ttlMs, downPolicy } = settings.remote
+    const { denials, agentTokens } = this
+    const onChange = (cluster: ClusterAcl | undefined) => void this.#keep(cluster)
+    this.resolver = new RemoteResolver({ ...options, ttlMs, downPolicy, agentTokens, denials, cluster: kept.value, onChange })
+    this.#ownTokens = new AgentTokenCheck({ ...options, agentTokens, resolver: this.resolver })
+  }
+
+  /** Resolves when a server has told the mode of the cluster, or could not be asked. */
+  async start(): Promise<void> {
+    await this.resolver.start()
+    await this.#ownTokens.run()
+    const { enabled } = this.settings
+    if (enabled === undefined || enabled === (this.mode !== 'off')) return
+    const facts = { mode: this.mode, configured: `acl.enabled = ${enabled}` }
+    this.#options.logger.warn(facts, 'the ACL mode of the cluster counts, not acl.enabled of this agent')
+  }
+
+  close(): void {
+    this.resolver.close()
+  }
+
+  get mode(): AclMode {
+    return this.resolver.mode
+  }
+
+  get defaultPolicy(): DefaultPolicy {
+    return this.mode === 'off' ? this.defaultIntentionPolicy : this.resolver.cluster.defaultPolicy
+  }
+
+  get defaultIntentionPolicy(): DefaultPolicy {
+    return this.resolver.cluster.defaultIntentionPolicy
+  }
+
+  setAgentToken(name: string, secret: string): void {
+    this.agentTokens.set(name, secret)
+    void this.#ownTokens.run()
+  }
+
+  /** Applies the tokens of a reloaded configuration. */
+  reload(settings: Pick<AclSettings, 'tokens'>): void {
+    this.agentTokens.reload(settings)
+    void this.#ownTokens.run()
+  }
+
+  /** The secret with which a service or check of a configuration file is registered; `own` is that of its definition. */
+  registrationToken(own = ''): string {
+    return own || this.agentTokens.get('configFileServiceRegistration') || this.agentTokens.get('default')
+  }
+
+  /** For checks of configuration files. The agent token is meant for the node, so its checks prefer that to the default token. */
+  checkTokens(checks: readonly CheckDefinition[]): NodeSet['checkTokens'] {
+    const { agentTokens } = this
+    const otherwise = agentTokens.get('configFileServiceRegistration') || agentTokens.get('agent') || agentTokens.get('default')
+    return checks
+      .filter(each => !isCoveredByService(each))
+      .map(({ id, name = '', token }) => ({ checkId: id || name, token: token || otherwise }))
+  }
+
+  async #keep(cluster: ClusterAcl | undefined): Promise<void> {
+    void this.#ownTokens.run()
+    if (!cluster) return
+    try {
+      await this.#options.store.txn({ ops: [putRecord(keys.aclMode(), cluster)] })
+    } catch (error) {
+      this.#options.logger.warn({ error: messageOf(error) }, 'the ACL mode of the cluster cannot be stored; open requests go on as before')
+    }
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * Keeps what the DNS server knows in a file, so that an agent that restarts while no server answers still resolves the names that its host uses. The
+ * names are those that the default token may see: an agent with another one does not take them.
+ */
+import { createHmac } from 'node:crypto'
+import { readFileSync, statSync, utimesSync } from 'node:fs'
+import { dirname } from 'node:path'
+import * as z from 'zod'
+import type { Clock, Timer } from '../../../lib/clock.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { makeDirectory } from '../../../lib/make-directory.ts'
+import { replaceSecretFile } from '../../../lib/replace-file.ts'
+import { parseNameAnswer, parseNameKey } from '../../../wire/dns/remote-names.ts'
+import type { NameUpdates } from './updates.ts'
+
+export interface NameDiskCacheOptions {
+  updates: Pick<NameUpdates, 'cache' | 'ageMs' | 'restored'>
+  path: string
+  /** Known to this agent alone, so that the file does not reveal the token. */
+  secret: string
+  defaultToken: () => string
+  clock: Clock
+  logger: Logger
+}
+
+const File = z.object({ token: z.string(), names: z.array(z.tuple([z.string(), z.string(), z.unknown()])) })
+const writeEveryMs = 15_000
+
+export class NameDiskCache {
+  readonly #options: NameDiskCacheOptions
+  #written: number
+  #writing: Promise<void> = Promise.resolve()
+  #timer: Timer | undefined
+
+  /** Fills the cache. */
+  constructor(options: NameDiskCacheOptions) {
+    this.#options = options
+    this.#load()
+    this.#written = options.updates.cache.revision
+    this.#later()
+  }
+
+  async close(): Promise<void> {
+    this.#timer?.cancel()
+    await this.#writing
+    await this.#write()
+  }
+
+  #load(): void {
+    const { updates, path, clock, logger } = this.#options
+    const { cache } = updates
+    try {
+      const { token, names } = File.parse(JSON.parse(readFileSync(path, 'utf8')))
+      if (token !== this.#tokenDigest()) return
+      for (const [key, version, answer] of names) {
+        const subject = parseNameKey(key)
+        if (!subject) continue
+        const value = parseNameAnswer(subject.kind, answer)
+        cache.set(key, { value, version, length: JSON.stringify(answer).length, session: 'kept', revision: 0 })
+      }
+      updates.restored(Math.max(0, clock.nowMs() - statSync(path).mtimeMs))
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
+        logger.warn({ path, error: messageOf(error) }, 'cannot read the kept names; DNS needs a server for them')
+    }
+  }
+
+  #later(): void {
+    this.#timer = this.#options.clock.after(writeEveryMs, () => {
+      this.#writing = this.#write()
+      this.#later()
+    })
+  }
+
+  async #write(): Promise<void> {
+    const { updates, path, logger } = this.#options
+    const { cache } = updates
+    if (cache.revision === this.#written) return this.#confirm()
+    this.#written = cache.revision
+    // Those used last come last, also after they were read here.
+    const names = cache
+      .keys()
+      .reverse()
+      .flatMap(key => {
+        const known = cache.get(key)
+        return known ? [[key, known.version, known.value]] : []
+      })
+    try {
+      makeDirectory(dirname(path))
+      await replaceSecretFile(path, JSON.stringify({ token: this.#tokenDigest(), names }))
+      this.#confirm()
+    } catch (error) {
+      logger.warn({ path, error: messageOf(error) }, 'cannot keep the names of DNS; after a restart it needs a server for them')
+    }
+  }
+
+  /** The time of change of the file says when a server last confirmed the names. */
+  #confirm(): void {
+    const { updates, path, clock } = this.#options
+    const atS = (clock.nowMs() - updates.ageMs) / 1000
+    try {
+      utimesSync(path, atS, atS)
+    } catch {
+      // There is no file yet, or it will seem older than it is.
+    }
+  }
+
+  #tokenDigest(): string {
+    const { secret, defaultToken } = this.#options
+    return createHmac('sha256', secret).update(defaultToken()).digest('hex')
+  }
+}

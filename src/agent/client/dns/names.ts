@@ -1,0 +1,164 @@
+/**
+ * What names stand for, on a host without a catalog: cached names are read at once, others are asked for at a server before the query is
+ * answered. Prepared queries, addresses and nodes of peers are asked for each time, and the last result is used while no server answers.
+ */
+import { MeshError } from '../../../lib/errors.ts'
+import { Gauge, type Registry } from '../../../lib/metrics.ts'
+import { unknownFreshness, type Freshness } from '../../../mesh/freshness.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
+import {
+  nameKeyOf,
+  volatileKinds,
+  type InstanceKind,
+  type NameAnswer,
+  type NamedInstance,
+  type NamedNode,
+  type NamedQuery,
+  type NameKind,
+  type NameSubject,
+} from '../../../wire/dns/remote-names.ts'
+import { NameAwaited, type Found, type Names } from '../../dns/names.ts'
+import { NameUpdates, type NameUpdatesOptions } from './updates.ts'
+
+/** Answers for names that cannot be asked for: recursors may know the address, and the age of imported data is not known. */
+const withoutServer: Partial<Record<NameKind, NameAnswer<NameKind>>> = { reverse: null, freshness: unknownFreshness }
+
+/** Registers the metrics of the cached names. */
+export function nameMetrics(registry: Registry, updates: { ageMs: number; cache: { size: number } }): void {
+  const registers = [registry]
+  void new Gauge({
+    name: 'isthmus_dns_cached_names',
+    help: 'Names that the DNS server of a client agent knows from a server.',
+    registers,
+    collect() {
+      this.set(updates.cache.size)
+    },
+  })
+  void new Gauge({
+    name: 'isthmus_dns_cache_age_seconds',
+    help: 'How old the cached names of a client agent may be: 0 while a server keeps them up to date, else the time since a server was last heard.',
+    registers,
+    collect() {
+      this.set(updates.ageMs / 1000)
+    },
+  })
+}
+
+/** The names that all DNS listeners of this agent share. */
+export class RemoteNames {
+  readonly updates: NameUpdates
+  /** That of this agent. */
+  readonly partition: string
+
+  constructor(options: NameUpdatesOptions & { metrics: Registry; partition?: string }) {
+    this.partition = options.partition ?? defaultPartition
+    this.updates = new NameUpdates(options)
+    nameMetrics(options.metrics, this.updates)
+  }
+
+  /** The names as one configuration uses them. */
+  view(options: { onlyPassing: boolean; random: () => number }): Names {
+    return new View(this.updates, options)
+  }
+
+  close(): void {
+    this.updates.close()
+  }
+}
+
+class View implements Names {
+  readonly #updates: NameUpdates
+  readonly #onlyPassing: boolean
+  readonly #random: () => number
+  /** Undefined for that of this agent. */
+  readonly #partition: string | undefined
+  /** The view of the agent's partition, which has `#arrived` for all. */
+  readonly #own: View
+  /** Answers that the present query was waiting for. */
+  #arrived: ReadonlyMap<string, NameAnswer<NameKind>> | undefined
+
+  constructor(
+    updates: NameUpdates,
+    { onlyPassing, random }: { onlyPassing: boolean; random: () => number },
+    other?: { partition: string; own: View },
+  ) {
+    this.#partition = other?.partition
+    this.#own = other?.own ?? this
+    this.#updates = updates
+    this.#onlyPassing = onlyPassing
+    this.#random = random
+  }
+
+  instances(kind: InstanceKind, name: string, peer: string): Found<readonly NamedInstance[]> {
+    const { value, topics } = this.#read<'service'>({ kind, name, peer })
+    return { value: this.#onlyPassing ? value.filter(({ isPassing }) => isPassing) : value, topics }
+  }
+
+  node(name: string, peer: string): Found<NamedNode | undefined> {
+    const { value, topics } = this.#read<'node'>({ kind: peer === '' ? 'node' : 'peer-node', name, peer })
+    return { value: value ?? undefined, topics }
+  }
+
+  virtualAddress(name: string, peer: string): Found<string | undefined> {
+    const { value, topics } = this.#read<'virtual'>({ kind: 'virtual', name, peer })
+    return { value: value ?? undefined, topics }
+  }
+
+  query(name: string): NamedQuery | undefined {
+    const found = this.#read<'query'>({ kind: 'query', name, peer: '' }).value
+    if (!found) return undefined
+    // The result may be one of before, which the server shuffled only once.
+    return found.isShuffled ? { ...found, instances: shuffled(found.instances, this.#random) } : found
+  }
+
+  reverse(address: string): string | undefined {
+    return this.#read<'reverse'>({ kind: 'reverse', name: address, peer: '' }).value ?? undefined
+  }
+
+  freshness(peer: string, name: string): Freshness {
+    return this.#read<'freshness'>({ kind: 'freshness', name, peer }).value
+  }
+
+  of(partition: string): Names {
+    return new View(this.#updates, { onlyPassing: this.#onlyPassing, random: this.#random }, { partition, own: this.#own })
+  }
+
+  #read<K extends NameKind>(subject: NameSubject): Found<NameAnswer<K>> {
+    const key = nameKeyOf(subject, this.#partition)
+    const isVolatile = volatileKinds.has(subject.kind)
+    const topics = isVolatile ? undefined : [key]
+    const arrived = this.#own.#arrived
+    if (arrived?.has(key)) return { value: arrived.get(key) as NameAnswer<K>, topics }
+    const known = isVolatile ? undefined : this.#updates.cache.get(key)
+    if (known) return { value: known.value as NameAnswer<K>, topics }
+    throw new NameAwaited(async again => {
+      const answer = await this.#ask(key, subject.kind)
+      this.#own.#arrived = new Map([...(arrived ?? []), [key, answer]])
+      try {
+        // Not awaited here: what it reads at once is read with this answer, and nothing else is.
+        return again()
+      } finally {
+        this.#own.#arrived = undefined
+      }
+    })
+  }
+
+  async #ask(key: string, kind: NameKind): Promise<NameAnswer<NameKind>> {
+    try {
+      return (await this.#updates.ask(key)).value
+    } catch (error) {
+      const fallback = withoutServer[kind]
+      if (fallback === undefined || !(error instanceof MeshError) || error.code !== 'unavailable') throw error
+      return fallback
+    }
+  }
+}
+
+function shuffled<T>(list: readonly T[], random: () => number): T[] {
+  const out = [...list]
+  for (let left = out.length; left > 1; left--) {
+    const at = Math.floor(random() * left)
+    ;[out[at], out[left - 1]] = [out[left - 1]!, out[at]!]
+  }
+  return out
+}

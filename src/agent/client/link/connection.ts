@@ -1,0 +1,428 @@
+/**
+ * The connection of an agent to one of its servers: one TLS connection with HTTP/2 on it, opened again to any server when it breaks. It is
+ * pinged, because a host that vanishes closes nothing.
+ */
+import { randomUUID } from 'node:crypto'
+import { connect as connectHttp2, constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
+import type { Socket } from 'node:net'
+import type { Duplex } from 'node:stream'
+import { hostPort } from '../../../lib/address.ts'
+import { pause } from '../../../lib/abort.ts'
+import { Backoff } from '../../../lib/backoff.ts'
+import type { Clock, Timer } from '../../../lib/clock.ts'
+import { MeshError, messageOf, type ErrorCode } from '../../../lib/errors.ts'
+import { readWhole } from '../../../lib/http2-body.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { readAhead } from '../../../lib/read-ahead.ts'
+import { Tunnel } from '../../../lib/tunnel.ts'
+import { agentProcess, type Generations, Greeting, nodeApi, translateWanHeader } from '../../../wire/node-link.ts'
+import { dial, firstHeadStartMs, serversOf, type ServerAddress } from './dial.ts'
+import { LinkPings, pingEveryMs } from './pings.ts'
+import type { ServerLink } from './server-link.ts'
+
+/** What the agent got when it joined. */
+export interface NodeIdentity {
+  certPem: string
+  privateKeyPem: string
+  roots: readonly string[]
+  trustDomain: string
+  datacenter: string
+}
+
+/** What an agent remembers of the servers of its cluster. */
+export interface SeenServers {
+  /** The highest generation that this agent has seen. Servers of a lower one were replaced by others. */
+  readonly generation: number
+  /** Called with each answer of a server, whose address is `from`. */
+  greeted(greeting: Greeting, from: ServerAddress): void
+}
+
+export interface ConnectionOptions {
+  /** Read again for each attempt. */
+  addresses: () => readonly ServerAddress[]
+  identity: () => NodeIdentity
+  /** The server does not accept the certificate of the agent. */
+  onRefused?: () => void
+  /** Without it, servers are not asked about themselves, and those that were replaced are accepted. */
+  seen?: SeenServers
+  /** True while requests are under way that would fail if the connection ended. */
+  isBusy?: () => boolean
+  translateWanAddrs?: boolean
+  clock: Clock
+  logger: Logger
+  random?: () => number
+}
+
+/** After so many pings, the server is asked again which others there are. */
+const pingsPerGreeting = 30
+/** The first time after so many: servers that start together do not know each other yet. */
+const pingsToSecondGreeting = 5
+const helloTimeoutMs = 15_000
+/** While connected to a fallback, the other servers are tried at this interval. */
+const betterEveryMs = 15_000
+const callTimeoutMs = 30_000
+/** A server that restarts is back soon, and requests of programs wait for it no longer than 7 s: so long, waits are at most `restartWaitMs`. */
+const restartMs = 15_000
+const restartWaitMs = 1000
+const maxAnswerBytes = 64 * 1024 * 1024
+const windowBytes = 1024 * 1024
+const ownProcess = { [agentProcess]: randomUUID() }
+
+interface Opened {
+  session: ClientHttp2Session
+  socket: Socket
+  connectMs: number
+  greeting: Greeting | undefined
+}
+
+export class Connection implements ServerLink {
+  readonly #options: ConnectionOptions
+  readonly #listeners = new Set<() => void>()
+  readonly #backoff: Backoff
+  #session: ClientHttp2Session | undefined
+  #timer: Timer | undefined
+  /** Servers that were tried since the last connection ended, or since all were. */
+  readonly #tried = new Set<string>()
+  /** The server of the last connection. Others are tried first, if they are as good. */
+  #former = ''
+  /** It did not close that connection, so its host may have vanished. */
+  #isFormerSilent = false
+  /** When the last connection ended that had worked. */
+  #lostMs = Number.NEGATIVE_INFINITY
+  #closed = false
+  #better: Timer | undefined
+  /** Why each server could not be used, by address, so that the same reason is written once. */
+  readonly #problems = new Map<string, string>()
+  #pings: LinkPings | undefined
+  lastHeardMs: number | undefined
+  /** The server that the connection leads to. */
+  server: ServerAddress | undefined
+
+  constructor(options: ConnectionOptions) {
+    this.#options = options
+    this.#backoff = new Backoff({ firstMs: 200, maxMs: 5000, jitter: 0.5 }, options.random)
+  }
+
+  get isUp(): boolean {
+    return this.#session !== undefined && !this.#session.closed && !this.#session.destroyed
+  }
+
+  onChange(listener: () => void): { close(): void } {
+    this.#listeners.add(listener)
+    return { close: () => void this.#listeners.delete(listener) }
+  }
+
+  /** Resolves after the first attempt at each address, or once connected. */
+  async open(): Promise<void> {
+    this.#tried.clear()
+    do if (await this.#attempt()) return
+    while (!this.#closed && this.#options.addresses().some(each => !this.#tried.has(nameOf(each))))
+    this.#retry()
+  }
+
+  /** Connects again at once, with the present identity. Requests that are under way end. */
+  renew(): void {
+    this.#session?.destroy()
+  }
+
+  /** The addresses may have changed: leaves a fallback as soon as another server answers. */
+  async leaveFallback(): Promise<void> {
+    this.#better?.cancel()
+    const session = this.#session
+    if (!session) {
+      this.#tried.clear()
+      this.#backoff.reset()
+    }
+    if (this.#closed || !session || !this.server) return
+    const addresses = this.#options.addresses()
+    const { host, port } = this.server
+    if (addresses.some(each => each.host === host && each.port === port && !each.isFallback)) return
+    for (const address of addresses.filter(each => !each.isFallback)) {
+      try {
+        ;(await this.#open(address)).session.destroy()
+        if (this.#session === session) this.renew()
+        return
+      } catch (error) {
+        this.#note(address, error)
+      }
+    }
+    if (this.#session === session && !this.#closed) this.#better = this.#options.clock.after(betterEveryMs, () => void this.leaveFallback())
+  }
+
+  async call(path: string, body: Uint8Array, options: { signal?: AbortSignal; timeoutMs?: number } = {}): Promise<Buffer> {
+    const session = this.#session
+    if (!session || !this.isUp) throw this.#unreachable()
+    const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: path, ...ownProcess })
+    const { timeoutMs = callTimeoutMs, signal } = options
+    const { clock } = this.#options
+    let progressMs = clock.monotonicMs()
+    // Time on the link does not count, and each part of the response restarts the timeout.
+    const expire = () => {
+      const leftMs = progressMs + timeoutMs + 2 * this.#pings!.delayMs() - clock.monotonicMs()
+      if (leftMs > 0) timer = clock.after(leftMs, expire)
+      else stream.destroy(new Error(`no answer within ${timeoutMs / 1000} s`))
+    }
+    let timer = clock.after(timeoutMs, expire)
+    const abort = () => stream.destroy(new Error('no longer wanted'))
+    signal?.addEventListener('abort', abort, { once: true })
+    try {
+      return await answerOf(stream, body, () => (progressMs = clock.monotonicMs()))
+    } catch (error) {
+      if (error instanceof MeshError) {
+        if (error.code === 'unauthorized') this.#options.onRefused?.()
+        throw error
+      }
+      throw new MeshError('unavailable', `the server did not answer: ${messageOf(error)}`, { cause: error })
+    } finally {
+      timer.cancel()
+      signal?.removeEventListener('abort', abort)
+    }
+  }
+
+  tunnel(): Duplex {
+    if (!this.#session || !this.isUp) throw this.#unreachable()
+    return new Tunnel(
+      this.#session.request({
+        [constants.HTTP2_HEADER_METHOD]: 'CONNECT',
+        [constants.HTTP2_HEADER_AUTHORITY]: nodeApi.tunnel,
+        ...(this.#options.translateWanAddrs && { [translateWanHeader]: '1' }),
+        ...ownProcess,
+      }),
+    )
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#timer?.cancel()
+    this.#better?.cancel()
+    this.#session?.destroy()
+    this.#listeners.clear()
+  }
+
+  #unreachable(): MeshError {
+    const servers = this.#options.addresses().map(({ host, port }) => hostPort(host, port))
+    return new MeshError('unavailable', `No cluster leader: no server of this cluster answers at ${servers.join(', ')}`)
+  }
+
+  /** The next server to try. */
+  #choose(): ServerAddress | undefined {
+    const { addresses, random = Math.random } = this.#options
+    const all = addresses()
+    let left = all.filter(each => !this.#tried.has(nameOf(each)))
+    if (left.length === 0) {
+      this.#tried.clear()
+      left = [...all]
+    }
+    const many = left.filter(each => each.isOneOfMany)
+    const others = many.filter(each => nameOf(each) !== this.#former)
+    // It may have been the only one that it knew of, and others of the configuration live.
+    const named = this.#isFormerSilent ? left.find(each => !each.isFallback && nameOf(each) !== this.#former) : undefined
+    return others[Math.floor(random() * others.length)] ?? named ?? many[0] ?? left[0]
+  }
+
+  /** Tries one server, and others beside it while none has answered: a frozen one takes the connection and is silent then. */
+  async #attempt(): Promise<boolean> {
+    const over = new AbortController()
+    const trying = new Set<Promise<void>>()
+    let headStartMs = firstHeadStartMs
+    let address = this.#choose()
+    while (address || trying.size > 0) {
+      if (address) {
+        const ended: Promise<void> = this.#try(address, over).finally(() => trying.delete(ended))
+        trying.add(ended)
+      }
+      const next = new AbortController()
+      const isLast = !this.#mayTryAnother()
+      await Promise.race([...trying, ...(isLast ? [] : [pause(this.#options.clock, headStartMs, next.signal)])])
+      next.abort()
+      // Once a connection was made, its end begins the next attempt.
+      if (over.signal.aborted) return true
+      // After a failure alone, the next attempt comes later.
+      address = !isLast && trying.size > 0 ? this.#choose() : undefined
+      headStartMs *= 2
+    }
+    return false
+  }
+
+  /** The first server that answers ends the others' attempts. */
+  async #try(address: ServerAddress, over: AbortController): Promise<void> {
+    this.#tried.add(nameOf(address))
+    try {
+      const opened = await this.#open(address, over.signal)
+      const { session, greeting } = opened
+      if (this.#closed || over.signal.aborted) return session.destroy()
+      over.abort()
+      this.#use(opened, address)
+      if (greeting) this.#options.seen?.greeted(greeting, address)
+    } catch (error) {
+      if (!over.signal.aborted) this.#note(address, error)
+    }
+  }
+
+  #mayTryAnother(): boolean {
+    return !this.#closed && this.#options.addresses().some(each => !each.isFallback && !this.#tried.has(nameOf(each)))
+  }
+
+  /** Fails if the server does not answer, or was replaced. */
+  async #open(address: ServerAddress, over?: AbortSignal): Promise<Opened> {
+    const { identity: identityNow, seen, clock, logger } = this.#options
+    const identity = identityNow()
+    const server = hostPort(address.host, address.port)
+    const beganMs = clock.monotonicMs()
+    const socket = await dial(address, serversOf(identity), { cert: identity.certPem, key: identity.privateKeyPem }, over)
+    const session = connectHttp2(`https://${server}`, {
+      createConnection: () => readAhead(socket, windowBytes * 5),
+      settings: { enablePush: false, initialWindowSize: windowBytes },
+    })
+    session.on('goaway', (_code, _stream, data?: Uint8Array) => {
+      const reason = Buffer.from(data ?? []).toString('utf8')
+      if (reason !== '') logger.warn({ server, reason }, 'the server ends the connection')
+    })
+    await settled(session)
+    const connectMs = clock.monotonicMs() - beganMs
+    const timer = clock.after(helloTimeoutMs, () => session.destroy(new Error(`no answer within ${helloTimeoutMs / 1000} s`)))
+    try {
+      const greeting = seen && (await greet(session, seen.generation))
+      if (greeting?.refusal === undefined) return { session, socket, connectMs, greeting }
+      // It names others, which this agent may not know yet.
+      seen!.greeted(greeting, address)
+      throw new MeshError('unavailable', greeting.refusal)
+    } catch (error) {
+      session.destroy()
+      throw error
+    } finally {
+      timer.cancel()
+    }
+  }
+
+  #note({ host, port }: ServerAddress, error: unknown): void {
+    const server = hostPort(host, port)
+    const text = messageOf(error)
+    if (this.#problems.get(server) === text || this.#closed) return
+    this.#problems.set(server, text)
+    const what =
+      error instanceof ReplacedServer ? 'refused a server that was replaced by another one' : 'a server cannot be reached; trying again'
+    this.#options.logger.warn({ server, error: text }, what)
+  }
+
+  #use({ session, socket, connectMs }: Opened, address: ServerAddress): void {
+    const { clock, logger } = this.#options
+    session.setLocalWindowSize(windowBytes * 4)
+    this.#session = session
+    this.server = address
+    this.#problems.delete(hostPort(address.host, address.port))
+    const since = clock.monotonicMs()
+    let isSilent = false
+    this.lastHeardMs = since
+    logger.info({ server: hostPort(address.host, address.port) }, 'connected to a server')
+    session.on('close', () => {
+      if (this.#session !== session) return
+      this.#session = undefined
+      this.#tried.clear()
+      this.#former = nameOf(address)
+      this.#isFormerSilent = isSilent
+      // A server that closes at once is tried as seldom as one that does not answer.
+      if (clock.monotonicMs() - since > pingEveryMs) {
+        this.#backoff.reset()
+        this.#lostMs = clock.monotonicMs()
+      }
+      this.#timer?.cancel()
+      this.#better?.cancel()
+      if (this.#closed) return
+      logger.warn({ server: hostPort(address.host, address.port) }, 'the connection to the server ended')
+      this.#notify()
+      this.#retry()
+    })
+    const onSilence = () => {
+      isSilent = true
+      session.destroy(new Error('the server is silent'))
+    }
+    const onAck = (count: number) => {
+      this.lastHeardMs = clock.monotonicMs()
+      if (count % pingsPerGreeting === pingsToSecondGreeting) void this.#greetAgain(session, address)
+    }
+    this.#pings = new LinkPings(session, { socket, clock, connectMs, onAck, onSilence })
+    if (address.isFallback) this.#better = clock.after(betterEveryMs, () => void this.leaveFallback())
+    this.#notify()
+  }
+
+  async #greetAgain(session: ClientHttp2Session, address: ServerAddress): Promise<void> {
+    const { seen, isBusy } = this.#options
+    if (!seen) return
+    try {
+      const greeting = await greet(session, seen.generation)
+      seen.greeted(greeting, address)
+      if (greeting.shouldMove && this.#hasOthers(address) && isBusy?.() !== true) session.destroy()
+    } catch {
+      // The next ping notices that the connection has ended.
+    }
+  }
+
+  /** There are other servers, which are as good. */
+  #hasOthers(address: ServerAddress): boolean {
+    return this.#options.addresses().some(each => each.isOneOfMany && nameOf(each) !== nameOf(address))
+  }
+
+  #retry(): void {
+    if (this.#closed) return
+    const { clock, random = Math.random } = this.#options
+    const waitMs = this.#backoff.nextMs()
+    const mayRestart = clock.monotonicMs() - this.#lostMs < restartMs
+    const mostMs = mayRestart ? restartWaitMs * (0.5 + 0.5 * random()) : Infinity
+    this.#timer = clock.after(Math.min(waitMs, mostMs), () => void this.#attempt().then(ok => ok || this.#retry()))
+  }
+
+  #notify(): void {
+    for (const listener of this.#listeners) listener()
+  }
+}
+
+/** The server may run on, but the cluster has gone on without it. */
+class ReplacedServer extends MeshError {
+  constructor(own: number, seen: number) {
+    super(
+      'unavailable',
+      `this server was replaced by another one, which was restored from its backup; stop it (its generation is ${own}, and this host has seen ${seen})`,
+    )
+  }
+}
+
+/** Asks a server about itself and the others. Throws if it was replaced: `seen` is the highest generation that this agent knows. */
+export async function greet(session: ClientHttp2Session, seen: number): Promise<Greeting> {
+  const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: nodeApi.hello })
+  const greeting = await answerOf(stream, Buffer.from(JSON.stringify({ generation: seen, readsRefusal: true } satisfies Generations))).then(
+    answer => Greeting.parse(JSON.parse(answer.toString('utf8'))),
+    (error: unknown) => {
+      // An older server does not know the call.
+      if (error instanceof MeshError && error.code !== 'unavailable' && error.code !== 'internal') return { generation: 0 }
+      throw error
+    },
+  )
+  if (greeting.generation < seen) throw new ReplacedServer(greeting.generation, seen)
+  return greeting
+}
+
+const nameOf = ({ host, port }: ServerAddress) => hostPort(host, port)
+
+/** A server that takes no more connections closes them after the handshake. */
+export function settled(session: ClientHttp2Session): Promise<void> {
+  return new Promise((resolve, reject) => {
+    session.on('error', reject)
+    session.once('close', () => reject(new Error('the server closed the connection')))
+    session.once('remoteSettings', () => resolve())
+  })
+}
+
+/** Sends the body of a request and reads the answer to it. Throws the refusal of the server as it was thrown there. */
+export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>, body: Uint8Array, onData?: () => void): Promise<Buffer> {
+  const heard = new Promise<IncomingHttpHeaders>((resolve, reject) => {
+    stream.once('response', resolve)
+    stream.once('error', reject)
+    stream.once('close', () => reject(new Error('the connection ended')))
+  })
+  stream.end(body)
+  const headers = await heard
+  const answer = await readWhole(stream, maxAnswerBytes, onData)
+  if (headers[constants.HTTP2_HEADER_STATUS as ':status'] === (200 as never)) return answer
+  throw new MeshError((headers['error-code'] as ErrorCode | undefined) ?? 'internal', answer.toString('utf8'))
+}

@@ -1,0 +1,278 @@
+/**
+ * Keeps this host's agent a node of its cluster: joins where it has not yet, and renews the certificate between 60 and 90 % of its life by the
+ * wall clock. Each new certificate brings the present roots. An agent whose certificate has expired, or whose node was removed, joins again with
+ * what the operator has given it.
+ */
+import { createPrivateKey, type KeyObject } from 'node:crypto'
+import { isDeepStrictEqual } from 'node:util'
+import { pause } from '../../../lib/abort.ts'
+import { Backoff } from '../../../lib/backoff.ts'
+import type { Clock, Timer } from '../../../lib/clock.ts'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { createCsr } from '../../../lib/signing-request.ts'
+import { outOfDate, pointOfLife, untilRenewal, whenDue, type DueTimer } from '../../../lib/validity.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { type Greeting, JoinReply, nodeApi, type RenewRequest } from '../../../wire/node-link.ts'
+import type { ServerAddress } from './dial.ts'
+import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
+import { addressOf, givenTo, join, JoinError, namedBy, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
+import type { SeenServers } from './connection.ts'
+import type { ServerLink } from './server-link.ts'
+
+/** The connection that a membership keeps up to date. */
+interface MemberLink extends ServerLink {
+  /** Connects again, with the present identity. */
+  renew(): void
+  leaveFallback(): Promise<void>
+}
+
+export interface MembershipOptions {
+  applicant: Applicant
+  means: JoinMeans
+  /** Where the identity is kept; undefined for memory only. */
+  directory: string | undefined
+  /** The longest wait between rounds of attempts to join for the first time. */
+  retryIntervalMs: number
+  /** If this is Infinity, the first waits are short. */
+  maxAttempts: number
+  clock: Clock
+  logger: Logger
+  random?: () => number
+  /** Ends the first attempts. */
+  signal?: AbortSignal
+}
+
+/**
+ * Longer certificates are renewed as if they lived this long. A new root is signed by the former one for a week only, and an agent learns of it
+ * with its next certificate.
+ */
+const longestLifeMs = 72 * 3_600_000
+const renewalRetry = { firstMs: 2000, maxMs: 60_000, jitter: 0.5 } as const
+
+export class Membership implements SeenServers {
+  readonly #options: MembershipOptions
+  readonly #file: IdentityFile
+  readonly #key: KeyObject
+  readonly #backoff: Backoff
+  readonly #listeners = new Set<() => void>()
+  #means: JoinMeans
+  #identity: Identity
+  #named: readonly ServerAddress[]
+  /** What the operator has given this agent, to notice a change. */
+  #given: string
+  #link: MemberLink | undefined
+  #due: DueTimer | undefined
+  #retry: Timer | undefined
+  #isRenewing = false
+  #isRefused = false
+  #closed = false
+
+  private constructor(options: MembershipOptions, file: IdentityFile, identity: Identity) {
+    this.#options = options
+    this.#file = file
+    this.#means = options.means
+    this.#identity = identity
+    this.#named = namedBy(options.means)
+    this.#given = givenTo(options.means)
+    this.#key = createPrivateKey(identity.privateKeyPem)
+    this.#backoff = new Backoff(renewalRetry, options.random)
+    this.#schedule()
+  }
+
+  /** An agent that has joined before starts at once, also while no server answers. Another one joins first, and tries as often as it may. */
+  static async open(options: MembershipOptions): Promise<Membership> {
+    const file = new IdentityFile(options.directory)
+    const former = file.read()
+    if (former) checkCluster(former, options.means.token, file.path)
+    if (former) checkPartition(former, options, file.path)
+    const identity = former ?? (await joinFirst(options, file))
+    return new Membership(options, file, identity)
+  }
+
+  get identity(): Identity {
+    return this.#identity
+  }
+
+  /**
+   * Those of the configuration, then those of the join token, then those that this host remembers. All but the first kind are fallbacks. If several
+   * servers share the store, those that live come first, until the operator names other ones.
+   */
+  get addresses(): readonly ServerAddress[] {
+    const { living, servers } = this.#identity
+    const isPresent = living?.given === this.#given
+    const alive = (living?.servers ?? []).flatMap(addressOf)
+    const kinds = [this.#means.addresses, this.#named, servers.flatMap(addressOf), alive].filter(each => each.length > 0)
+    const all = new Map<string, ServerAddress>()
+    if (isPresent) for (const { host, port } of alive) all.set(`${host} ${port}`, { host, port, isOneOfMany: true })
+    for (const [at, kind] of kinds.entries()) {
+      for (const { host, port } of kind) {
+        const key = `${host} ${port}`
+        if (!all.has(key)) all.set(key, { host, port, ...(at > 0 && { isFallback: true }) })
+      }
+    }
+    return [...all.values()]
+  }
+
+  get generation(): number {
+    return this.#identity.generation
+  }
+
+  /** Stored at once: after a restart, this host must not go back to a server that was replaced. */
+  greeted({ generation, servers }: Greeting, from: ServerAddress): void {
+    const { living, ...identity } = this.#identity
+    // While the agent has to do with a fallback, the operator's servers stay the better ones.
+    const given = from.isFallback ? (living?.given ?? '') : this.#given
+    const next: Identity = {
+      ...identity,
+      generation: Math.max(generation, identity.generation),
+      ...(servers && { living: { servers: [...servers].sort(), given } }),
+    }
+    if (isDeepStrictEqual(next, this.#identity)) return
+    this.#identity = next
+    this.#keep(next)
+  }
+
+  /** Renews the certificate over this link. */
+  follow(link: MemberLink): void {
+    this.#link = link
+  }
+
+  /** Called after each change of the identity. Present connections go on with the former one. */
+  onChange(listener: () => void): { close(): void } {
+    this.#listeners.add(listener)
+    return { close: () => void this.#listeners.delete(listener) }
+  }
+
+  /** Uses other means from now on. If the agent has lost its membership, it tries them at once. */
+  reload(means: JoinMeans): void {
+    this.#means = means
+    this.#named = namedBy(means)
+    this.#given = givenTo(means)
+    if (this.#retry !== undefined) void this.#renew()
+    void this.#link?.leaveFallback()
+  }
+
+  /** A server does not accept the certificate: joins again. */
+  refused(): void {
+    this.#isRefused = true
+    // Not while an earlier failure waits for its next attempt.
+    if (this.#retry === undefined) void this.#renew()
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#due?.cancel()
+    this.#retry?.cancel()
+    this.#listeners.clear()
+  }
+
+  #schedule(): void {
+    const { clock, random = Math.random } = this.#options
+    const validity = validityOf(this.#identity)
+    const { validAfterMs, validBeforeMs } = validity
+    const life = { validAfterMs, validBeforeMs: Math.min(validBeforeMs, validAfterMs + longestLifeMs) }
+    const renewAtMs = pointOfLife(life, 0.6 + 0.3 * random())
+    this.#due?.cancel()
+    this.#due = whenDue(
+      clock,
+      () => untilRenewal(validity, renewAtMs, clock.nowMs()),
+      () => void this.#renew(),
+    )
+  }
+
+  async #renew(): Promise<void> {
+    if (this.#isRenewing || this.#closed) return
+    const { clock, logger } = this.#options
+    this.#isRenewing = true
+    this.#retry?.cancel()
+    this.#retry = undefined
+    try {
+      const identity = await this.#newIdentity()
+      if (this.#closed) return
+      const wasRefused = this.#isRefused
+      const living = identity.living ?? this.#identity.living
+      this.#identity = { ...identity, generation: this.generation, ...(living && { living }) }
+      this.#isRefused = false
+      this.#backoff.reset()
+      this.#keep(this.#identity)
+      this.#schedule()
+      for (const listener of this.#listeners) listener()
+      // The server judges a certificate when the connection begins.
+      if (wasRefused) this.#link?.renew()
+    } catch (error) {
+      const expired = outOfDate(validityOf(this.#identity), clock.nowMs())
+      const facts = { error: messageOf(error), ...(expired !== undefined && { certificate: expired }) }
+      logger[expired === undefined ? 'warn' : 'error'](facts, 'renewing the certificate of this node failed; trying again')
+      if (!this.#closed) this.#retry = clock.after(this.#backoff.nextMs(), () => void this.#renew())
+    } finally {
+      this.#isRenewing = false
+    }
+  }
+
+  async #newIdentity(): Promise<Identity> {
+    const { applicant, clock } = this.#options
+    const means = this.#means
+    const isValid = outOfDate(validityOf(this.#identity), clock.nowMs()) === undefined
+    if (!isValid || this.#isRefused) return join(applicant, { means, former: this.#identity, key: this.#key, clock })
+    if (!this.#link?.isUp) throw new MeshError('unavailable', 'no server answers')
+    const request: RenewRequest = { csr: createCsr(this.#key, 'urn:isthmus:node'), node: applicant.node }
+    const answer = await this.#link.call(nodeApi.renew, Buffer.from(JSON.stringify(request)))
+    return identityOf(JoinReply.parse(JSON.parse(answer.toString('utf8'))), this.#key, this.#identity.servers)
+  }
+
+  /** A full disk must not end the agent: the former certificate is still there for its next start. */
+  #keep(identity: Identity): void {
+    try {
+      this.#file.write(identity)
+    } catch (error) {
+      this.#options.logger.error({ error: messageOf(error), path: this.#file.path }, 'cannot store the new certificate of this node')
+    }
+  }
+}
+
+async function joinFirst(options: MembershipOptions, file: IdentityFile): Promise<Identity> {
+  const { applicant, means, clock, logger, retryIntervalMs, maxAttempts, signal, random } = options
+  const key = await file.key()
+  const firstMs = maxAttempts === Infinity ? Math.min(1000, retryIntervalMs) : retryIntervalMs
+  const backoff = new Backoff({ firstMs, maxMs: retryIntervalMs, jitter: 0.2 }, random)
+  for (let tried = 1; ; tried += 1) {
+    try {
+      const identity = await join(applicant, { means, former: undefined, key, clock })
+      file.write(identity)
+      const partition = partitionOfNode(identity)
+      const facts = { node: applicant.node, id: identity.nodeId, datacenter: identity.datacenter }
+      logger.info({ ...facts, ...(partition !== defaultPartition && { partition }) }, 'this agent has joined its cluster')
+      return identity
+    } catch (error) {
+      const isOver = !(error instanceof JoinError) || error.isFinal || tried >= maxAttempts || signal?.aborted
+      if (isOver) throw error
+      logger.warn({ error: messageOf(error), attempt: tried }, 'joining the cluster failed; trying again')
+    }
+    await pause(clock, backoff.nextMs(), signal)
+    if (signal?.aborted) throw new MeshError('unavailable', 'the agent was stopped before it had joined a cluster')
+  }
+}
+
+/** The services of a host were registered for one partition, with its tokens. */
+function checkPartition(identity: Identity, { applicant, means }: MembershipOptions, path: string): void {
+  const joined = partitionOfNode(identity)
+  const token = means.token === undefined ? undefined : readJoinToken(means.token, true)
+  const wanted = [applicant.partition, token && (token.partition ?? defaultPartition)]
+  const at = wanted.findIndex(each => each !== undefined && each !== joined)
+  if (at === -1) return
+  throw new MeshError(
+    'invalid',
+    `this agent is a node of the partition ${joined}, and its ${at === 0 ? 'configuration' : 'join token'} names ${wanted[at]}; correct that, or to move it: let it leave, and start it with an empty data_dir (${path} has its certificate)`,
+  )
+}
+
+/** A host is a node of one cluster. Its services would vanish there if a new token moved it by itself. */
+function checkCluster({ trustDomain, datacenter }: Identity, token: string | undefined, path: string): void {
+  const other = token === undefined ? undefined : readJoinToken(token, true)
+  if (other === undefined || other.trustDomain === trustDomain) return
+  throw new MeshError(
+    'invalid',
+    `this agent is a node of ${datacenter} (${trustDomain}), and the join token is of ${other.datacenter} (${other.trustDomain}); to move it, let it leave, and remove ${path}`,
+  )
+}

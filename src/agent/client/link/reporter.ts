@@ -1,0 +1,153 @@
+/**
+ * Tells a server what this node runs: after each change, after each connection, and now and then. A set is sent whole, one at a time; what
+ * changes meanwhile goes with the next.
+ */
+import type { Clock, Timer } from '../../../lib/clock.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import type { Logger } from '../../../lib/log.ts'
+import type { Catalog } from '../../catalog/catalog.ts'
+import { nodeApi, NodeSetReply, type NodeSet } from '../../../wire/node-link.ts'
+import type { ServerLink } from './server-link.ts'
+
+export interface ReporterOptions {
+  link: ServerLink
+  /** Grows with each start of this agent. */
+  epoch: number
+  /** What the node runs now. */
+  current: () => Omit<NodeSet, 'epoch' | 'sequence'>
+  clock: Clock
+  logger: Logger
+}
+
+/** A registration is answered when a server has it, or after this time. */
+const maxWaitMs = 2000
+const repeatEveryMs = 60_000
+const retryMs = 1000
+
+export class Reporter {
+  readonly #options: ReporterOptions
+  readonly #waiting = new Set<{ from: number; done: () => void }>()
+  #sequence = 0
+  /** The last set that a server has. */
+  #known = 0
+  #sending = false
+  #timer: Timer | undefined
+  #closed = false
+  #refused: Readonly<Record<string, string>> = {}
+  readonly #subscription: { close(): void }
+
+  constructor(options: ReporterOptions) {
+    this.#options = options
+    this.#subscription = options.link.onChange(() => {
+      if (options.link.isUp) this.changed()
+    })
+  }
+
+  /** Sends the set soon. */
+  changed(): void {
+    this.#sequence += 1
+    void this.#send()
+  }
+
+  /** Resolves when a server has what is registered now, or after a while: the set is sent later then. */
+  async settled(): Promise<void> {
+    if (!this.#options.link.isUp || this.#known >= this.#sequence || this.#closed) return
+    await new Promise<void>(resolve => {
+      const waiting = { from: this.#sequence, done: resolve }
+      this.#waiting.add(waiting)
+      this.#options.clock.after(maxWaitMs, () => {
+        this.#waiting.delete(waiting)
+        resolve()
+      })
+    })
+  }
+
+  /** Why the server did not take services or checks, by their id, as it last said. */
+  get refused(): Readonly<Record<string, string>> {
+    return this.#refused
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#subscription.close()
+    this.#timer?.cancel()
+    this.#answer(Number.POSITIVE_INFINITY)
+  }
+
+  async #send(): Promise<void> {
+    const { link, clock, logger, epoch, current } = this.#options
+    if (this.#sending || this.#closed || !link.isUp) return
+    this.#sending = true
+    this.#timer?.cancel()
+    let againMs = repeatEveryMs
+    try {
+      while (this.#known < this.#sequence) {
+        const sequence = this.#sequence
+        const set: NodeSet = { epoch, sequence, ...current() }
+        const reply = NodeSetReply.parse(JSON.parse((await link.call(nodeApi.records, Buffer.from(JSON.stringify(set)))).toString('utf8')))
+        this.#known = sequence
+        this.#warnOf(reply.refused)
+        this.#answer(sequence)
+      }
+    } catch (error) {
+      againMs = retryMs
+      logger.warn({ error: messageOf(error) }, 'the server did not take the records of this node; trying again')
+    } finally {
+      this.#sending = false
+    }
+    if (!this.#closed) this.#timer = clock.after(againMs, () => this.changed())
+  }
+
+  #answer(sequence: number): void {
+    for (const each of this.#waiting) {
+      if (each.from > sequence) continue
+      this.#waiting.delete(each)
+      each.done()
+    }
+  }
+
+  #warnOf(refused: Readonly<Record<string, string>>): void {
+    const before = JSON.stringify(this.#refused)
+    this.#refused = refused
+    if (JSON.stringify(refused) === before || Object.keys(refused).length === 0) return
+    const lacksToken = Object.values(refused).some(reason => /^(?:Permission denied|ACL not found)/.test(reason))
+    this.#options.logger.warn(
+      {
+        refused,
+        ...(lacksToken && {
+          next: 'register the service again with a token that may; for configuration files, set acl.tokens.config_file_service_registration, or token in the definition',
+        }),
+      },
+      'the server did not take some services or checks of this node; they are tried again',
+    )
+  }
+}
+
+/** The catalog of the own node, whose changes are reported. */
+export class ReportedCatalog implements Pick<Catalog, 'register' | 'change' | 'deregister'> {
+  readonly #catalog: Catalog
+  readonly #reporter: () => Reporter | undefined
+
+  constructor(catalog: Catalog, reporter: () => Reporter | undefined) {
+    this.#catalog = catalog
+    this.#reporter = reporter
+  }
+
+  register(...given: Parameters<Catalog['register']>): Promise<void> {
+    return this.#then(this.#catalog.register(...given))
+  }
+
+  change(...given: Parameters<Catalog['change']>): Promise<void> {
+    return this.#then(this.#catalog.change(...given))
+  }
+
+  deregister(...given: Parameters<Catalog['deregister']>): Promise<void> {
+    return this.#then(this.#catalog.deregister(...given))
+  }
+
+  async #then(written: Promise<void>): Promise<void> {
+    await written
+    this.#reporter()?.changed()
+    await this.#reporter()?.settled()
+  }
+}

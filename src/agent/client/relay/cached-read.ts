@@ -1,0 +1,129 @@
+/**
+ * One response of the server's HTTP API, kept up to date by a blocking query while clients ask for it. Without a server it stays as it is, and
+ * tells its age.
+ */
+import { pause } from '../../../lib/abort.ts'
+import { Backoff } from '../../../lib/backoff.ts'
+import type { Clock } from '../../../lib/clock.ts'
+
+export interface ServerAnswer {
+  status: number
+  /** Names and values in turn, without those of the connection. */
+  headers: readonly string[]
+  body: Buffer
+  /** X-Consul-Index; 0 without one. */
+  index: number
+}
+
+export interface CachedReadOptions {
+  /** Asks a server. With an index, the server answers when it has something newer. Fails if no server answers. */
+  fetch: (index: number, signal: AbortSignal) => Promise<ServerAnswer>
+  /** Resolves when a connection to a server opens, or after the time. */
+  reconnected: (waitMs: number, signal: AbortSignal) => Promise<void>
+  /** The answer is another one; undefined: the server refuses it now, so it must not be shown any more. */
+  onChange: (answer: ServerAnswer | undefined) => void
+  clock: Clock
+}
+
+/** A blocking query for an answer that nobody asked for in this time ends. */
+const usedMs = 10 * 60_000
+/** An answer that changes all the time is fetched at most this often, one that a server gives again without a change less often. */
+const minIntervalMs = { changed: 50, unchanged: 1000 }
+
+export class CachedRead {
+  readonly #options: CachedReadOptions
+  readonly #ended = new AbortController()
+  readonly #waiting = new Set<() => void>()
+  #usedMs: number
+  /** A blocking query waits for changes. */
+  #isWatched = false
+  /** `watch` runs: without a server it tries again and again. */
+  isWatching = false
+  /** When the server last confirmed the answer, in monotonic ms. */
+  #confirmedMs: number
+  answer: ServerAnswer
+
+  constructor(answer: ServerAnswer, options: CachedReadOptions) {
+    this.#options = options
+    this.answer = answer
+    this.#usedMs = this.#confirmedMs = options.clock.monotonicMs()
+  }
+
+  /** 0 while a blocking query keeps the answer up to date. */
+  get ageMs(): number {
+    return this.#isWatched ? 0 : this.#options.clock.monotonicMs() - this.#confirmedMs
+  }
+
+  use(): void {
+    this.#usedMs = this.#options.clock.monotonicMs()
+  }
+
+  /** Keeps the answer up to date until it has not been used for a while. */
+  async watch(): Promise<void> {
+    const { clock, reconnected, fetch, onChange } = this.#options
+    const { signal } = this.#ended
+    const backoff = new Backoff({ firstMs: 100, maxMs: 10_000, jitter: 0.5 })
+    this.#isWatched = this.isWatching = true
+    while (!signal.aborted && clock.monotonicMs() - this.#usedMs < usedMs) {
+      const began = clock.monotonicMs()
+      try {
+        // After an outage the server answers at once, and so confirms the answer.
+        const index = this.#isWatched ? this.answer.index : 0
+        const answer = await fetch(index, signal)
+        if (answer.status >= 500) throw new Error(`the server answered ${answer.status}`)
+        if (answer.status !== 200) return onChange(undefined)
+        backoff.reset()
+        this.#isWatched = true
+        const intervalMs = this.#take(answer) || index === 0 ? minIntervalMs.changed : minIntervalMs.unchanged
+        const earlyMs = began + intervalMs - clock.monotonicMs()
+        if (earlyMs > 0) await pause(clock, earlyMs)
+      } catch {
+        if (this.#isWatched) this.#confirmedMs = clock.monotonicMs()
+        this.#isWatched = false
+        await reconnected(backoff.nextMs(), signal)
+      }
+    }
+    if (this.#isWatched) this.#confirmedMs = clock.monotonicMs()
+    this.#isWatched = this.isWatching = false
+  }
+
+  /** Resolves when the answer is newer than `index`, or after the time. */
+  async newerThan(index: number, waitMs: number, signal: AbortSignal): Promise<void> {
+    const { clock } = this.#options
+    const deadlineMs = clock.monotonicMs() + waitMs
+    while (this.answer.index <= index && !signal.aborted && !this.#ended.signal.aborted) {
+      const leftMs = deadlineMs - clock.monotonicMs()
+      if (leftMs <= 0) return
+      await new Promise<void>(resolve => {
+        const end = () => {
+          timer.cancel()
+          signal.removeEventListener('abort', end)
+          this.#waiting.delete(end)
+          resolve()
+        }
+        const timer = clock.after(leftMs, end)
+        signal.addEventListener('abort', end, { once: true })
+        this.#waiting.add(end)
+      })
+    }
+  }
+
+  close(): void {
+    this.#ended.abort()
+    this.#wake()
+  }
+
+  #take(answer: ServerAnswer): boolean {
+    const isNew = answer.index !== this.answer.index || !answer.body.equals(this.answer.body)
+    this.answer = answer
+    if (isNew) {
+      this.#options.onChange(answer)
+      this.#wake()
+    }
+    return isNew
+  }
+
+  #wake(): void {
+    for (const end of this.#waiting) end()
+  }
+}

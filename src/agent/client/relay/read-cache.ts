@@ -1,0 +1,297 @@
+/**
+ * `?cached` on an agent that is not a server, for the endpoints that Consul's agents cache. Most are kept up to date by a blocking query; the
+ * others are fetched again as `Cache-Control` demands. Everything else is relayed. An answer is shown only to requests with the token for which
+ * a server gave it.
+ */
+import { request as sendRequest, type IncomingMessage, type ServerResponse } from 'node:http'
+import type { Clock } from '../../../lib/clock.ts'
+import { parseDuration } from '../../../lib/duration.ts'
+import { CachedRead, type ServerAnswer } from './cached-read.ts'
+import type { ServerLink } from '../link/server-link.ts'
+
+export interface ReadCacheOptions {
+  link: ServerLink
+  defaultToken: () => string
+  /** `http_config.use_cache`. */
+  isEnabled: boolean
+  /** Relays a request that the cache does not answer. */
+  relay: (request: IncomingMessage, response: ServerResponse) => void
+  clock: Clock
+}
+
+export const readCacheLimits = {
+  answers: 512,
+  bytes: 64 * 1024 * 1024,
+  /** Not kept beyond this time without a server. */
+  ageMs: 72 * 3_600_000,
+} as const
+
+/** Kept up to date by a blocking query. */
+const watched =
+  /^\/v1\/(?:catalog\/services$|catalog\/(?:service|connect)\/|health\/(?:service|connect|ingress)\/|connect\/intentions\/match$|discovery-chain\/)/
+/** Fetched again on demand. */
+const fetched = /^\/v1\/(?:catalog\/datacenters$|query\/[^/]+\/execute$)/
+/** They say how to answer, not what. */
+const notPartOfKey = ['index', 'wait', 'cached', 'stale', 'leader']
+const tokenHeaders = ['x-consul-token', 'authorization'] as const
+const defaultWaitMs = 5 * 60_000
+const maxWaitMs = 10 * 60_000
+/** Without data. */
+const fetchTimeoutMs = 10_000
+/** About one connection, one time, or written anew. */
+const ownHeaders = new Set(['connection', 'keep-alive', 'transfer-encoding', 'content-length', 'date', 'x-cache', 'age'])
+
+/** A request for a cached answer. */
+interface Read {
+  key: string
+  /** The path with the parameters of the key. */
+  path: string
+  headers: Record<string, string>
+  isWatched: boolean
+  index: number
+  waitMs: number
+  control: Control
+}
+
+/** Directives of Cache-Control, in ms. */
+interface Control {
+  maxAgeMs: number
+  staleIfErrorMs: number
+}
+
+export class ReadCache {
+  readonly #options: ReadCacheOptions
+  /** The answers used last come last. */
+  readonly #kept = new Map<string, CachedRead>()
+  readonly #sizes = new Map<string, number>()
+  /** Fetches under way, so that many clients that start together cause one. */
+  readonly #fetching = new Map<string, Promise<ServerAnswer>>()
+  #bytes = 0
+
+  constructor(options: ReadCacheOptions) {
+    this.#options = options
+  }
+
+  get size(): number {
+    return this.#kept.size
+  }
+
+  /** Answers from the cache if the request allows it. */
+  relay(request: IncomingMessage, response: ServerResponse): void {
+    const read = this.#options.isEnabled ? this.#readOf(request) : undefined
+    if (!read) return this.#options.relay(request, response)
+    this.#answer(read, response).catch(() => {
+      // The relay knows how to say that no server answers.
+      if (response.headersSent) response.destroy()
+      else this.#options.relay(request, response)
+    })
+  }
+
+  close(): void {
+    for (const key of this.#kept.keys()) this.#remove(key)
+  }
+
+  async #answer(read: Read, response: ServerResponse): Promise<void> {
+    let kept = this.#kept.get(read.key)
+    let isHit = kept !== undefined && isFreshEnough(kept, read)
+    if (!isHit) {
+      try {
+        const answer = await this.#fetchOnce(read)
+        if (answer.status >= 500) throw new Error('the server failed')
+        if (answer.status !== 200) {
+          this.#remove(read.key)
+          return reply(response, answer, undefined)
+        }
+        // Another request may have stored it meanwhile.
+        if (this.#kept.get(read.key) === kept) this.#keep(read, answer)
+        kept = this.#kept.get(read.key)
+        if (!kept) return reply(response, answer, undefined)
+      } catch (error) {
+        isHit = kept !== undefined && kept.ageMs <= (read.isWatched ? readCacheLimits.ageMs : read.control.staleIfErrorMs)
+        if (!isHit) throw error
+      }
+    }
+    this.#use(read.key, kept!)
+    if (read.isWatched && kept!.answer.index <= read.index) {
+      const gone = new AbortController()
+      response.once('close', () => gone.abort())
+      await kept!.newerThan(read.index, read.waitMs, gone.signal)
+      // Perhaps the token may not see the answer any more.
+      if (this.#kept.get(read.key) !== kept) throw new Error('the answer is not kept any more')
+      isHit = kept!.ageMs > 0
+    }
+    reply(response, kept!.answer, isHit ? kept!.ageMs : undefined)
+  }
+
+  #fetchOnce(read: Read): Promise<ServerAnswer> {
+    const known = this.#fetching.get(read.key)
+    if (known) return known
+    const silence = new AbortController()
+    const timer = setTimeout(() => silence.abort(), fetchTimeoutMs).unref()
+    const fetching = this.#fetch(read, 0, silence.signal, () => timer.refresh()).finally(() => {
+      clearTimeout(timer)
+      this.#fetching.delete(read.key)
+    })
+    this.#fetching.set(read.key, fetching)
+    return fetching
+  }
+
+  #keep(read: Read, answer: ServerAnswer): void {
+    const { key } = read
+    this.#remove(key)
+    const { clock } = this.#options
+    const kept = new CachedRead(answer, {
+      fetch: (index, signal) => this.#fetch(read, index, signal),
+      reconnected: (waitMs, signal) => this.#reconnected(waitMs, signal),
+      onChange: next => {
+        if (this.#kept.get(key) !== kept) return
+        if (next) this.#measure(key, next)
+        else this.#remove(key)
+      },
+      clock,
+    })
+    this.#kept.set(key, kept)
+    this.#measure(key, answer)
+    if (read.isWatched && answer.index > 0 && this.#kept.has(key)) void kept.watch()
+  }
+
+  #use(key: string, kept: CachedRead): void {
+    kept.use()
+    this.#kept.delete(key)
+    this.#kept.set(key, kept)
+  }
+
+  /** Notes the size of an answer, and makes room. */
+  #measure(key: string, { body }: ServerAnswer): void {
+    const size = body.length + key.length + 1024
+    this.#bytes += size - (this.#sizes.get(key) ?? 0)
+    this.#sizes.set(key, size)
+    for (const oldest of this.#kept.keys()) {
+      if (this.#kept.size <= readCacheLimits.answers && this.#bytes <= readCacheLimits.bytes) return
+      this.#remove(oldest)
+    }
+  }
+
+  #remove(key: string): void {
+    this.#kept.get(key)?.close()
+    this.#kept.delete(key)
+    this.#bytes -= this.#sizes.get(key) ?? 0
+    this.#sizes.delete(key)
+  }
+
+  /** Undefined for a request that is not answered from the cache, also if the server will refuse it. */
+  #readOf(request: IncomingMessage): Read | undefined {
+    const { method, url = '/', headers } = request
+    if (method !== 'GET') return undefined
+    const at = url.indexOf('?')
+    if (at === -1) return undefined
+    const path = url.slice(0, at)
+    const isWatched = watched.test(path)
+    if (!isWatched && !fetched.test(path)) return undefined
+    const query = new URLSearchParams(url.slice(at))
+    if (!query.has('cached') || query.has('consistent')) return undefined
+    if (headers['x-consul-namespace'] !== undefined) return undefined
+    // The parameter is part of the key, and wins over the header.
+    const partition = headers['x-consul-partition']
+    if (partition && !query.get('partition')) query.set('partition', String(partition))
+    const index = Number(query.get('index') ?? '0')
+    const wait = query.get('wait') ?? ''
+    const waitMs = wait === '' ? defaultWaitMs : parseDuration(wait)
+    const control = controlOf(headers['cache-control'])
+    if (!Number.isSafeInteger(index) || index < 0 || waitMs === undefined || !control) return undefined
+    for (const name of notPartOfKey) query.delete(name)
+    query.sort()
+    const asked = `${path}?${query.toString()}`
+    const tokens = tokenHeaders.flatMap((name): [string, string][] => {
+      const value = headers[name]
+      return value === undefined ? [] : [[name, value as string]]
+    })
+    const token = this.#options.defaultToken()
+    if (tokens.length === 0 && !query.has('token') && token !== '') tokens.push(['x-consul-token', token])
+    return {
+      key: JSON.stringify([asked, tokens]),
+      path: asked,
+      headers: Object.fromEntries(tokens),
+      isWatched,
+      index,
+      waitMs: Math.min(maxWaitMs, waitMs <= 0 ? defaultWaitMs : waitMs),
+      control,
+    }
+  }
+
+  /** One request on a tunnel of its own. */
+  #fetch({ path, headers }: Read, index: number, signal: AbortSignal, onData?: () => void): Promise<ServerAnswer> {
+    const { link } = this.#options
+    const blocking = index > 0 ? `&index=${index}&wait=${maxWaitMs / 1000}s` : ''
+    return new Promise((resolve, reject) => {
+      const request = sendRequest({
+        // Used only without an agent.
+        createConnection: () => link.tunnel(),
+        path: `${path}&cached${blocking}`,
+        headers: { ...headers, connection: 'close' },
+        signal,
+      })
+      request.on('error', reject)
+      request.on('response', answer => {
+        const chunks: Buffer[] = []
+        answer.on('data', (chunk: Buffer) => chunks.push(chunk))
+        if (onData) answer.on('data', onData)
+        answer.on('error', reject)
+        answer.on('close', () => reject(new Error('the connection ended')))
+        answer.on('end', () =>
+          resolve({
+            status: answer.statusCode!,
+            headers: answer.rawHeaders.filter((_, i, all) => !ownHeaders.has(all[i - (i % 2)]!.toLowerCase())),
+            body: Buffer.concat(chunks),
+            index: Number(answer.headers['x-consul-index'] ?? 0),
+          }),
+        )
+      })
+      request.end()
+    })
+  }
+
+  #reconnected(waitMs: number, signal: AbortSignal): Promise<void> {
+    const { link, clock } = this.#options
+    return new Promise(resolve => {
+      const end = () => {
+        timer.cancel()
+        listening.close()
+        signal.removeEventListener('abort', end)
+        resolve()
+      }
+      const timer = clock.after(waitMs, end)
+      const listening = link.onChange(() => {
+        if (link.isUp) end()
+      })
+      signal.addEventListener('abort', end, { once: true })
+    })
+  }
+}
+
+/** A watched answer is as new as it can be, also without a server. */
+function isFreshEnough(kept: CachedRead, { isWatched, control }: Read): boolean {
+  return isWatched ? kept.isWatching && kept.ageMs <= readCacheLimits.ageMs : kept.ageMs <= control.maxAgeMs
+}
+
+/** As Consul's agents read it; undefined if it is malformed. */
+function controlOf(header = ''): Control | undefined {
+  const control: Control = { maxAgeMs: readCacheLimits.ageMs, staleIfErrorMs: 0 }
+  for (const directive of header.toLowerCase().split(',')) {
+    const [name = '', value = ''] = directive.trim().split('=')
+    if (name === 'must-revalidate') control.maxAgeMs = -1
+    if (name !== 'max-age' && name !== 'stale-if-error') continue
+    if (!/^\d+$/.test(value)) return undefined
+    if (name === 'stale-if-error') control.staleIfErrorMs = Number(value) * 1000
+    else if (control.maxAgeMs !== -1) control.maxAgeMs = value === '0' ? -1 : Number(value) * 1000
+  }
+  return control
+}
+
+/** `ageMs` is undefined for an answer that a server has just given. */
+function reply(response: ServerResponse, { status, headers, body }: ServerAnswer, ageMs: number | undefined): void {
+  if (response.destroyed) return
+  const cache = ageMs === undefined ? ['X-Cache', 'MISS'] : ['X-Cache', 'HIT', 'Age', String(Math.round(ageMs / 1000))]
+  response.writeHead(status, [...headers, ...cache, 'Content-Length', String(body.length)])
+  response.end(body)
+}

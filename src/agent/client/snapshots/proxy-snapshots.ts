@@ -1,0 +1,241 @@
+/**
+ * Serves the snapshots of this host's proxies, from a server or as they were kept. A server judges the token of each; while none answers, the rules
+ * that this agent remembers do.
+ */
+import type { ClientRequest, IncomingMessage, ServerResponse } from 'node:http'
+import type { Clock } from '../../../lib/clock.ts'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
+import { logInternalError } from '../../../lib/internal-error.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { Gauge, type Registry } from '../../../lib/metrics.ts'
+import { isGranted, refusalOf, type Permission } from '../../../mesh/acl/permission.ts'
+import { maxExtendedMs } from '../../../mesh/acl/settings.ts'
+import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
+import { isSameName } from '../../../mesh/service-name.ts'
+import { exposesChecksHeader, internalApi, proxyNode, registrationTokenHeader } from '../../../wire/internal-api.ts'
+import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
+import type { Resolver } from '../../acl/resolver.ts'
+import type { LocalAgent } from '../../local/local-agent.ts'
+import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
+import type { ServerLink } from '../link/server-link.ts'
+import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
+import type { SnapshotText } from './snapshot-lines.ts'
+
+export interface ProxySnapshotsOptions {
+  link: ServerLink
+  /** The name of this host's node. */
+  node: string
+  /** That of the node. Default: the default one. */
+  partition?: string
+  kept: SnapshotCache
+  corrections: Corrections
+  localAgent: Pick<LocalAgent, 'services' | 'runChecksNow' | 'tokens' | 'followExposure'>
+  resolver: Resolver
+  /** `acl.down_policy`: while no server answers, tokens keep the permissions that they had. */
+  extendsTokens: boolean
+  defaultToken: () => string
+  /** Called when a proxy of this host begins a stream whose token a server has accepted. */
+  onAccepted?: (proxyId: string, token: string) => Promise<void>
+  /** Sends a request to a server. */
+  request: (path: string, headers: Record<string, string>) => ClientRequest
+  metrics: Registry
+  clock: Clock
+  logger: Logger
+}
+
+/** How long a starting proxy waits for a server while there is a kept snapshot, and while there is none. */
+const patience = { keptMs: 300, firstMs: 3000 }
+/** Of one stream whose reader is slow. */
+const maxUnsentBytes = 16 * 1024 * 1024
+
+export class ProxySnapshots {
+  readonly #options: ProxySnapshotsOptions
+  readonly #feeds = new Map<string, SnapshotFeed>()
+  /** Streams of proxies without a token of their own, with the default token that they began with. */
+  readonly #byDefault = new Map<ServerResponse, string>()
+  /** They may still be writing. */
+  readonly #ended = new Set<Promise<void>>()
+
+  constructor(options: ProxySnapshotsOptions) {
+    this.#options = options
+    const feeds = this.#feeds
+    void new Gauge({
+      name: 'isthmus_agent_proxies_served',
+      help: 'Proxies that follow this agent, by where their snapshots come from: a server, or what this agent kept while no server answers.',
+      labelNames: ['source'],
+      registers: [options.metrics],
+      collect() {
+        const followed = [...feeds.values()].filter(each => each.isFollowed)
+        const live = followed.filter(each => each.isConfirmed).length
+        this.set({ source: 'server' }, live)
+        this.set({ source: 'kept' }, followed.length - live)
+      },
+    })
+  }
+
+  /** False if the request is not for a snapshot, and has to be relayed. One that may name a linked service gets the token of the proxy's registration. */
+  serve(request: IncomingMessage, response: ServerResponse): boolean {
+    const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
+    if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
+    const owner = this.#ownerOf(request, 'GET', internalApi.snapshot(''))
+    if (!owner) return false
+    if (request.headers['x-consul-token'] === undefined) {
+      this.#byDefault.set(response, owner.token)
+      response.once('close', () => this.#byDefault.delete(response))
+    }
+    this.#answer(owner, response).catch((error: unknown) => {
+      logInternalError(this.#options.logger, error, 'serving the snapshot of a proxy', { proxyId: owner.proxyId })
+      response.destroy()
+    })
+    return true
+  }
+
+  /**
+   * Ends the streams of proxies without a token of their own if they began with another default token. The proxies open them again at once, and a server judges
+   * them by the present one.
+   */
+  renewDefaultToken(): void {
+    const present = this.#options.defaultToken()
+    for (const [response, token] of this.#byDefault) if (token !== present) response.end()
+  }
+
+  async close(): Promise<void> {
+    await Promise.all([...this.#ended, ...[...this.#feeds.values()].map(each => each.close())])
+  }
+
+  /** Undefined if another program asks: proxies send their token in one header. */
+  #ownerOf({ method, url = '', headers }: IncomingMessage, wanted: string, prefix: string): SnapshotOwner | undefined {
+    const [path, query] = url.split('?') as [string, string | undefined]
+    const parameters = new URLSearchParams(query)
+    if (method !== wanted || !path.startsWith(prefix) || headers.authorization !== undefined || parameters.has('token')) return undefined
+    // The proxies of this host are in its partition. A server answers for others.
+    const named = parameters.get('partition') || headers['x-consul-partition']?.toString()
+    if (otherPartition(named, this.#options.partition ?? defaultPartition) !== undefined) return undefined
+    try {
+      const token = headers['x-consul-token'] ?? this.#options.defaultToken()
+      const proxyId = decodeURIComponent(path.slice(prefix.length))
+      return { node: parameters.get(proxyNode) || this.#options.node, proxyId, token: String(token) }
+    } catch {
+      return undefined
+    }
+  }
+
+  #registrationHeader({ node, proxyId }: SnapshotOwner): Record<string, string> {
+    const { localAgent } = this.#options
+    // Earlier releases left tokens under ids that are not registered here, and anyone may take such an id in the catalog.
+    const token = isSameName(node, this.#options.node) && localAgent.services().get(proxyId)?.kind && localAgent.tokens?.of(proxyId)
+    // A definition may have any text as its token.
+    return token && /^[!-~]{1,1024}$/.test(token) ? { [registrationTokenHeader]: token } : {}
+  }
+
+  async #answer(owner: SnapshotOwner, response: ServerResponse): Promise<void> {
+    const { node, localAgent } = this.#options
+    const isOwn = isSameName(owner.node, node)
+    const isRegisteredHere = () => isOwn && localAgent.services().has(owner.proxyId)
+    if (isOwn && !isRegisteredHere()) {
+      const text = `no proxy ${JSON.stringify(owner.proxyId)} is registered on this agent; register its service with a SidecarService first`
+      return refuse(response, 404, text)
+    }
+    const feed = this.#feedOf(owner, isRegisteredHere)
+    const release = feed.hold()
+    response.once('close', release)
+    await feed.settled(patience)
+    const { snapshot, refusal } = feed
+    if (!snapshot) {
+      if (refusal) return refuse(response, refusal.status, refusal.text)
+      return refuse(
+        response,
+        500,
+        `No known Consul servers: none answers, and this agent has no snapshot of ${owner.proxyId} for its token`,
+      )
+    }
+    const denial = feed.isConfirmed ? undefined : await this.#denialOf(owner, snapshot)
+    if (denial) return refuse(response, denial.code === 'permission-denied' ? 403 : 500, denial.message)
+    if (response.destroyed) return
+    response.writeHead(200, { 'Content-Type': 'application/x-ndjson', 'Cache-Control': 'no-store' })
+    const expose = isOwn ? localAgent.followExposure(owner.proxyId) : undefined
+    const write = (text: string) => {
+      const hasChecks = feed.snapshot?.resources.get(`self/${owner.proxyId}`)?.text.includes('"exposedChecks":{') === true
+      expose?.(hasChecks && exposesChecksHeader in response.req.headers)
+      if (response.writableLength > maxUnsentBytes) response.destroy()
+      else response.write(text)
+    }
+    const reader = feed.follow(write, () => response.end())
+    response.once('close', () => {
+      reader.close()
+      // When a proxy is killed, this connection is the first to close.
+      if (isOwn) localAgent.runChecksNow(owner.proxyId)
+    })
+    if (!isOwn || !feed.isConfirmed) return
+    await this.#options.onAccepted?.(owner.proxyId, owner.token).catch((error: unknown) => {
+      this.#options.logger.warn({ proxyId: owner.proxyId, error: messageOf(error) }, 'the token of a sidecar was not kept for its service')
+    })
+  }
+
+  #feedOf(owner: SnapshotOwner, isRegisteredHere: () => boolean): SnapshotFeed {
+    const key = keyOf(owner)
+    const known = this.#feeds.get(key)
+    if (known) return known
+    const { request, localAgent } = this.#options
+    const path = `${internalApi.snapshot(owner.proxyId)}?${proxyNode}=${encodeURIComponent(owner.node)}`
+    const feed = new SnapshotFeed({
+      ...this.#options,
+      owner,
+      request: held => {
+        const sent = request(path, {
+          ...this.#registrationHeader(owner),
+          ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
+          ...(held !== undefined && { [heldSnapshotHeader]: held }),
+        })
+        const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
+          sent.destroy(new Error('registered with another token')),
+        )
+        return sent.once('close', () => watch?.close())
+      },
+      isRegisteredHere,
+      onEnd: () => this.#end(owner, feed),
+    })
+    this.#feeds.set(key, feed)
+    return feed
+  }
+
+  #end(owner: SnapshotOwner, feed: SnapshotFeed): void {
+    const key = keyOf(owner)
+    if (this.#feeds.get(key) === feed) this.#feeds.delete(key)
+    const ended = feed.close().finally(() => this.#ended.delete(ended))
+    this.#ended.add(ended)
+  }
+
+  /** Why the token may not have what was kept. */
+  async #denialOf({ token }: SnapshotOwner, snapshot: SnapshotText): Promise<MeshError | undefined> {
+    const { resolver, clock, extendsTokens } = this.#options
+    if (resolver.mode === 'off') return undefined
+    // A server that hangs must not keep the proxy waiting.
+    await Promise.race([resolver.learn?.(token), new Promise<void>(resolve => clock.after(patience.keptMs, resolve))])
+    const resolved = resolver.resolve(token)
+    if (resolver.mode !== 'enforce') return undefined
+    if (resolved instanceof MeshError) {
+      // This agent has restarted and remembers no token. A server has allowed this one what was kept for it.
+      const isExtended = resolved.code === 'unavailable' && extendsTokens && clock.nowMs() - snapshot.confirmedAtMs < maxExtendedMs
+      return isExtended ? undefined : resolved
+    }
+    const needed: Permission = { resource: 'service', access: 'write', name: serviceIn(snapshot) }
+    return isGranted(resolved.authorizer, needed) ? undefined : refusalOf(resolved.accessorId, needed)
+  }
+}
+
+function keyOf({ node, proxyId, token }: SnapshotOwner): string {
+  return JSON.stringify([node.toLowerCase(), proxyId, token])
+}
+
+function serviceIn({ resources }: SnapshotText): string {
+  const self = [...resources.values()].find(({ kind }) => kind === 'self')
+  const { value } = JSON.parse(self?.text ?? '{}') as { value?: { service?: unknown } }
+  return typeof value?.service === 'string' ? value.service : ''
+}
+
+function refuse(response: ServerResponse, status: number, text: string): void {
+  if (response.destroyed) return
+  response.writeHead(status, { 'Content-Type': 'text/plain; charset=utf-8' })
+  response.end(text)
+}

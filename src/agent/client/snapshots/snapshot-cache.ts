@@ -1,0 +1,173 @@
+/**
+ * Keeps the last snapshot of each proxy of this host, in memory and in the data_dir, so that proxies can start while no server answers. The name of a
+ * file depends on the token that the snapshot was made for: another token finds nothing. A file is complete if it ends with a `sync`, and its
+ * time of change says when a server last confirmed it.
+ */
+import { createHmac } from 'node:crypto'
+import { createReadStream } from 'node:fs'
+import { readdir, rm, stat, utimes } from 'node:fs/promises'
+import { join } from 'node:path'
+import { LRUCache } from 'lru-cache'
+import { messageOf } from '../../../lib/errors.ts'
+import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { makeDirectory } from '../../../lib/make-directory.ts'
+import { replaceSecretFile } from '../../../lib/replace-file.ts'
+import { lengthOf, SnapshotReader, syncText, type SnapshotText } from './snapshot-lines.ts'
+
+/** The proxy and the token that a snapshot was made for. */
+export interface SnapshotOwner {
+  node: string
+  proxyId: string
+  token: string
+}
+
+export interface SnapshotCacheOptions {
+  /** Undefined: they are kept in memory only. */
+  directory: string | undefined
+  /** Known to this agent alone, so that the name of a file does not reveal the token. */
+  secret: string
+  logger: Logger
+  limits?: Partial<typeof keptLimits>
+}
+
+export const keptLimits = { files: 1024, bytes: 1024 * 1024 * 1024, memoryLength: 64 * 1024 * 1024 }
+const suffix = '.snapshot'
+
+export class SnapshotCache {
+  readonly #options: SnapshotCacheOptions
+  readonly #limits: typeof keptLimits
+  readonly #recent: LRUCache<string, SnapshotText>
+  readonly #locks = new KeyedMutex()
+  /** Paths whose last write failed. */
+  readonly #unwritten = new Set<string>()
+  #isFailing = false
+
+  constructor(options: SnapshotCacheOptions) {
+    this.#options = options
+    this.#limits = { ...keptLimits, ...options.limits }
+    this.#recent = new LRUCache({ maxSize: this.#limits.memoryLength, sizeCalculation: ({ resources }) => lengthOf(resources) + 1 })
+  }
+
+  async read(owner: SnapshotOwner): Promise<SnapshotText | undefined> {
+    const name = this.#nameOf(owner)
+    return this.#recent.get(name) ?? (this.#options.directory === undefined ? undefined : this.#readFile(this.#pathOf(name)))
+  }
+
+  /** For the time until it is written. */
+  remember(owner: SnapshotOwner, snapshot: SnapshotText): void {
+    this.#recent.set(this.#nameOf(owner), snapshot)
+  }
+
+  /** Replaces the file as a whole, once the new one is on disk. Never fails: the snapshot stays in memory, and the outdated file is removed. */
+  async write(owner: SnapshotOwner, snapshot: SnapshotText): Promise<void> {
+    this.remember(owner, snapshot)
+    const { directory } = this.#options
+    if (directory === undefined) return
+    const path = this.#pathOf(this.#nameOf(owner))
+    await this.#attempt(path, async () => {
+      makeDirectory(directory)
+      const isNew = (await sizeOf(path)) === undefined
+      await replaceSecretFile(
+        path,
+        `${[...snapshot.resources.values()].map(({ text }) => text).join('\n')}\n${syncText(snapshot.revision)}\n`,
+      ).catch(async (error: unknown) => {
+        this.#unwritten.add(path)
+        await rm(path, { force: true })
+        throw error
+      })
+      this.#unwritten.delete(path)
+      await setTime(path, snapshot.confirmedAtMs)
+      if (isNew) await this.#prune(directory)
+    })
+  }
+
+  /** A server has confirmed what is kept. */
+  async confirm(owner: SnapshotOwner, snapshot: SnapshotText): Promise<void> {
+    this.remember(owner, snapshot)
+    const { directory } = this.#options
+    if (directory !== undefined) {
+      const path = this.#pathOf(this.#nameOf(owner))
+      await (this.#unwritten.has(path) ? this.write(owner, snapshot) : this.#attempt(path, () => setTime(path, snapshot.confirmedAtMs)))
+    }
+  }
+
+  /** The token may not read it any more. */
+  async remove(owner: SnapshotOwner): Promise<void> {
+    const name = this.#nameOf(owner)
+    this.#recent.delete(name)
+    const path = this.#pathOf(name)
+    this.#unwritten.delete(path)
+    if (this.#options.directory !== undefined) await this.#attempt(path, () => rm(path, { force: true }))
+  }
+
+  #nameOf({ node, proxyId, token }: SnapshotOwner): string {
+    const text = JSON.stringify([node.toLowerCase(), proxyId, token])
+    return createHmac('sha256', this.#options.secret).update(text).digest('hex').slice(0, 40)
+  }
+
+  #pathOf(name: string): string {
+    return join(this.#options.directory ?? '', name + suffix)
+  }
+
+  async #readFile(path: string): Promise<SnapshotText | undefined> {
+    let read: SnapshotText | undefined
+    try {
+      const { mtimeMs } = await stat(path)
+      const reader = new SnapshotReader((resources, revision) => {
+        read = { resources, revision, confirmedAtMs: mtimeMs }
+      })
+      for await (const chunk of createReadStream(path)) reader.push(chunk as Buffer)
+      if (read === undefined) throw new Error('it is not complete')
+      return read
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
+        this.#options.logger.warn({ path, error: messageOf(error) }, 'cannot read a kept snapshot; its proxy needs a server to start')
+      return undefined
+    }
+  }
+
+  async #attempt(path: string, write: () => Promise<void>): Promise<void> {
+    try {
+      await this.#locks.run(path, write)
+      this.#isFailing = false
+    } catch (error) {
+      // Once, and not for each change.
+      if (!this.#isFailing)
+        this.#options.logger.error(
+          { path, error: messageOf(error) },
+          'cannot keep snapshots on disk; after a restart of this agent its proxies need a server to start',
+        )
+      this.#isFailing = true
+    }
+  }
+
+  /** Removes those that were confirmed longest ago, of proxies that are gone or of former tokens. */
+  async #prune(directory: string): Promise<void> {
+    const names = (await readdir(directory)).filter(name => name.endsWith(suffix))
+    const found = await Promise.all(
+      names.map(async name => {
+        const path = join(directory, name)
+        const { size, mtimeMs } = await stat(path).catch(() => ({ size: 0, mtimeMs: 0 }))
+        return { path, size, mtimeMs }
+      }),
+    )
+    found.sort((a, b) => b.mtimeMs - a.mtimeMs)
+    let bytes = 0
+    for (const [i, { path, size }] of found.entries()) {
+      bytes += size
+      if (i >= this.#limits.files || bytes > this.#limits.bytes) await rm(path, { force: true })
+    }
+  }
+}
+
+async function sizeOf(path: string): Promise<number | undefined> {
+  return stat(path).then(
+    ({ size }) => size,
+    () => undefined,
+  )
+}
+
+async function setTime(path: string, atMs: number): Promise<void> {
+  await utimes(path, atMs / 1000, atMs / 1000)
+}

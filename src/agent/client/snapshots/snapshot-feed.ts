@@ -1,0 +1,333 @@
+/**
+ * The snapshot of one proxy on its way from a server to the processes of the proxy. The streams of the processes go on whatever happens to the stream of
+ * the server: they get what has changed since, and the age of what they have. The first snapshot is the kept one if no server sends another.
+ */
+import type { ClientRequest, IncomingMessage } from 'node:http'
+import { Backoff } from '../../../lib/backoff.ts'
+import { ChangeSignal } from '../../../lib/change-signal.ts'
+import type { Clock, Timer } from '../../../lib/clock.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { isSameJson } from '../../../lib/same-json.ts'
+import type { Asks } from '../../../mesh/plan/snapshot.ts'
+import { snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
+import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
+import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
+import type { ServerLink } from '../link/server-link.ts'
+import { SnapshotReader, syncText, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
+
+/** What this agent knows better than a server. */
+export interface Corrections {
+  onChange(listener: () => void): { close(): void }
+  /** `isConfirmed`: a server answers, and has sent this resource. */
+  correct(resource: ResourceText, isConfirmed: boolean): ResourceText
+}
+
+export interface SnapshotFeedOptions {
+  owner: SnapshotOwner
+  link: ServerLink
+  /** Asks a server for the stream. `held` is the digest of the snapshot that is kept. */
+  request: (held: string | undefined) => ClientRequest
+  kept: SnapshotCache
+  corrections: Corrections
+  /** Whether the proxy is registered with this agent, so that a server which does not know it will hear of it soon. */
+  isRegisteredHere: () => boolean
+  /** Called when a server has refused the stream for good, or nothing holds the feed. The caller closes it. */
+  onEnd: () => void
+  clock: Clock
+  logger: Logger
+}
+
+/** The answer of a server that sends no snapshot. */
+export interface Refusal {
+  status: number
+  text: string
+}
+
+const silenceMs = snapshotHeartbeatMs * 5
+const beatMs = snapshotHeartbeatMs * 0.6
+const coalesceMs = 20
+/** A server that is heard confirms the snapshot more often. */
+const freshMs = snapshotHeartbeatMs * 2
+const writeAfterMs = 500
+const writeEveryMs = 10_000
+const confirmEveryMs = 60_000
+const maxRefusalLength = 4096
+
+export class SnapshotFeed {
+  readonly #options: SnapshotFeedOptions
+  readonly #backoff = new Backoff({ firstMs: 100, maxMs: 5000, jitter: 0.5 })
+  readonly #readers = new Set<Reader>()
+  readonly #subscriptions: { close(): void }[]
+  readonly #changed: ChangeSignal
+  #snapshot: SnapshotText | undefined
+  #request: ClientRequest | undefined
+  /** The server's stream has sent a whole snapshot and goes on. */
+  #isConfirmed = false
+  #asks: Asks | undefined
+  #isLoaded = false
+  #retry: Timer | undefined
+  #silence: Timer | undefined
+  #beat: Timer | undefined
+  #push: Timer | undefined
+  #write: Timer | undefined
+  #unwritten = false
+  #writtenMs = Number.NEGATIVE_INFINITY
+  #timeSetMs = 0
+  #closed = false
+  #holders = 0
+  /** Why the server sends no snapshot. */
+  refusal: Refusal | undefined
+
+  constructor(options: SnapshotFeedOptions) {
+    this.#options = options
+    this.#changed = new ChangeSignal(options.clock)
+    const { link, corrections, kept, owner } = options
+    this.#subscriptions = [
+      link.onChange(() => (link.isUp ? this.#connect() : this.#changed.tell())),
+      corrections.onChange(() => this.#pushSoon()),
+    ]
+    this.#beatLater()
+    void kept.read(owner).then(found => {
+      this.#isLoaded = true
+      this.#snapshot ??= found
+      this.#connect()
+      this.#changed.tell()
+    })
+  }
+
+  get snapshot(): SnapshotText | undefined {
+    return this.#snapshot
+  }
+
+  get isConfirmed(): boolean {
+    return this.#isConfirmed
+  }
+
+  /** Resolves when a server has sent the snapshot or refused it, when none can be asked, or after the time for a kept or a first snapshot. */
+  async settled({ keptMs, firstMs }: { keptMs: number; firstMs: number }): Promise<void> {
+    const { clock, link } = this.#options
+    const sinceMs = clock.monotonicMs()
+    while (!this.#closed && !this.#isConfirmed && (link.isUp || !this.#isLoaded)) {
+      const leftMs = sinceMs + (this.#snapshot ? keptMs : firstMs) - clock.monotonicMs()
+      if (leftMs <= 0) return
+      await this.#changed.within(leftMs)
+    }
+  }
+
+  /** Sends the whole snapshot, then what changes. `end` is called if the feed ends. */
+  follow(write: (text: string) => void, end: () => void): { close(): void } {
+    const reader = { write, end, sent: new Map<string, string>() }
+    this.#readers.add(reader)
+    this.#send([reader])
+    return { close: () => void this.#readers.delete(reader) }
+  }
+
+  get isFollowed(): boolean {
+    return this.#readers.size > 0
+  }
+
+  /** Keeps the feed open. The last holder that releases it closes it: a server takes the end of the stream for the end of the proxy. */
+  hold(): () => void {
+    this.#holders += 1
+    return () => {
+      this.#holders -= 1
+      if (this.#holders === 0) this.#options.onEnd()
+    }
+  }
+
+  /** Keeps what is not written yet. */
+  async close(): Promise<void> {
+    if (this.#closed) return
+    this.#closed = true
+    for (const each of this.#subscriptions) each.close()
+    for (const timer of [this.#retry, this.#silence, this.#beat, this.#push, this.#write]) timer?.cancel()
+    this.#request?.destroy()
+    this.#changed.tell()
+    for (const reader of this.#readers) reader.end()
+    this.#readers.clear()
+    const { kept, owner } = this.#options
+    if (!this.#snapshot) return
+    await (this.#unwritten ? kept.write(owner, this.#snapshot) : kept.confirm(owner, this.#snapshot))
+  }
+
+  #connect(): void {
+    const { link, request } = this.#options
+    if (this.#closed || this.#request || !link.isUp) return
+    this.#retry?.cancel()
+    let isOver = false
+    const end = (problem: string) => {
+      if (isOver) return
+      isOver = true
+      sent.destroy()
+      this.#ended(problem)
+    }
+    const held = this.#snapshot?.resources
+    const sent = (this.#request = request(held && snapshotDigest([...held].map(([key, { version }]) => [key, version]))))
+    sent.on('error', error => end(messageOf(error)))
+    sent.on('response', answer => {
+      if (answer.statusCode === 200) this.#receive(answer, end, held)
+      else this.#refused(answer, end)
+    })
+    sent.end()
+    this.#silentAfter(end)
+  }
+
+  #ended(problem: string): void {
+    const { owner, clock, logger } = this.#options
+    this.#silence?.cancel()
+    this.#request = undefined
+    if (this.#closed) return
+    logger.debug({ proxyId: owner.proxyId, problem }, 'no snapshots from a server; retrying')
+    if (this.#isConfirmed) {
+      this.#isConfirmed = false
+      this.#pushSoon()
+    }
+    this.#retry = clock.after(this.#backoff.nextMs(), () => this.#connect())
+    this.#changed.tell()
+  }
+
+  #silentAfter(end: (problem: string) => void): void {
+    this.#silence?.cancel()
+    this.#silence = this.#options.clock.after(silenceMs, () => end('the server is silent'))
+  }
+
+  #receive(answer: IncomingMessage, end: (problem: string) => void, held: SnapshotText['resources'] | undefined): void {
+    const reader: SnapshotReader = new SnapshotReader((resources, revision) => this.#received(resources, revision, reader.asks), held)
+    answer.on('data', (chunk: Buffer) => {
+      try {
+        this.#silentAfter(end)
+        reader.push(chunk)
+      } catch (error) {
+        end(messageOf(error))
+      }
+    })
+    answer.on('error', error => end(messageOf(error)))
+    answer.on('close', () => end('the server closed the stream'))
+  }
+
+  #received(resources: ReadonlyMap<string, ResourceText>, revision: number, asks: Asks | undefined): void {
+    if (this.#closed) return
+    const { clock } = this.#options
+    const before = this.#snapshot
+    const isChanged = before === undefined || (before.resources !== resources && !isSame(before.resources, resources))
+    this.#snapshot = { resources, revision, confirmedAtMs: clock.nowMs() }
+    this.refusal = undefined
+    this.#backoff.reset()
+    const wasConfirmed = this.#isConfirmed
+    this.#isConfirmed = true
+    if (isChanged) this.#writeSoon()
+    else this.#confirm(this.#snapshot)
+    const asksDiffer = !isSameJson(asks, this.#asks)
+    this.#asks = asks
+    if (isChanged || asksDiffer || !wasConfirmed) this.#send(this.#readers)
+    if (!wasConfirmed) this.#changed.tell()
+  }
+
+  /** A server that was restored or has just started may not know a proxy of this host yet. */
+  #refused(answer: IncomingMessage, end: (problem: string) => void): void {
+    const chunks: Buffer[] = []
+    answer.on('data', (chunk: Buffer) => {
+      if (chunks.reduce((sum, each) => sum + each.length, 0) < maxRefusalLength) chunks.push(chunk)
+    })
+    answer.on('error', error => end(messageOf(error)))
+    answer.on('close', () => {
+      const status = answer.statusCode ?? 500
+      this.refusal = { status, text: Buffer.concat(chunks).toString('utf8').slice(0, maxRefusalLength) }
+      const isFinal = status === 403 || (status === 404 && !this.#options.isRegisteredHere())
+      end(`the server answered ${status}`)
+      if (!isFinal) return
+      const { kept, owner, onEnd } = this.#options
+      this.#snapshot = undefined
+      // The token has lost its permission.
+      if (status === 403) void kept.remove(owner)
+      onEnd()
+    })
+  }
+
+  #beatLater(): void {
+    this.#beat = this.#options.clock.after(beatMs, () => {
+      this.#beatLater()
+      const sync = this.#sync()
+      for (const { write } of this.#readers) if (sync !== undefined) write(`${sync}\n`)
+    })
+  }
+
+  #pushSoon(): void {
+    if (this.#closed) return
+    this.#push ??= this.#options.clock.after(coalesceMs, () => {
+      this.#push = undefined
+      this.#send(this.#readers)
+    })
+  }
+
+  /** Sends each reader what it does not have yet, and a `sync`. */
+  #send(readers: Iterable<Reader>): void {
+    const snapshot = this.#snapshot
+    if (!snapshot || this.#closed) return
+    const { corrections } = this.#options
+    const current = [...snapshot.resources].map(([key, each]) => [key, corrections.correct(each, this.#isConfirmed)] as const)
+    for (const reader of readers) reader.write([...difference(reader.sent, current), this.#sync(), ''].join('\n'))
+  }
+
+  #sync(): string | undefined {
+    if (!this.#snapshot) return undefined
+    const { revision, confirmedAtMs } = this.#snapshot
+    const ageMs = Math.max(1, Math.round(this.#options.clock.nowMs() - confirmedAtMs))
+    return this.#isConfirmed && ageMs < freshMs ? syncText(revision, 0, this.#asks) : syncText(revision, ageMs)
+  }
+
+  /** Changes may come many times a second. */
+  #writeSoon(): void {
+    const { clock, kept, owner } = this.#options
+    kept.remember(owner, this.#snapshot!)
+    this.#unwritten = true
+    if (this.#write) return
+    const waitMs = Math.max(writeAfterMs, this.#writtenMs + writeEveryMs - clock.monotonicMs())
+    this.#write = clock.after(waitMs, () => {
+      this.#unwritten = false
+      this.#writtenMs = clock.monotonicMs()
+      void kept.write(owner, this.#snapshot!).then(() => {
+        this.#write = undefined
+        if (this.#unwritten && !this.#closed) this.#writeSoon()
+      })
+    })
+  }
+
+  #confirm(snapshot: SnapshotText): void {
+    const { clock, kept, owner } = this.#options
+    if (this.#write || clock.monotonicMs() - this.#timeSetMs < confirmEveryMs) return
+    this.#timeSetMs = clock.monotonicMs()
+    void kept.confirm(owner, snapshot)
+  }
+}
+
+interface Reader {
+  write: (text: string) => void
+  end: () => void
+  /** Versions by key. */
+  sent: Map<string, string>
+}
+
+/** Resources that the reader does not have, and deletions. */
+function difference(sent: Map<string, string>, current: readonly (readonly [string, ResourceText])[]): string[] {
+  const lines: string[] = []
+  const present = new Set<string>()
+  for (const [key, { version, text }] of current) {
+    present.add(key)
+    if (sent.get(key) === version) continue
+    sent.set(key, version)
+    lines.push(text)
+  }
+  for (const key of sent.keys()) {
+    if (present.has(key)) continue
+    sent.delete(key)
+    const at = key.indexOf('/')
+    lines.push(JSON.stringify({ kind: key.slice(0, at), name: key.slice(at + 1), version: '', value: null }))
+  }
+  return lines
+}
+
+function isSame(before: ReadonlyMap<string, ResourceText>, after: ReadonlyMap<string, ResourceText>): boolean {
+  return before.size === after.size && [...after].every(([key, { version }]) => before.get(key)?.version === version)
+}

@@ -1,0 +1,84 @@
+/**
+ * Changes that a transaction has made to some records, on top of the tables, which it does not modify. It records what was read, so that
+ * the write can be made conditional on it. Keys are those of the store.
+ */
+import type { Compare, Op } from '../store/store.ts'
+import { isSameRecord, putRecord, unchanged } from '../catalog/commit.ts'
+
+interface Indexed {
+  createIndex: number
+  modifyIndex: number
+}
+
+export class Overlay<T extends Indexed> {
+  /** Stands for the revision of the write until that is known. */
+  readonly #next: number
+  readonly #base = new Map<string, T | undefined>()
+  readonly #changes = new Map<string, T | undefined>()
+
+  constructor(next: number) {
+    this.#next = next
+  }
+
+  read(key: string, stored: () => T | undefined): T | undefined {
+    // Also for records deleted without being read: a later put then counts as a change of the stored record.
+    if (!this.#base.has(key)) this.#base.set(key, stored())
+    return this.#changes.has(key) ? this.#changes.get(key) : this.#base.get(key)
+  }
+
+  /** Puts a record whose key was read before. Returns a function that creates the final record from the revision of the write. */
+  put(key: string, record: T): (revision: number) => T {
+    this.#changes.set(key, { ...record, createIndex: this.#base.get(key)?.createIndex ?? this.#next, modifyIndex: this.#next })
+    return this.stamp(key, record)
+  }
+
+  delete(key: string): void {
+    this.#changes.set(key, undefined)
+  }
+
+  /** Deletes matching records that were put here. */
+  deleteWhere(gone: (key: string, record: T) => boolean): void {
+    for (const [key, value] of this.#changes) if (value !== undefined && gone(key, value)) this.#changes.set(key, undefined)
+  }
+
+  get isUntouched(): boolean {
+    return this.#changes.size === 0
+  }
+
+  touched(key: string): boolean {
+    return this.#changes.has(key)
+  }
+
+  /** Records that were put here and not deleted. */
+  values(): T[] {
+    return [...this.#changes.values()].filter(value => value !== undefined)
+  }
+
+  puts(): string[] {
+    return [...this.#changes].filter(([, value]) => value !== undefined).map(([key]) => key)
+  }
+
+  /** The record with its indexes: the stored ones if nothing changes. */
+  stamp(key: string, record: T): (revision: number) => T {
+    const base = this.#base.get(key)
+    if (!this.#changes.has(key)) return () => record
+    const same = isSameRecord(base, record)
+    return revision => ({
+      ...record,
+      createIndex: base?.createIndex ?? revision,
+      modifyIndex: base && same ? base.modifyIndex : revision,
+    })
+  }
+
+  /** Leaves out deletions that are `covered` by another operation. */
+  writes(covered: (key: string) => boolean = () => false): { ops: Op[]; compare: Compare[] } {
+    const ops: Op[] = []
+    for (const [key, value] of this.#changes) {
+      const base = this.#base.get(key)
+      if (value === undefined) {
+        if ((base !== undefined || !this.#base.has(key)) && !covered(key)) ops.push({ op: 'delete', key })
+      } else if (!isSameRecord(base, value)) ops.push(putRecord(key, value))
+    }
+    return { ops, compare: [...this.#base].map(([key, base]) => unchanged(key, base)) }
+  }
+}

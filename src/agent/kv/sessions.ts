@@ -1,0 +1,294 @@
+/**
+ * Creates, renews and ends sessions. A session ends with its TTL, its node, or any of its checks. Its keys are then released or deleted, in
+ * the same transaction if they fit. No key stays locked by an ended session.
+ */
+import { randomUUID } from 'node:crypto'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { formatDuration, parseDuration } from '../../lib/duration.ts'
+import { messageOf, MeshError } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { afterRunningFor } from '../../lib/pause-tolerant-timer.ts'
+import { checksOf, sessionLimits, type Session } from '../../mesh/session.ts'
+import type { Compare, Lease, Op, Store } from '../store/store.ts'
+import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
+import { keys } from '../catalog/keys.ts'
+import { leaseDelays, startDelay } from '../catalog/lock-delays.ts'
+import type { KvRecord, Tables } from '../catalog/tables.ts'
+import { everyOf, type Changed } from '../catalog/topics.ts'
+
+export interface SessionsOptions {
+  store: Store
+  /** For ends that no client asked for. Default: `store`. */
+  leaderStore?: Store
+  tables: Tables
+  clock: Clock
+  logger: Logger
+  /** The shortest TTL that a session may request (`session_ttl_min`). */
+  minTtlMs?: number
+}
+
+export type NewSession = Omit<Session, 'id' | 'createIndex' | 'modifyIndex'>
+
+/** Keys released in one transaction; the rest follows in others. */
+const maxKeysAtOnce = 96
+const maxBytesAtOnce = 700 * 1024
+/** Keys of a session that another server has ended are released by that server, unless it ended meanwhile. */
+const abandonedMs = 10_000
+/** Delay after the store refused a write. */
+const retryMs = 1000
+/** The deletion of a node touches the topic of its checks, too. */
+const watched = [everyOf('checks-node'), everyOf('session')]
+
+export class Sessions {
+  readonly #options: SessionsOptions
+  readonly #timers = new Map<string, Timer>()
+  /** This server is the one that ends sessions. */
+  #isEnding = false
+  #subscription: { close(): void } | undefined
+  #abandoned: Timer | undefined
+
+  constructor(options: SessionsOptions) {
+    this.#options = options
+  }
+
+  /**
+   * From now on this server ends the sessions, those that others create, too. Restarts the TTL of every stored one, and ends those whose node or checks
+   * have failed in the meantime. Call again after a restore.
+   */
+  async start(): Promise<void> {
+    const { tables } = this.#options
+    this.close()
+    this.#isEnding = true
+    for (const session of tables.sessions().value) this.#arm(session)
+    this.#subscription = tables.subscribe(
+      () => watched,
+      changed => void this.#sweep(changed),
+    )
+    await this.#letGoAbandoned()
+    await this.#sweep(undefined)
+  }
+
+  async create(request: NewSession): Promise<string> {
+    const session = checkSession(request, this.#options.minTtlMs ?? sessionLimits.minTtlMs)
+    const { store, tables } = this.#options
+    await commit(store, tables, (): Proposal<void> => {
+      const compare = this.#mustLive(session)
+      return { result: undefined, ops: [putRecord(keys.session(session.id), session)], compare }
+    })
+    this.#arm(session)
+    return session.id
+  }
+
+  /** Restarts the TTL; undefined if the session does not exist. */
+  renew(id: string): Session | undefined {
+    const session = this.#options.tables.session(id).value
+    if (session) this.#arm(session)
+    return session
+  }
+
+  /** Ends a session. Succeeds if it does not exist. */
+  destroy(id: string): Promise<void> {
+    return this.#destroy(id, this.#options.store)
+  }
+
+  async #destroy(id: string, store: Store): Promise<void> {
+    const { tables, logger } = this.#options
+    const lease = await this.#leaseDelays(store, id, tables.session(id).value)
+    const ended = await commit(store, tables, (): Proposal<Session | undefined> => {
+      const session = tables.session(id).value
+      if (!session) return { result: undefined }
+      const key = keys.session(session.id)
+      const letting = this.#letting(session.id, session, lease)
+      return { result: session, ops: [{ op: 'delete', key }, ...letting.ops], compare: [unchanged(key, session), ...letting.compare] }
+    })
+    this.#timers.get(id)?.cancel()
+    this.#timers.delete(id)
+    if (!ended) return
+    try {
+      await this.#letGo(store, ended.id, ended)
+    } catch (error) {
+      logger.warn({ session: id, err: messageOf(error) }, 'releasing the keys of an ended session failed; retrying')
+      this.#letGoLater(ended, store)
+    }
+  }
+
+  close(): void {
+    this.#isEnding = false
+    this.#abandoned?.cancel()
+    this.#abandoned = undefined
+    this.#subscription?.close()
+    for (const timer of this.#timers.values()) timer.cancel()
+    this.#timers.clear()
+  }
+
+  /** Throws if the session cannot exist; otherwise returns the conditions under which it can. */
+  #mustLive(session: Session): Compare[] {
+    const { tables } = this.#options
+    const refuse = (text: string) => new MeshError('invalid', `apply failed: ${text}`)
+    const node = tables.node(session.node).value
+    if (!node) throw refuse('Missing node registration')
+    const compare = [unchanged(keys.node(node.node), node)]
+    for (const id of checksOf(session)) {
+      const check = tables.checkOf(session.node, id)
+      if (!check) throw refuse(`Missing check '${id}' registration`)
+      if (check.status === 'critical') throw refuse(`Check '${id}' is in critical state`)
+      compare.push(unchanged(keys.check(session.node, id), check))
+    }
+    return compare
+  }
+
+  /** A session lives between one and two TTLs without renewal. Use two, as Consul does. */
+  #arm(session: Session): void {
+    const ttlMs = parseDuration(session.ttl) ?? 0
+    if (ttlMs <= 0 || !this.#isEnding) return
+    this.#timers.get(session.id)?.cancel()
+    this.#timers.set(
+      session.id,
+      afterRunningFor(this.#options.clock, ttlMs * 2, () => this.#end(session.id, 'its time to live ran out')),
+    )
+  }
+
+  /** Checks the sessions that changed and those of nodes that changed. */
+  async #sweep(changed: Changed): Promise<void> {
+    const { tables } = this.#options
+    const ids = changed ? subjectsOf(changed, 'session/') : tables.lockHolders()
+    const sessions = changed
+      ? new Set([
+          ...ids.flatMap(id => tables.session(id).value ?? []),
+          ...subjectsOf(changed, 'checks-node/').flatMap(node => tables.sessionsOfNode(node)),
+        ])
+      : tables.sessions().value
+    if (ids.some(id => !tables.session(id).value && tables.keysHeldBy(id).length > 0)) this.#letGoAbandonedLater()
+    for (const session of sessions) {
+      const lost =
+        !tables.node(session.node).value ||
+        checksOf(session).some(id => (tables.checkOf(session.node, id)?.status ?? 'critical') === 'critical')
+      if (lost) await this.#endNow(session.id, 'its node or one of its checks is gone or critical')
+      else if (!this.#timers.has(session.id)) this.#arm(session)
+    }
+  }
+
+  #letGoAbandonedLater(): void {
+    const { clock, logger } = this.#options
+    if (this.#abandoned || !this.#isEnding) return
+    this.#abandoned = clock.after(abandonedMs, () => {
+      this.#abandoned = undefined
+      this.#letGoAbandoned().catch((error: unknown) => {
+        logger.warn({ err: messageOf(error) }, 'releasing the keys of ended sessions failed; retrying')
+        this.#letGoAbandonedLater()
+      })
+    })
+  }
+
+  #withoutSession(): string[] {
+    const { tables } = this.#options
+    return tables.lockHolders().filter(id => !tables.session(id).value)
+  }
+
+  async #letGoAbandoned(): Promise<void> {
+    for (const id of this.#withoutSession()) await this.#letGo(this.#leaderStore, id)
+  }
+
+  #end(id: string, why: string): void {
+    void this.#endNow(id, why)
+  }
+
+  async #endNow(id: string, why: string): Promise<void> {
+    const { logger } = this.#options
+    try {
+      await this.#destroy(id, this.#leaderStore)
+      logger.info({ session: id, why }, 'session ended')
+    } catch (error) {
+      logger.warn({ session: id, err: messageOf(error) }, 'ending a session failed; retrying')
+      this.#timers.set(
+        id,
+        this.#options.clock.after(retryMs, () => this.#end(id, why)),
+      )
+    }
+  }
+
+  /** Only this process knows what to do with the keys of the ended session, so retry until they are released. */
+  #letGoLater(session: Session, store: Store): void {
+    this.#timers.set(
+      session.id,
+      this.#options.clock.after(retryMs, () => {
+        this.#timers.delete(session.id)
+        this.#letGo(store, session.id, session).catch(() => this.#letGoLater(session, store))
+      }),
+    )
+  }
+
+  /** Releases or deletes the keys of an ended session, and deletes the prepared queries bound to it. */
+  async #letGo(store: Store, id: string, session?: Session): Promise<void> {
+    const { tables } = this.#options
+    while (tables.keysHeldBy(id).length > 0) {
+      const lease = await this.#leaseDelays(store, id, session)
+      await commit(store, tables, () => ({ result: undefined, ...this.#letting(id, session, lease) }))
+    }
+    for (const bound of tables.preparedQueries().value.filter(each => each.session === id)) {
+      await commit(store, tables, (): Proposal<void> => {
+        const query = tables.preparedQuery(bound.id).value
+        if (query?.session !== id) return { result: undefined }
+        const ops = keys.ofQuery(query).map((key): Op => ({ op: 'delete', key }))
+        return { result: undefined, ops, compare: [unchanged(keys.query(query.id), query)] }
+      })
+    }
+  }
+
+  get #leaderStore(): Store {
+    return this.#options.leaderStore ?? this.#options.store
+  }
+
+  async #leaseDelays(store: Store, id: string, session: Session | undefined): Promise<Lease | undefined> {
+    const { tables } = this.#options
+    return session && tables.keysHeldBy(id).length > 0 ? leaseDelays(store, session.lockDelayMs) : undefined
+  }
+
+  #letting(id: string, session: Session | undefined, delays: Lease | undefined): { ops: Op[]; compare: Compare[] } {
+    const { tables } = this.#options
+    const ops: Op[] = []
+    const compare: Compare[] = []
+    let bytes = 0
+    for (const record of tables.keysHeldBy(id).slice(0, maxKeysAtOnce)) {
+      bytes += record.value?.length ?? 0
+      if (bytes > maxBytesAtOnce && ops.length > 0) break
+      if (delays) ops.push(startDelay(record.key, delays))
+      ops.push(
+        session?.behavior === 'delete' ? { op: 'delete', key: keys.kv(record.key) } : putRecord(keys.kv(record.key), released(record)),
+      )
+      compare.push(unchanged(keys.kv(record.key), record))
+    }
+    return { ops, compare }
+  }
+}
+
+function subjectsOf(topics: ReadonlySet<string>, prefix: string): string[] {
+  return [...topics].filter(topic => topic.startsWith(prefix)).map(topic => topic.slice(prefix.length))
+}
+
+function released({ key: _key, session: _session, ...record }: KvRecord): object {
+  return record
+}
+
+/** Validates a session by itself, with Consul's error texts. */
+function checkSession(request: NewSession, minTtlMs: number): Session {
+  const refuse = (text: string) => new MeshError('invalid', text)
+  const { behavior, ttl } = request
+  if (!['', 'release', 'delete'].includes(behavior)) throw refuse(`Invalid Behavior setting '${behavior}'`)
+  const ttlMs = ttl === '' ? 0 : parseDuration(ttl)
+  if (ttlMs === undefined) throw refuse(`Session TTL '${ttl}' invalid: time: invalid duration ${JSON.stringify(ttl)}`)
+  const { maxTtlMs, maxLockDelayMs } = sessionLimits
+  if (ttlMs !== 0 && (ttlMs < minTtlMs || ttlMs > maxTtlMs)) {
+    throw refuse(
+      `Invalid Session TTL '${Math.round(ttlMs * 1e6)}', must be between [${formatDuration(minTtlMs)}=${formatDuration(maxTtlMs)}]`,
+    )
+  }
+  return {
+    ...request,
+    id: randomUUID(),
+    behavior: behavior || 'release',
+    lockDelayMs: Math.min(Math.max(request.lockDelayMs, 0), maxLockDelayMs),
+    createIndex: 0,
+    modifyIndex: 0,
+  }
+}

@@ -1,0 +1,34 @@
+/**
+ * Keeps two servers from being the same node: a second one with the name of the first gets its id, and a copied data_dir has it anyway. Both would write the
+ * same records, and count as one in elections.
+ */
+import { pause } from '../../lib/abort.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { sharedLeaseMs } from '../store/leader-election.ts'
+import type { ServerRecord, ServerTable } from './server-table.ts'
+
+const lookEveryMs = 200
+/** The record of a process that was killed ends in the meantime. */
+const patienceMs = sharedLeaseMs + 2000
+
+/** Resolves when no other server is the node of this one. Fails if that does not end. */
+export async function awaitOwnPlace(table: Pick<ServerTable, 'get'>, own: ServerRecord, clock: Clock): Promise<void> {
+  const untilMs = clock.monotonicMs() + patienceMs
+  for (;;) {
+    const other = table.get(own.id)
+    // The data_dir is locked, so its former process has ended.
+    const isFormer = other?.data === own.data && other.node === own.node && other.address === own.address
+    if (!other || isFormer) return
+    if (clock.monotonicMs() >= untilMs) {
+      const isCopy = other.data === own.data
+      throw new MeshError(
+        'conflict',
+        isCopy
+          ? `the server ${other.node} at ${other.address} runs with a copy of this data_dir; start this server with an empty one`
+          : `another server runs as ${other.node}, at ${other.address}; set another node_name`,
+      )
+    }
+    await pause(clock, lookEveryMs)
+  }
+}

@@ -1,0 +1,24 @@
+/** Builds paths of the agent's API. A name from the user is always a single path segment, whatever characters it has. */
+import { UserError } from '../lib/user-error.ts'
+
+/** `` apiPath`/v1/peering/${name}` `` */
+export function apiPath(texts: TemplateStringsArray, ...names: string[]): string {
+  return texts.map((text, i) => (i < names.length ? `${text}${segment(names[i]!)}` : text)).join('')
+}
+
+function segment(name: string): string {
+  if (name === '') throw new UserError('a name is empty; give a name')
+  return escaped(name)
+}
+
+/** Escapes all characters with a meaning in paths. `..` is escaped too, because agents normalize paths before decoding them. */
+export function escaped(name: string): string {
+  checkText(name, 'a name')
+  return /^\.\.?$/.test(name) ? name.replaceAll('.', '%2E') : encodeURIComponent(name)
+}
+
+/** Node converts arguments to text and replaces bytes that are not UTF-8, so these are refused. */
+export function checkText(text: string, what: string): void {
+  if (text.includes('\uFFFD') || Buffer.from(text).toString() !== text)
+    throw new UserError(`${what} has bytes that are not UTF-8: ${JSON.stringify(text)}`)
+}

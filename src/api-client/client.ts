@@ -1,0 +1,265 @@
+/**
+ * The client of the agent's HTTP API for commands, over TCP, TLS or a unix socket. Each request has its own connection. Errors have Consul's
+ * text and the next step, and never contain a token.
+ */
+import { statSync } from 'node:fs'
+import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
+import type { AgentAddress } from '../lib/agent-address.ts'
+import { tlsConnectionOptions } from '../lib/client-tls.ts'
+import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
+import { messageOf } from '../lib/errors.ts'
+import { unrefInApp } from '../lib/unref-sockets.ts'
+import { UserError } from '../lib/user-error.ts'
+import type { UserStreams } from '../lib/user-input.ts'
+import { defaultPartition } from '../mesh/partition-name.ts'
+import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
+import { awaitOwnAgent } from './default-agent.ts'
+import { fromEnvironment, namedPartition, targetOf, tokenOf, type HttpFlags, type Target, type Environment } from './settings.ts'
+import { readToken } from './token.ts'
+
+export interface Call {
+  query?: Record<string, string | number | readonly string[] | undefined>
+  /** Sent as JSON; a Buffer as it is. */
+  body?: unknown
+  signal?: AbortSignal | undefined
+}
+
+export interface Answer {
+  status: number
+  headers: IncomingHttpHeaders
+  body: Buffer
+}
+
+/** How a command gets a token. */
+export const giveToken = 'add --token-file FILE, or set CONSUL_HTTP_TOKEN_FILE'
+
+const maxAnswerBytes = 256 * 1024 * 1024
+/** Commands of a partition read these, too. They are the same for all partitions. */
+const clusterPath = /^\/v1\/(?:agent\/self|acl\/(?:mode|token\/self)|catalog\/datacenters|connect\/ca\/roots|partitions)$/
+
+export class AgentClient {
+  /** As the flag or the environment names it. Without one, the agent takes the partition of the token, or its own. */
+  readonly partition: string | undefined
+  readonly #flags: HttpFlags
+  readonly #context: Environment
+  #target!: Target
+  #token: string | undefined
+  /** A proxy reads the file again, because the token may be replaced while it runs. */
+  #tokenFile: string | undefined
+  /** Proxies read it for each request, so they follow when the agent is found later. */
+  #endpoint: AgentAddress | undefined
+  #hasAnswer = false
+  #isAwaiting = false
+  /** `user:password` for a proxy in front of the agent (CONSUL_HTTP_AUTH). */
+  readonly #auth: string | undefined
+  readonly #query: Record<string, string | undefined>
+  readonly #timeoutMs: number
+  #wasFiltered = false
+  /** The agent has refused `?partition=default`: it is of an earlier release, or Consul's community edition. */
+  #lacksPartitions = false
+
+  /** `timeoutMs`: the longest time without data in a request or response. */
+  constructor(flags: HttpFlags, context: Environment, timeoutMs = 60_000) {
+    this.#flags = flags
+    this.#context = context
+    this.#timeoutMs = timeoutMs
+    this.partition = namedPartition(flags.partition, context)
+    this.#aimAt(flags)
+    this.#auth = fromEnvironment(context, 'HTTP_AUTH')
+    this.#query = { dc: flags.datacenter, stale: flags.stale ? '' : undefined }
+  }
+
+  get address(): string {
+    return this.#target.shown
+  }
+
+  get token(): string | undefined {
+    return this.#token
+  }
+
+  get hasToken(): boolean {
+    return Boolean(this.#token)
+  }
+
+  /** Whether an answer said that ACLs left records out of it. */
+  get wasFiltered(): boolean {
+    return this.#wasFiltered
+  }
+
+  /** Address and credentials for a proxy of this agent. */
+  get endpoint(): AgentAddress {
+    this.#awaitAgent()
+    return (this.#endpoint ??= this.#presentEndpoint())
+  }
+
+  #presentEndpoint(): AgentAddress {
+    const { shown, tls } = this.#target
+    const token = this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }
+    // An agent without partitions would refuse a proxy that names `default`.
+    const partition = this.partition === defaultPartition ? undefined : this.partition
+    return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }) }
+  }
+
+  #aimAt(flags: HttpFlags): void {
+    this.#target = targetOf(flags, this.#context)
+    const { token, file } = tokenOf(flags, this.#context)
+    this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
+    this.#token = this.#tokenFile === undefined ? token : readToken(this.#tokenFile)
+    if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
+  }
+
+  /** A proxy deregisters long after its start. */
+  #readTokenAgain(): void {
+    try {
+      // A pipe can be read only once.
+      if (this.#tokenFile !== undefined && statSync(this.#tokenFile).isFile()) this.#token = readToken(this.#tokenFile) || this.#token
+    } catch {
+      // The file is gone or being replaced: the last token is tried.
+    }
+  }
+
+  /** Ends with the first answer: a client never goes over from one agent to another. */
+  #awaitAgent(): void {
+    const needsNothing = this.#target.authority !== undefined && this.hasToken
+    if (this.#hasAnswer || this.#isAwaiting || needsNothing) return
+    this.#isAwaiting = true
+    awaitOwnAgent(this.#flags, this.#context, () => this.#hasAnswer)
+      .then(flags => flags && !this.#hasAnswer && this.#aimAt(flags))
+      // A file was being replaced: the next request that fails waits again.
+      .catch(() => (this.#isAwaiting = false))
+  }
+
+  /** A client of the same agent for that partition. */
+  inPartition(partition: string): AgentClient {
+    return partition === this.partition ? this : new AgentClient({ ...this.#flags, partition }, this.#context, this.#timeoutMs)
+  }
+
+  /** Returns responses with a status below 300 or in `also`. Throws for all others. */
+  async call(method: string, path: string, call: Call = {}, also: number[] = []): Promise<Answer> {
+    const answer = await this.#exchange(method, path, call)
+    if (isForHttps(answer.status, answer.body)) throw needsHttps(this.#target)
+    if (answer.headers['x-consul-results-filtered-by-acls'] === 'true') this.#wasFiltered = true
+    if (answer.status >= 300 && (!also.includes(answer.status) || isUnknownPath(answer))) throw this.#unexpected(answer, path)
+    return answer
+  }
+
+  async json<T>(method: string, path: string, call: Call = {}): Promise<T> {
+    const { body } = await this.call(method, path, call)
+    return this.parse(body) as T
+  }
+
+  /** Passes a response to `write` as it arrives, without an idle timeout. Returns when it ends or `call.signal` is aborted. */
+  async stream(method: string, path: string, call: Call, write: (chunk: Buffer) => void): Promise<void> {
+    const answer = await this.#exchange(method, path, call, write).catch((error: unknown) => {
+      if (!call.signal?.aborted) throw error
+    })
+    if (answer && answer.status >= 300) throw this.#unexpected(answer, path)
+  }
+
+  /** Parses a response. One that is not JSON comes from a server that is no agent. */
+  parse(body: Buffer): unknown {
+    try {
+      return JSON.parse(body.toString())
+    } catch (error) {
+      throw new UserError(
+        `${this.#target.shown} did not answer in JSON (${messageOf(error)}); check that --http-addr is the HTTP address of an agent`,
+      )
+    }
+  }
+
+  #unexpected(answer: Answer, path: string): UserError {
+    if (path.startsWith('/v1/isthmus/') && isUnknownPath(answer)) {
+      return new UserError(`${this.#target.shown} is not an isthmus agent, and this command needs one: it does not know ${path}`)
+    }
+    if (this.partition !== undefined && refusesPartitions(answer))
+      return new UserError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
+    const reason = answer.body.toString().trim()
+    const next = !this.hasToken && reason.includes('anonymous token lacks permission') ? `\nTo give a token, ${giveToken}.` : ''
+    return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status)
+  }
+
+  /** With `write`, the body of a successful response is passed there and not returned. */
+  async #exchange(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
+    const partition = this.#lacksPartitions || clusterPath.test(path) ? undefined : this.partition
+    const answer = await this.#send(method, path, { ...call, query: { partition, ...call.query } }, write)
+    if (partition !== defaultPartition || !refusesPartitions(answer)) return answer
+    this.#lacksPartitions = true
+    return this.#send(method, path, call, write)
+  }
+
+  #send(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
+    const { options, tls, shown } = this.#target
+    const query = new URLSearchParams()
+    for (const [name, value] of Object.entries({ ...this.#query, ...call.query })) {
+      for (const each of Array.isArray(value) ? (value as readonly string[]) : [value])
+        if (each !== undefined) query.append(name, String(each))
+    }
+    const target = query.size === 0 ? path : `${path}?${query.toString()}`
+    const payload = call.body === undefined ? undefined : Buffer.isBuffer(call.body) ? call.body : Buffer.from(JSON.stringify(call.body))
+    const headers: Record<string, string | number> = { connection: 'close' }
+    if (payload) headers['content-length'] = payload.length
+    if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
+    this.#readTokenAgain()
+    if (this.#token) headers['x-consul-token'] = this.#token
+    if (this.#auth) headers['authorization'] = `Basic ${Buffer.from(this.#auth).toString('base64')}`
+    return new Promise((resolve, reject) => {
+      const fail = (error: unknown) => {
+        this.#awaitAgent()
+        reject(unreachable(method, `${shown}${target}`, this.#target, error))
+      }
+      const outgoing = ownRequest(
+        {
+          ...options,
+          ...(tls && tlsConnectionOptions(tls)),
+          agent: httpAgent(Boolean(tls)),
+          method,
+          path: target,
+          headers,
+          signal: call.signal,
+          timeout: this.#timeoutMs,
+        },
+        incoming => {
+          this.#hasAnswer = true
+          const status = incoming.statusCode ?? 0
+          const take = write && status < 300 ? forward(incoming, write) : collect(incoming)
+          take.then(body => resolve({ status, headers: incoming.headers, body }), fail)
+        },
+      )
+      outgoing.on('timeout', () => outgoing.destroy(new Error(`no answer within ${this.#timeoutMs / 1000}s`)))
+      outgoing.on('socket', unrefInApp).on('error', fail)
+      outgoing.end(payload)
+    })
+  }
+}
+
+/** True if the agent does not have the endpoint. A missing resource is a 404, too, but with another text. */
+function isUnknownPath({ status, body }: Answer): boolean {
+  return status === 404 && body.toString('latin1', 0, 64).startsWith('Invalid URL path')
+}
+
+function refusesPartitions({ status, body }: Answer): boolean {
+  return status === 400 && body.includes('Partitions are a Consul Enterprise feature')
+}
+
+async function forward(incoming: IncomingMessage, write: (chunk: Buffer) => void): Promise<Buffer> {
+  incoming.socket.setTimeout(0)
+  for await (const chunk of incoming as AsyncIterable<Buffer>) write(chunk)
+  return Buffer.alloc(0)
+}
+
+async function collect(incoming: IncomingMessage): Promise<Buffer> {
+  const chunks: Buffer[] = []
+  let bytes = 0
+  for await (const chunk of incoming as AsyncIterable<Buffer>) {
+    bytes += chunk.length
+    if (bytes > maxAnswerBytes) throw new Error(`answer longer than ${maxAnswerBytes} bytes`)
+    chunks.push(chunk)
+  }
+  return Buffer.concat(chunks)
+}
+
+/** Writes which settings of a request have no effect to stderr, if the agent's answer names any. */
+export function warnOf({ headers }: Pick<Answer, 'headers'>, label: string, context: Pick<UserStreams, 'stderr'>): void {
+  const note = headers['x-isthmus-note']
+  if (note !== undefined) context.stderr.write(`${label}: ${[note].flat().join('; ')}\n`)
+}

@@ -1,0 +1,84 @@
+/**
+ * The agent of a command without an address: that on 127.0.0.1:8500; where nothing listens there, the one of this user on port 8501, which runs
+ * with `secure = true`. Agents on other ports have to be named, so that no command reaches another cluster by accident.
+ */
+import { connect } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
+import { findOwnAgent, ownAgents } from '../lib/own-agents.ts'
+import { UserError } from '../lib/user-error.ts'
+import { fromEnvironment, type HttpFlags, type Environment } from './settings.ts'
+
+const host = '127.0.0.1'
+const usualPorts = { http: 8500, https: 8501 }
+const connectTimeoutMs = 1000
+const pollMs = 500
+
+/** The flags, with the address of the agent on port 8501 if that is the one to ask. */
+export async function withDefaultAgent(flags: HttpFlags, context: Environment, ports = usualPorts): Promise<HttpFlags> {
+  if (namesAgent(flags, context)) return flags
+  const secure = ownAgents(context.env['HOME']).find(each => portOf(each.url) === ports.https)
+  return secure === undefined || (await listens(ports.http)) ? flags : { ...flags, httpAddr: secure.url }
+}
+
+/**
+ * For a proxy that may have started before its agent, which leaves its address and CA only while it runs. Resolves with the flags for a secure agent of this user
+ * once that runs. Undefined if there is nothing to wait for: the address needs no such agent, another one has the usual port, or `isOver` says so.
+ */
+export async function awaitOwnAgent(
+  flags: HttpFlags,
+  context: Environment,
+  isOver: () => boolean,
+  ports = usualPorts,
+): Promise<HttpFlags | undefined> {
+  const named = flags.httpAddr ?? fromEnvironment(context, 'HTTP_ADDR')
+  const home = context.env['HOME']
+  if (named !== undefined && (/^(?:http|unix):/.test(named) || findOwnAgent(home, named))) return undefined
+  for (;;) {
+    await delay(pollMs, undefined, { ref: false })
+    if (isOver() || (named === undefined && (await listens(ports.http)))) return undefined
+    const found = await withDefaultAgent(flags, context, ports)
+    if (findOwnAgent(home, found.httpAddr ?? named)) return found
+  }
+}
+
+/** Adds to the error of a command without an address, if nothing listens at the usual one, which agents there are instead. */
+export async function withOtherAgents(error: unknown, flags: HttpFlags, context: Environment, ports = usualPorts): Promise<unknown> {
+  if (!(error instanceof UserError) || namesAgent(flags, context) || !isRefused(error)) return error
+  const own = ownAgents(context.env['HOME']).map(each => `  --http-addr ${each.url}`)
+  const hint =
+    own.length > 0
+      ? `Running agents of this user, with the flag to add:\n${own.join('\n')}`
+      : (await listens(ports.https))
+        ? `Port ${ports.https} of this host is open. If an agent with --secure runs there as another user, add these flags:\n` +
+          `  --http-addr https://${host}:${ports.https} --ca-file CA_FILE --token-file TOKEN_FILE\n` +
+          'CA_FILE is a copy of ca.pem in the data_dir of the agent, which only root and its user can read. TOKEN_FILE has a token for you, which an operator makes with "isthmus acl token create".'
+        : undefined
+  return hint === undefined ? error : new UserError(`${error.message}\n${hint}`, error.exitCode, { cause: error })
+}
+
+function namesAgent(flags: HttpFlags, context: Environment): boolean {
+  return (flags.httpAddr ?? fromEnvironment(context, 'HTTP_ADDR')) !== undefined
+}
+
+function portOf(url: string): number {
+  return Number(new URL(url).port)
+}
+
+function isRefused(error: unknown): boolean {
+  if (!(error instanceof Error)) return false
+  return (error as NodeJS.ErrnoException).code === 'ECONNREFUSED' || isRefused(error.cause)
+}
+
+/** False only if the connection is refused: an agent that is slow to accept is still the one to ask. */
+function listens(port: number): Promise<boolean> {
+  return new Promise(resolve => {
+    const socket = connect({ host, port, timeout: connectTimeoutMs })
+    const finish = (answer: boolean) => {
+      socket.destroy()
+      resolve(answer)
+    }
+    socket.on('connect', () => finish(true))
+    socket.on('timeout', () => finish(true))
+    socket.on('error', (error: NodeJS.ErrnoException) => finish(error.code !== 'ECONNREFUSED'))
+  })
+}

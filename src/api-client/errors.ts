@@ -1,0 +1,139 @@
+/** What a command says when it cannot talk to an agent: Go's wording, which scripts look for, then the next step. */
+import type { PeerCertificate } from 'node:tls'
+import { messageOf } from '../lib/errors.ts'
+import { UserError } from '../lib/user-error.ts'
+import { withNextStep } from './next-steps.ts'
+
+/** What the command was told of the agent. */
+export interface Dialled {
+  /** As messages show it. */
+  shown: string
+  /** Where the CA came from: a file or directory. */
+  authority: string | undefined
+}
+
+const nothingAnswers = 'Nothing answers at'
+const verbs: Record<string, string> = { GET: 'Get', PUT: 'Put', POST: 'Post', DELETE: 'Delete' }
+
+export function unreachable(method: string, url: string, dialled: Dialled, error: unknown): UserError {
+  const code = (error as NodeJS.ErrnoException).code ?? (error as { errors?: NodeJS.ErrnoException[] }).errors?.[0]?.code ?? ''
+  const { cause, next } = tlsProblem(code, error, dialled) ?? {
+    cause: dialProblem(code, dialled.shown, error),
+    next: nextStep(code, dialled.shown),
+  }
+  return new UserError(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
+}
+
+/** True if the error, or one that it was made from, says that no agent is at the address. */
+export function isNothingAnswers(error: unknown): boolean {
+  return messageOf(error).includes(`\n${nothingAnswers} `)
+}
+
+/** An HTTPS port answers plain HTTP with this; so does Consul's. */
+export function isForHttps(status: number, body: Buffer): boolean {
+  return status === 400 && body.includes('HTTP request to an HTTPS server')
+}
+
+export function needsHttps({ shown }: Dialled): UserError {
+  const secure = shown.replace(/^http:/, 'https:')
+  return new UserError(
+    `${shown} speaks HTTPS, and was asked over plain HTTP.\nWrite --http-addr ${secure} (or set CONSUL_HTTP_SSL=true), and name the agent's CA with --ca-file.`,
+  )
+}
+
+function dialProblem(code: string, shown: string, error: unknown): string {
+  const bare = shown.replace(/^(?:https?|unix):\/\//, '')
+  if (code === 'ECONNREFUSED') return `dial ${shown.startsWith('unix:') ? 'unix' : 'tcp'} ${bare}: connect: connection refused`
+  return code === 'ENOENT' ? `dial unix ${bare}: connect: no such file or directory` : messageOf(error)
+}
+
+interface Problem {
+  cause: string
+  next: string
+}
+
+const unknownAuthority =
+  /^(?:UNABLE_TO_(?:VERIFY_LEAF_SIGNATURE|GET_ISSUER_CERT(?:_LOCALLY)?)|SELF_SIGNED_CERT_IN_CHAIN|DEPTH_ZERO_SELF_SIGNED_CERT|CERT_SIGNATURE_FAILURE)$/
+
+function tlsProblem(code: string, error: unknown, { shown, authority }: Dialled): Problem | undefined {
+  if (unknownAuthority.test(code)) {
+    const known = authority === undefined ? 'a CA that this machine does not know' : `another CA than that in ${authority}`
+    return {
+      cause: 'tls: failed to verify certificate: x509: certificate signed by unknown authority',
+      next: `The certificate of ${shown} was signed by ${known}. Name the agent's CA with --ca-file or CONSUL_CACERT.`,
+    }
+  }
+  if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID') {
+    const ended = code === 'CERT_HAS_EXPIRED'
+    return {
+      cause: 'tls: failed to verify certificate: x509: certificate has expired or is not yet valid',
+      next: `The certificate of ${shown}, or its CA's, ${ended ? 'has expired' : 'is not valid yet'}. Check the clock here; then renew the certificate where the agent runs: it serves new files within two seconds.`,
+    }
+  }
+  if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') {
+    const { cert, host = shown } = error as { cert?: PeerCertificate; host?: string }
+    const names = (cert?.subjectaltname ?? '').replaceAll(/(?:DNS|IP Address):|URI:[^,]*(?:, )?/g, '').replace(/, $/, '')
+    return {
+      cause: `tls: failed to verify certificate: x509: certificate is valid for ${names}, not ${host}`,
+      next: `The certificate of ${shown} is not for ${host}. Dial a name that it has, or say which one to expect with --tls-server-name.`,
+    }
+  }
+  if (/^ERR_SSL_.*ALERT_(?:CERTIFICATE_|BAD_CERTIFICATE|UNKNOWN_CA|UNSUPPORTED_CERTIFICATE|HANDSHAKE_FAILURE)/.test(code)) {
+    return {
+      cause: messageOf(error),
+      next: `${shown} verifies its clients. Show a certificate that its CA has signed, with --client-cert and --client-key.`,
+    }
+  }
+  if (
+    /WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|HTTP_REQUEST|RECORD_TOO_SMALL/.test(code) ||
+    /wrong version number|packet length too long/.test(messageOf(error))
+  ) {
+    return {
+      cause: 'http: server gave HTTP response to HTTPS client',
+      next: `${shown} does not speak HTTPS. Write --http-addr ${shown.replace(/^https:/, 'http:')}, or ask the agent's HTTPS port (ports.https).`,
+    }
+  }
+  if (/CERT|SIGNATURE|^INVALID_(?:CA|PURPOSE)$|^PATH_LENGTH|^ERR_(?:TLS|SSL)|^EPROTO$/.test(code)) {
+    return {
+      cause: messageOf(error),
+      next: `The connection to ${shown} could not be secured. Name the agent's CA with --ca-file and the name in its certificate with --tls-server-name, and check that the address is one for https.`,
+    }
+  }
+  return undefined
+}
+
+function nextStep(code: string, shown: string): string {
+  if (/^(?:ECONNREFUSED|ENOENT|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT)$/.test(code)) {
+    return `${nothingAnswers} ${shown}. Start an agent (isthmus agent, or isthmus dev to try things out), or say where it is with --http-addr or ISTHMUS_HTTP_ADDR.`
+  }
+  if (/^(?:ECONNRESET|ECONNABORTED|EPIPE)$/.test(code)) {
+    return `${shown} ended the connection before the answer was complete. If its agent is restarting, try again in a moment; if this happens each time, check that --http-addr is the HTTP address of an agent, and look into its log.`
+  }
+  return `${shown} answers, but not as an agent does. Check that --http-addr is the HTTP address of an agent, and look into its log.`
+}
+
+/** An answer of the agent that a command cannot use. */
+export class AnswerError extends UserError {
+  readonly status: number
+
+  constructor(message: string, status: number) {
+    super(message)
+    this.status = status
+  }
+}
+
+/** The status of the answer that an error was made from; undefined if there was none. */
+export function statusOf(error: unknown): number | undefined {
+  return error instanceof AnswerError ? error.status : error instanceof Error ? statusOf(error.cause) : undefined
+}
+
+/** Adds `Error <doing x>: ` to error messages of the agent or the network. */
+export async function doing<T>(what: string, work: Promise<T>): Promise<T> {
+  try {
+    return await work
+  } catch (error) {
+    throw new UserError(withNextStep(`Error ${what}: ${messageOf(error)}`), error instanceof UserError ? error.exitCode : 1, {
+      cause: error,
+    })
+  }
+}

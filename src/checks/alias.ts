@@ -1,0 +1,60 @@
+/** An alias check: as healthy as the checks of another service, including those of its node. */
+import type { CheckStatus, HealthCheck } from '../mesh/check.ts'
+import type { CheckRunner, Outcome, Report } from './poll.ts'
+
+/** The service that an alias follows: its checks, whether it exists, and notification of changes. */
+export interface AliasTarget {
+  checks(): Iterable<HealthCheck>
+  exists(): boolean
+  subscribe(onChange: () => void): { close(): void }
+  /** Used in the output when the target does not exist. */
+  name: string
+}
+
+export class Alias implements CheckRunner {
+  readonly #target: AliasTarget
+  readonly #report: Report
+  #subscription: { close(): void } | undefined
+
+  constructor(target: AliasTarget, report: Report) {
+    this.#target = target
+    this.#report = report
+  }
+
+  start(): void {
+    this.#subscription = this.#target.subscribe(() => this.#evaluate())
+    this.#evaluate()
+  }
+
+  stop(): void {
+    this.#subscription?.close()
+  }
+
+  #evaluate(): void {
+    const { status, output } = aliasOutcome(this.#target)
+    this.#report(status, output)
+  }
+}
+
+/** True for the output of a check that has not run yet, and for that of its alias. */
+export function lacksReason(output: string): boolean {
+  return output === '' || output.endsWith(' failing: ')
+}
+
+export function aliasOutcome(target: AliasTarget): Outcome {
+  let status: CheckStatus = 'passing'
+  let output = 'No checks found.'
+  for (const check of target.checks()) {
+    if (check.status === 'passing') {
+      if (status === 'passing') output = 'All checks passing.'
+      continue
+    }
+    if (status === 'warning' && check.status === 'warning') continue
+    status = check.status === 'warning' ? 'warning' : 'critical'
+    // Leave out the output of another alias: two aliases of each other would grow without end.
+    output = `Aliased check ${JSON.stringify(check.name)} failing: ${check.type === 'alias' ? '' : check.output}`
+    if (status === 'critical') return { status, output }
+  }
+  if (output === 'No checks found.' && !target.exists()) return { status: 'critical', output: `${target.name} could not be found` }
+  return { status, output }
+}

@@ -1,0 +1,65 @@
+/** `isthmus acl`: bootstrap, agent tokens, and the subcommands for tokens, policies, roles and logins. */
+import type { Command } from 'commander'
+import { doing } from '../../../api-client/errors.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { registerAuthMethods, registerBindingRules } from './login.ts'
+import { registerAclMode } from './mode.ts'
+import { registerAclPolicies, registerAclRoles } from './policy.ts'
+import { show, tokenText, type TokenView } from './text.ts'
+import { registerAclTemplates } from './template.ts'
+import { registerAclTokens } from './token.ts'
+import { agentCommand, checkFormat, readTextValue, say, withFormat } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+
+/** Names of agent tokens on the command line, and in the API. */
+const agentTokens: Record<string, string> = {
+  default: 'default',
+  agent: 'agent',
+  recovery: 'agent_recovery',
+  master: 'agent_recovery',
+  dns: 'dns',
+  replication: 'replication',
+  'config-file-registration': 'config_file_service_registration',
+  config_file_service_registration: 'config_file_service_registration',
+}
+
+export function registerAcl(program: Command, context: CliContext): void {
+  const acl = program.command('acl').description('Manage ACLs: tokens, policies, roles and logins')
+  const bootstrap = agentCommand<{ format: string }>(acl, 'bootstrap', 'Create the first management token', context, async call => {
+    const format = checkFormat(call.flags.format)
+    const [secret] = call.args
+    // Anything but a secret is a file, as in Consul.
+    const source = secret === undefined || /^(?:[-@]|[0-9a-f-]{36}$)/i.test(secret) ? secret : `@${secret}`
+    const body = source === undefined ? undefined : { BootstrapSecret: (await readTextValue(source, 'the secret', context)).trim() }
+    const token = await call.client.json<TokenView>('PUT', '/v1/acl/bootstrap', { body }).catch((error: Error) => {
+      // On the same line, because scripts cut the number out of the whole output.
+      const next = error.message.includes('no longer allowed (reset index')
+        ? '; if the management token is lost, write that number into the file acl-bootstrap-reset in the data_dir of this server, and try again (docs/acl.md)'
+        : ''
+      throw new UserError(`Failed ACL bootstrapping: ${error.message}${next}`)
+    })
+    show(context, format, token, each => tokenText(each))
+  })
+  withFormat(bootstrap).argument('[secret]', 'secret for the token, a UUID; default: generated; FILE, @FILE, or - for standard input')
+
+  agentCommand(acl, 'set-agent-token', 'Set a token that the agent itself uses', context, async ({ client, args }) => {
+    const [name = '', token] = args
+    const path = Object.hasOwn(agentTokens, name) ? agentTokens[name] : undefined
+    if (name === '') throw new UserError('Error! Missing TYPE and TOKEN arguments')
+    if (token === undefined) throw new UserError('Error! Missing TOKEN argument')
+    if (path === undefined) throw new UserError(`Unknown token type; it is one of: ${Object.keys(agentTokens).join(', ')}`)
+    const Token = (await readTextValue(token, 'the token', context)).trim()
+    await doing('setting token', client.call('PUT', `/v1/agent/token/${path}`, { body: { Token } }))
+    say(context, `ACL token ${JSON.stringify(name)} set successfully`)
+  })
+    .argument('[type]', `one of ${Object.keys(agentTokens).join(', ')}`)
+    .argument('[token]', 'secret of the token: a text, @FILE, or - for standard input')
+
+  registerAclMode(acl, context)
+  registerAclTokens(acl, context)
+  registerAclPolicies(acl, context)
+  registerAclRoles(acl, context)
+  registerAclTemplates(acl, context)
+  registerAuthMethods(acl, context)
+  registerBindingRules(acl, context)
+}

@@ -1,0 +1,178 @@
+/** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, and these override files. */
+import { InvalidArgumentError, Option, type Command } from 'commander'
+import { settingsOf, withSettingFlags } from './flags.ts'
+import { collectTexts, parseConfigFormat, say, wholeNumber } from '../../command.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { dataPlace } from '../../../agent/config/data-place.ts'
+import type { AgentConfig } from '../../../agent/config/load.ts'
+import { ConfiguredWatches, readWatches } from './configured-watches.ts'
+import type { CliContext } from '../../context.ts'
+import { PidFile } from '../../process/pid-file.ts'
+import { untilSignal } from '../../process/running.ts'
+import { ServiceManager } from '../../process/service-manager.ts'
+
+interface AgentFlags {
+  dev?: boolean
+  configFormat?: 'hcl' | 'json' | 'yaml'
+  hcl?: string[]
+  nodeMeta?: Record<string, string>
+  recursor?: string[]
+  allowUnauthenticatedClients?: boolean
+  httpPort?: number
+  dnsPort?: number
+  grpcPort?: number
+  grpcTlsPort?: number
+  pidFile?: string
+  saveSnapshot?: string
+  restoreSnapshot?: string
+  [name: string]: unknown
+}
+
+/** Maximum time for closing all servers and the store. */
+const endingMs = 30_000
+
+/** Flags that set one configuration key, with the names that Consul uses. */
+const textFlags: [flag: string, key: string, what: string][] = [
+  ['--node <name>', 'node_name', 'name of this node; default: the host name'],
+  ['--node-id <id>', 'node_id', 'id of this node; default: generated once and stored'],
+  ['--datacenter <name>', 'datacenter', 'name of this cluster'],
+  ['--data-dir <dir>', 'data_dir', 'directory for stored data; required without --dev'],
+  ['--bind <ip>', 'bind_addr', 'address on which the gRPC server for peers listens'],
+  ['--advertise <ip>', 'advertise_addr', 'address under which others reach this agent'],
+  [
+    '--client <ip>',
+    'client_addr',
+    'address on which HTTP and DNS listen; other than loopback needs ACLs that deny by default, or --allow-unauthenticated-clients',
+  ],
+  ['--domain <name>', 'domain', 'domain that the DNS server answers for'],
+  ['--alt-domain <name>', 'alt_domain', 'a second domain for DNS'],
+  ['--log-level <level>', 'log_level', 'trace, debug, info, warn or err'],
+]
+
+export function registerAgent(program: Command, context: CliContext): void {
+  const command = program.command('agent').description("Run a cluster's agent")
+  // Files and directories are in one list, because they are read in the order given.
+  const paths: string[] = []
+  const addPath = (path: string) => void paths.push(path)
+  command
+    .option('--dev', 'run an agent on loopback that keeps nothing after its end')
+    .option('--config-file <file>', 'configuration in HCL, JSON or YAML; repeatable, later files override earlier ones', addPath)
+    .option('--config-dir <dir>', 'directory with configuration files, read in alphabetical order; repeatable', addPath)
+    .option('--config-format <format>', 'format of files without a known extension: hcl, json or yaml', parseConfigFormat)
+    .option('--hcl <text>', 'configuration as text, in HCL; repeatable', collectTexts)
+    .option('--node-meta <key:value>', 'metadata of this node; repeatable', collectMeta)
+    .option('--recursor <ip>', 'DNS server for names outside the mesh; repeatable', collectTexts)
+    // Accepted for compatibility with command lines of Consul.
+    .option('--ui', 'serve the web UI at /ui/ of the HTTP API; on with --dev')
+  for (const [flag, , what] of textFlags) command.option(flag, what)
+  command
+    .option('--http-port <port>', 'port of the HTTP API; -1 disables it, 0 picks a free port', portNumber)
+    .option('--dns-port <port>', 'port of the DNS server', portNumber)
+    .option('--grpc-port <port>', 'port for gRPC without TLS', portNumber)
+    .option('--grpc-tls-port <port>', 'port for gRPC with TLS, for peers', portNumber)
+    .option('--allow-unauthenticated-clients', 'allow HTTP and DNS on addresses other than loopback without ACLs')
+    .option('--pid-file <file>', 'write the process id to this file')
+    .addOption(new Option('--save-snapshot <file>', 'save the data of this stopped server to a file, and end').conflicts('restoreSnapshot'))
+    .option('--restore-snapshot <file>', 'replace the data of this stopped server by a snapshot, and end')
+  withSettingFlags(command)
+  command.action(async (flags: AgentFlags) => {
+    const sources = {
+      dev: flags.dev ?? false,
+      files: paths,
+      format: flags.configFormat,
+      hcl: flags.hcl,
+      env: context.env,
+      flags: fragmentOf(command, flags),
+    }
+    if (flags.saveSnapshot !== undefined) return (await import('./offline-snapshot.ts')).saveSnapshot(sources, flags.saveSnapshot, context)
+    if (flags.restoreSnapshot !== undefined)
+      return (await import('./offline-snapshot.ts')).restoreSnapshot(sources, flags.restoreSnapshot, context)
+    // Loaded only here, so that other commands start faster.
+    const { startAgent } = await import('../../../agent/agent.ts')
+    const start = async (signal: AbortSignal) => {
+      let watches: ConfiguredWatches | undefined
+      const onConfig = (next: AgentConfig) => {
+        readWatches(next.watches)
+        watches?.apply(next.watches, agent.address)
+      }
+      const agent = await startAgent(sources, { onConfig, signal })
+      const { config, logger } = agent
+      // Written only after the agent has opened its data: a second agent with the same data fails before it could replace the file of the first.
+      const pidFile = new PidFile(flags.pidFile ?? (config.pidFile || undefined))
+      try {
+        pidFile.write()
+      } catch (error) {
+        await agent.close()
+        throw error
+      }
+      watches = new ConfiguredWatches(logger, context)
+      watches.apply(config.watches, agent.address)
+      const data = dataPlace(config)
+      const rows: [string, string][] = [
+        ['Node name', config.nodeName],
+        ['Datacenter', config.datacenter],
+        ['Role', config.join ? 'client' : 'server'],
+        ['HTTP', agent.httpUrl === '' ? 'closed' : agent.httpUrl],
+        ['HTTPS', agent.httpsUrl ?? 'closed'],
+        ['DNS', agent.dnsPort === undefined ? 'closed' : `port ${agent.dnsPort}`],
+        ['Peers', agent.grpcTlsPort === undefined ? 'closed' : `port ${agent.grpcTlsPort} (gRPC over TLS)`],
+        ['Data', data ?? 'in memory (--dev)'],
+      ]
+      if (agent.isNewCluster && data !== undefined)
+        rows.push(['Cluster', 'NEW: found no data there, and created a new CA and an empty catalog'])
+      say(context, ['==> isthmus agent is running', ...rows.map(([name, value]) => `${name.padStart(14)}: ${value}`)].join('\n'))
+      const manager = new ServiceManager(process.env, { logger })
+      const status = `agent ${config.nodeName} of ${config.datacenter} is ready`
+      void manager.ready(status)
+      return {
+        async stop(signal?: NodeJS.Signals) {
+          void manager.stopping(endingMs)
+          if (signal && (config.leavesOn as Partial<Record<string, boolean>>)[signal]) {
+            agent.leave()
+            await agent.left
+          }
+          await watches?.close()
+          await agent.close()
+          pidFile.remove()
+        },
+        left: agent.left,
+        async reload() {
+          void manager.reloading()
+          const failed = await agent.reload().catch((error: unknown) => messageOf(error))
+          if (failed !== undefined) logger.error({ error: failed }, 'reload failed: the configuration is invalid; keeping the present one')
+          await manager.ready(failed === undefined ? status : `${status}; its last reload failed: ${failed}`)
+        },
+      }
+    }
+    await untilSignal(start, { isService: true })
+  })
+}
+
+/** The given flags as a configuration fragment. */
+function fragmentOf(command: Command, flags: AgentFlags): Record<string, unknown> {
+  const fragment = settingsOf(flags)
+  for (const [flag, key] of textFlags) {
+    const option = command.options.find(each => each.flags === flag)
+    const value = option && flags[option.attributeName()]
+    if (value !== undefined) fragment[key] = value
+  }
+  if (flags.nodeMeta) fragment['node_meta'] = flags.nodeMeta
+  if (flags['ui']) fragment['ui_config'] = { ...(fragment['ui_config'] as object | undefined), enabled: true }
+  if (flags.recursor) fragment['recursors'] = flags.recursor
+  if (flags.allowUnauthenticatedClients) fragment['allow_unauthenticated_clients'] = true
+  const ports = { http: flags.httpPort, dns: flags.dnsPort, grpc: flags.grpcPort, grpc_tls: flags.grpcTlsPort }
+  const given = Object.entries(ports).filter(([, port]) => port !== undefined)
+  if (given.length > 0) fragment['ports'] = { ...(fragment['ports'] as object | undefined), ...Object.fromEntries(given) }
+  return fragment
+}
+
+function portNumber(text: string): number {
+  return text === '-1' ? -1 : wholeNumber(text)
+}
+
+/** Repeatable `KEY:VALUE`. */
+function collectMeta(text: string, before: Record<string, string> = {}): Record<string, string> {
+  const at = text.indexOf(':')
+  if (at < 1) throw new InvalidArgumentError('write key:value.')
+  return { ...before, [text.slice(0, at)]: text.slice(at + 1) }
+}

@@ -1,0 +1,19 @@
+/** `isthmus agent --save-snapshot` and `--restore-snapshot`: work on the data of a stopped server, and end. */
+import type { ConfigSources } from '../../../agent/config/load.ts'
+import { restoreOffline, saveOffline } from '../../../agent/offline-backup.ts'
+import { replaceFile } from '../../../lib/replace-file.ts'
+import { readFile } from '../../../lib/user-input.ts'
+import { say } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+
+export async function saveSnapshot(sources: ConfigSources, file: string, context: CliContext): Promise<void> {
+  const { archive, revision } = await saveOffline(sources)
+  replaceFile(file, archive, 0o600)
+  say(context, `Saved and verified snapshot to index ${revision}`)
+  say(context, 'It contains the cluster key, which opens all secrets in it: keep it like a key')
+}
+
+export async function restoreSnapshot(sources: ConfigSources, file: string, context: CliContext): Promise<void> {
+  const notes = await restoreOffline(sources, readFile(file))
+  say(context, ['Restored snapshot', ...notes].join('\n'))
+}

@@ -1,0 +1,67 @@
+/** Notes of `isthmus config write` for intentions and exports: the rules that the new entry has removed, and names that may be mistyped. */
+import { nameKey, shown } from '../../../mesh/service-name.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
+import type { AgentClient } from '../../../api-client/client.ts'
+import type { KnownNames } from '../../known-names.ts'
+
+interface EntryView {
+  Name: string
+  Sources?: { Name: string; Peer?: string; Partition?: string; Action?: string }[] | null
+  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string }[] | null }[] | null
+}
+
+/** An intention, or the export of a service to one peer or partition. */
+interface Rule {
+  /** The same for a rule and the one that replaces it. */
+  key: string
+  text: string
+  /** Of this cluster. */
+  services: string[]
+  peer: string | undefined
+}
+
+const maxListed = 20
+
+/** The rules of the stored entry. None for other kinds, and if the entry cannot be read. */
+export async function storedRules(client: AgentClient, kind: string, name: string): Promise<Rule[] | undefined> {
+  if (kind !== 'service-intentions' && kind !== 'exported-services') return undefined
+  const entry = await client.json<EntryView>('GET', apiPath`/v1/config/${kind}/${name}`).catch(() => undefined)
+  return entry && [...intentionsOf(entry), ...exportsOf(entry)]
+}
+
+/** Names are checked only in rules that are new, so that writing a file again repeats no note. */
+export async function writtenEntryNotes(label: string, before: Rule[], after: Rule[], known: KnownNames): Promise<string[]> {
+  const removed = without(before, after).map(({ text }) => text)
+  const added = without(after, before)
+  const more = removed.length > maxListed ? ` and ${removed.length - maxListed} more` : ''
+  return [
+    ...(removed.length === 0 ? [] : [`${label} was replaced as a whole, which removed: ${removed.slice(0, maxListed).join(', ')}${more}`]),
+    ...(await known.serviceNotes(
+      added.flatMap(({ services }) => services),
+      { onlyTypos: true },
+    )),
+    ...(await known.peeringNotes(added.flatMap(({ peer }) => peer ?? []))),
+  ]
+}
+
+function without(rules: Rule[], others: Rule[]): Rule[] {
+  const keys = new Set(others.map(({ key }) => key))
+  return rules.filter(({ key }) => !keys.has(key))
+}
+
+function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
+  return (Sources ?? []).map(({ Name, Peer, Partition, Action }) => {
+    const source = shown({ service: Name, peer: Peer ?? '', partition: Peer ? undefined : Partition })
+    const text = `${source} => ${destination} (${Action || 'permissions'})`
+    return { key: nameKey(source), text, services: Peer || Partition ? [destination] : [Name, destination], peer: Peer || undefined }
+  })
+}
+
+function exportsOf({ Services }: EntryView): Rule[] {
+  return (Services ?? []).flatMap(({ Name, Consumers }) =>
+    (Consumers ?? []).flatMap(({ Peer, Partition }) => {
+      const text = `${Name} to ${Peer || `the partition ${Partition}`}`
+      return Peer || Partition ? [{ key: nameKey(text), text, services: [Name], peer: Peer || undefined }] : []
+    }),
+  )
+}

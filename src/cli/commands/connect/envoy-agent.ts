@@ -1,0 +1,99 @@
+/** What `connect envoy` and `connect grpc` share: where the agent serves xDS, and running the program that follows it. */
+import { readdirSync, readFileSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import type { Command } from 'commander'
+import { hostOfUrl } from '../../../lib/address.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { parseHostPort } from '../../address.ts'
+import type { Child } from '../../process/child.ts'
+import type { AgentClient } from '../../../api-client/client.ts'
+import type { CliContext } from '../../context.ts'
+import { certificateBlocks } from '../../../lib/pem.ts'
+
+export interface GrpcFlags {
+  grpcAddr?: string
+  grpcCaFile?: string
+  grpcCaPath?: string
+}
+
+export interface AgentSelf {
+  Config: { Datacenter: string }
+  xDS?: { Ports: { Plaintext: number; TLS: number } }
+}
+
+export function withGrpcFlags(command: Command, hasTls: boolean): void {
+  const over = hasTls ? ', or with https:// its ports.grpc_tls' : ''
+  command.option(
+    '--grpc-addr <host:port>',
+    `the agent's ports.grpc${over}, or unix://PATH of a socket that leads there; default: $CONSUL_GRPC_ADDR, or as the agent says`,
+  )
+  if (!hasTls) return
+  command
+    .option('--grpc-ca-file <file>', 'CA of the certificate at that port; default: $CONSUL_GRPC_CACERT, or the --ca-file of an HTTPS agent')
+    .option('--grpc-ca-path <directory>', 'the same as a directory; default: $CONSUL_GRPC_CAPATH, or the --ca-path of an HTTPS agent')
+}
+
+/** `caPem` is set for TLS. `self` is undefined if the token may not read the agent. */
+export function agentPlace(
+  flags: GrpcFlags,
+  self: AgentSelf | undefined,
+  client: AgentClient,
+  { env, stderr }: CliContext,
+): { address: string; port: number; socketPath?: string; caPem?: string } {
+  const given = flags.grpcAddr ?? env['CONSUL_GRPC_ADDR']
+  const { url, tls } = client.endpoint
+  const ownCa = flags.grpcCaFile || flags.grpcCaPath || env['CONSUL_GRPC_CACERT'] || env['CONSUL_GRPC_CAPATH']
+  const place = (host: string, port: number, isTls: boolean) => ({
+    address: host === 'localhost' ? '127.0.0.1' : host,
+    port,
+    ...(isTls && { caPem: authorities(ownCa || tls?.caFile || tls?.caPath) }),
+  })
+  if (given?.startsWith('unix:')) {
+    // Nomad forwards such a socket to the agent. Its path is relative to the directory in which the Envoy runs.
+    const socketPath = given.replace(/^unix:(?:\/\/)?/, '')
+    if (socketPath === '') throw new UserError(`${given} names no socket; write unix://PATH`)
+    return { ...place('', 0, Boolean(ownCa)), socketPath }
+  }
+  if (given) {
+    const { host, port } = parseHostPort(given.replace(/^https?:\/\//, ''))
+    return place(host, port, given.startsWith('https:') || (!given.startsWith('http:') && Boolean(ownCa)))
+  }
+  const host = url.startsWith('unix:') ? '127.0.0.1' : hostOfUrl(url)
+  if (self === undefined)
+    stderr.write(
+      `The token may not ask the agent for its gRPC port, so ${ownCa ? '8503 with' : '8502 without'} TLS is assumed. If that is wrong, give --grpc-addr.\n`,
+    )
+  const { Plaintext = -1, TLS = -1 } = self === undefined ? { Plaintext: ownCa ? -1 : 8502, TLS: 8503 } : (self.xDS?.Ports ?? {})
+  if (TLS > 0 && (ownCa || (Plaintext < 0 && (tls?.caFile || tls?.caPath)))) return place(host, TLS, true)
+  if (Plaintext < 0)
+    throw new UserError('the agent has no port for xDS without TLS: set ports { grpc = 8502 } in its configuration, or give --grpc-ca-file')
+  return place(host, Plaintext, false)
+}
+
+/** The certificates in a file, or in the files of a directory. */
+export function authorities(path: string | undefined): string {
+  if (!path) throw new UserError('TLS to the agent needs the CA of its certificate: give --grpc-ca-file, or set CONSUL_GRPC_CACERT')
+  let text: string
+  try {
+    const files = statSync(path).isDirectory() ? readdirSync(path).map(name => join(path, name)) : [path]
+    text = files.map(each => (statSync(each).isFile() ? readFileSync(each, 'utf8') : '')).join('\n')
+  } catch (error) {
+    throw new UserError(`cannot read the CA: ${messageOf(error)}`)
+  }
+  const certificates = certificateBlocks(text)
+  if (certificates.length === 0) throw new UserError(`${path} holds no certificate in PEM; give the file of a CA`)
+  return `${certificates.join('\n')}\n`
+}
+
+const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const
+
+/** Passes signals on, and fails with the exit code of the program. `ifMissing` is the next step for one that cannot be started. */
+export async function runToItsEnd(child: Child, name: string, ifMissing = ''): Promise<void> {
+  child.guard()
+  const passOn = (signal: NodeJS.Signals) => child.kill(signal)
+  for (const signal of passedOn) process.on(signal, passOn)
+  const { code, problem } = await child.exited
+  for (const signal of passedOn) process.off(signal, passOn)
+  if (problem !== undefined) throw new UserError(code === 127 ? problem + ifMissing : `${name} has ended: ${problem}`, code)
+}

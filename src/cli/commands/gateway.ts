@@ -1,0 +1,158 @@
+/** `isthmus gateway`: registers a gateway of any kind, runs it, and deregisters it on a normal exit. */
+import { isIP } from 'node:net'
+import { InvalidArgumentError, Option, type Command } from 'commander'
+import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
+import { parseNetwork } from '../../lib/network.ts'
+import { encode } from '../../lib/shape.ts'
+import { UserError } from '../../lib/user-error.ts'
+import type { CheckDefinition } from '../../mesh/check.ts'
+import { isEdgeKind } from '../../mesh/edge/listener.ts'
+import { ServiceDefinition } from '../../mesh/service.ts'
+import { cachedProxies } from '../../proxy/control/cache.ts'
+import { checkListenable, parseHostPort } from '../address.ts'
+import type { AgentClient } from '../../api-client/client.ts'
+import { agentCommand } from '../command.ts'
+import type { CliContext } from '../context.ts'
+import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
+import { AgentRegistration } from '../../registration/agent-registration.ts'
+import { chooseRegistration, isElsewhere } from '../../registration/choose.ts'
+import type { Registration } from '../../registration/registration.ts'
+
+export const gatewayKinds = ['mesh', 'ingress', 'api', 'terminating'] as const
+const checkNames = { mesh: 'Mesh', ingress: 'Ingress', api: 'API', terminating: 'Terminating' } as const
+
+interface GatewayFlags extends ProxyFlags {
+  address?: HostPort
+  wanAddress?: HostPort
+  kind: (typeof gatewayKinds)[number]
+  name?: string
+  lanOnWan?: boolean
+  service?: string
+  node?: string
+  dnsServer?: string[]
+  proxyProtocolFrom?: string[]
+  httpAddr?: string
+}
+
+export function registerGateway(program: Command, context: CliContext): void {
+  const command = agentCommand<GatewayFlags>(program, 'gateway', 'Register and run a gateway', context, async ({ client, flags }) => {
+    const { address, service, lanOnWan = false, proxyProtocolFrom } = flags
+    const kind = `${flags.kind}-gateway` as const
+    if (kind !== 'mesh-gateway' && (flags.wanAddress !== undefined || lanOnWan))
+      throw new UserError('--wan-address and --lan-on-wan are for --kind mesh')
+    if (kind !== 'terminating-gateway' && flags.dnsServer !== undefined) throw new UserError('--dns-server is for --kind terminating')
+    if (kind === 'terminating-gateway' && proxyProtocolFrom)
+      throw new UserError('--proxy-protocol-from is for --kind mesh, ingress and api')
+    if ((address === undefined) === (service === undefined)) throw new UserError('give either --address HOST:PORT or --service FILE')
+    const registration =
+      service === undefined
+        ? await fromFlags(flags, client)
+        : await chooseRegistration({ file: service, kind, inherits: inheritsSockets() }, { ...flags, address: undefined }, client, context)
+    await runProxy(flags, {
+      name: `gateway ${registration.proxyId}${address ? ` on ${hostPort(address.host, address.port)}` : ''}`,
+      registration,
+      async begin(inherited) {
+        // Checked before registering: a second gateway with this name would replace the registration of the first, and remove it on exit.
+        if (address && !inherited.has('gateway lan')) await checkListenable(address, '--address')
+      },
+      async start(sockets, admin, logger) {
+        // Loaded only here, so that other commands start faster.
+        const { proxyId, agent, report } = registration
+        const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
+        if (isEdgeKind(kind)) return (await import('../../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind, proxyProtocolFrom })
+        if (kind === 'terminating-gateway')
+          return (await import('../../proxy/terminating-gateway.ts')).startTerminatingGateway({ ...options, dnsServers: flags.dnsServer })
+        return (await import('../../proxy/mesh-gateway.ts')).startGateway({ ...options, lanOnWan, proxyProtocolFrom })
+      },
+    })
+  })
+  withProxyFlags(
+    command
+      .addOption(new Option('--kind <kind>', 'between clusters, into the mesh, or out of it').choices(gatewayKinds).default('mesh'))
+      .option(
+        '--address <host:port>',
+        'address on which it listens for this cluster; for ingress and api, the port is that of its health check',
+        parseHostPort,
+      )
+      .option('--wan-address <host:port>', 'address for peers; default: --address', parseHostPort)
+      .option('--name <name>', 'name and id of the service; default: KIND-gateway')
+      .option('--service <file>', 'file that defines the gateway as a service, instead of --address')
+      .option('--node <name>', 'register it on a node of its own, with this name; a gateway whose agent is on another host always has one')
+      .option(
+        '--dns-server <ip[:port]>',
+        'terminating: look up the names of services only here; repeatable; default: as the system does',
+        addDnsServer,
+      )
+      .option(
+        '--proxy-protocol-from <cidr>',
+        'accept the PROXY protocol from load balancers in these networks; comma-separated or repeated',
+        addNetworks,
+      )
+      .option('--lan-on-wan', 'serve internal and imported names on the WAN address too'),
+  )
+}
+
+function addNetworks(text: string, before: string[] = []): string[] {
+  const words = text.split(',').map(word => word.trim())
+  const networks = words.map(word => (isIP(word) === 0 ? word : `${word}/${isIP(word) === 6 ? 128 : 32}`))
+  if (!networks.every(parseNetwork)) throw new InvalidArgumentError('Write IP addresses or networks: 10.0.0.7 or 10.0.0.0/24,fd00::/64.')
+  return [...before, ...networks]
+}
+
+function addDnsServer(text: string, before: string[] = []): string[] {
+  const at = isIP(text) === 0 ? splitHostPort(text) : { host: text, port: 53 }
+  if (at === undefined || isIP(at.host) === 0 || at.host.includes('%') || at.port < 1 || at.port > 65_535)
+    throw new InvalidArgumentError('Write an IP address, with a port if that is not 53: 10.0.0.2, 10.0.0.2:5353 or [fd00::2]:5353.')
+  return [...before, hostPort(at.host, at.port)]
+}
+
+export function gatewayDefinition(
+  of: GatewayFlags['kind'],
+  name: string,
+  { host, port }: HostPort,
+  wanAddress?: HostPort,
+): ServiceDefinition {
+  const kind = `${of}-gateway` as const
+  const lan = { address: host, port }
+  // Reports the gateway's health to others. A gateway that disappeared without deregistering is removed after 6 hours.
+  const check: CheckDefinition = {
+    name: `${checkNames[of]} Gateway Listening`,
+    tcp: hostPort(host, port),
+    intervalMs: 2000,
+    timeoutMs: 1000,
+    deregisterCriticalServiceAfterMs: 6 * 3_600_000,
+  }
+  const wan = wanAddress ? { address: wanAddress.host, port: wanAddress.port } : lan
+  return {
+    kind,
+    id: name,
+    name,
+    ...lan,
+    ...(kind === 'mesh-gateway' && { taggedAddresses: { lan, wan } }),
+    check,
+  }
+}
+
+async function fromFlags(flags: GatewayFlags, client: AgentClient): Promise<Registration> {
+  const { kind, name = `${kind}-gateway`, address, wanAddress, cacheDir, node } = flags
+  const definition = gatewayDefinition(kind, name, address!, wanAddress)
+  if (node !== undefined || isElsewhere(client)) {
+    const { NodeRegistration } = await import('../../registration/node-registration.ts')
+    return new NodeRegistration({
+      definition,
+      server: client.endpoint,
+      node,
+      address: address!.host,
+      addressOfAgent: () => Promise.resolve(undefined),
+    })
+  }
+  const isKept = cacheDir !== undefined && cachedProxies(cacheDir).some(each => each.proxyId === name)
+  return new AgentRegistration({
+    client,
+    serviceId: name,
+    proxyId: name,
+    app: undefined,
+    body: encode(ServiceDefinition, definition) as object,
+    isKept,
+  })
+}

@@ -1,0 +1,64 @@
+/**
+ * Prints the default intention policy to stderr after a list of intentions, because the list alone does not tell who may call. Standard output remains
+ * unchanged for scripts.
+ */
+import { shellWord } from '../../../lib/shell-word.ts'
+import type { AgentClient } from '../../../api-client/client.ts'
+import type { AgentCall } from '../../command.ts'
+import { defaultPartition, partitionOf } from '../../../mesh/partition-name.ts'
+
+interface Listed {
+  found: readonly {
+    SourceName: string
+    SourcePeer?: string
+    SourcePartition?: string
+    DestinationPartition?: string
+    DestinationName: string
+    Action?: string
+  }[]
+  /** The caller or called service that the list was filtered by; undefined for a full list. */
+  source?: string
+  destination?: string
+}
+
+/** Prints nothing if an intention for all callers overrides the default, or if the agent does not return its policy. */
+export async function printDefaultPolicy({ client, context, sameAgent }: AgentCall, listed: Listed): Promise<void> {
+  const { found, source, destination } = listed
+  const decidesAll = found.some(
+    ({ SourceName, SourcePeer, SourcePartition, DestinationPartition, DestinationName, Action }) =>
+      Action &&
+      !SourcePeer &&
+      SourcePartition === DestinationPartition &&
+      SourceName === '*' &&
+      (DestinationName === '*' || DestinationName === destination),
+  )
+  const policy = decidesAll ? undefined : await defaultPolicy(client)
+  if (policy === undefined) return
+  const callers = source ?? `every service of this ${partitionOf(client.partition) === defaultPartition ? 'cluster' : 'partition'}`
+  const called = destination ?? 'every service'
+  const change =
+    policy === 'allow'
+      ? `isthmus intention create -deny ${shellWord(source ?? '*')} ${shellWord(destination ?? '*')}`
+      : `isthmus intention create ${shellWord(source ?? 'CALLER')} ${shellWord(destination ?? 'SERVICE')}`
+  const none = source !== undefined ? `${source} may call no service` : `no service may call ${destination ?? 'another'}`
+  const may = policy === 'allow' ? `${callers} may call ${called}` : none
+  context.stderr.write(
+    `If no intention matches, ${may}: the default is "${policy}". To change that: ${change}${sameAgent}, or set default_intention_policy in the agent's configuration.\n`,
+  )
+}
+
+async function defaultPolicy(client: AgentClient): Promise<'allow' | 'deny' | undefined> {
+  // Needs no token. Agents of Consul do not have this endpoint.
+  const mode = await client.json<{ DefaultIntentionPolicy?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  if (mode?.DefaultIntentionPolicy === 'allow' || mode?.DefaultIntentionPolicy === 'deny') return mode.DefaultIntentionPolicy
+  try {
+    const { DebugConfig: config } = await client.json<{
+      DebugConfig?: { DefaultIntentionPolicy?: string; ACLResolverSettings?: { ACLDefaultPolicy?: string } }
+    }>('GET', '/v1/agent/self')
+    const policy = config?.DefaultIntentionPolicy || config?.ACLResolverSettings?.ACLDefaultPolicy
+    return policy === 'allow' || policy === 'deny' ? policy : undefined
+  } catch {
+    // The list itself was printed successfully.
+    return undefined
+  }
+}

@@ -1,0 +1,24 @@
+/** Tells on standard error what a list of intentions hides: audit mode, and permissions. Standard output stays as in Consul, for scripts. */
+import { shellWord } from '../../../lib/shell-word.ts'
+import { auditMeta, auditNote } from '../../../mesh/intention-sources.ts'
+import { isSameName } from '../../../mesh/service-name.ts'
+import type { AgentCall } from '../../command.ts'
+
+interface EntryView {
+  Name: string
+  Meta?: Record<string, string> | null
+  Sources?: { Permissions?: unknown[] | null }[] | null
+}
+
+/** For the entries of these services and of `*`; of all without names. Prints nothing if the entries cannot be read. */
+export async function printIntentionNotes({ client, context, sameAgent }: AgentCall, destinations?: readonly string[]): Promise<void> {
+  const entries = await client.json<EntryView[]>('GET', '/v1/config/service-intentions').catch(() => [])
+  for (const { Name, Meta, Sources } of entries) {
+    if (destinations && Name !== '*' && !destinations.some(each => isSameName(each, Name))) continue
+    if (Meta?.[auditMeta] === 'true') context.stderr.write(`Warning: ${auditNote(Name)}.\n`)
+    if (destinations && Sources?.some(each => each.Permissions?.length)) {
+      const command = `isthmus config read -kind service-intentions -name ${shellWord(Name)}${sameAgent}`
+      context.stderr.write(`Callers with permissions may send some requests. To see which: ${command}\n`)
+    }
+  }
+}

@@ -1,0 +1,45 @@
+/** `PARTITION/default/NAME` in the arguments of `isthmus intention`. An intention is stored in the partition of its destination. */
+import { shellWord } from '../../../lib/shell-word.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import type { AgentCall } from '../../command.ts'
+
+/** Without `partition` for the shorter forms. */
+export function splitPartition(name: string): { service: string; partition?: string } {
+  const [partition, namespace, service, ...more] = name.split('/')
+  if (service === undefined || more.length > 0 || partition === '') return { service: name }
+  if (namespace !== 'default') throw new UserError(`${name}: there are no namespaces; write ${partition}/default/${service}`)
+  return { service, partition: partition!.toLowerCase() }
+}
+
+/**
+ * The call for the partition of the destination, with the arguments as they are written there: the destination without a partition, and the source
+ * with one only if it is another.
+ */
+export function atDestination<Flags extends object>(call: AgentCall<Flags>): AgentCall<Flags> {
+  const [source, destination, ...more] = call.args
+  if (source === undefined || destination === undefined || more.length > 0) return call
+  const { service, partition } = splitPartition(destination)
+  if (partition === undefined) return call
+  const caller = splitPartition(source)
+  const from = caller.partition ?? call.client.partition
+  const isOfPeer = /^peer:|@/.test(source)
+  if (from === undefined && !isOfPeer) {
+    const meant = shellWord(`PARTITION/default/${source.replace(/^default\//, '')}`)
+    throw new UserError(
+      `${destination} names its partition, and ${source} does not: write ${meant}, or give that of the source with --partition`,
+    )
+  }
+  const written = isOfPeer || from === partition ? caller.service : `${from}/default/${caller.service.replace(/^default\//, '')}`
+  const sameAgent = `${call.sameAgent.replace(/ --partition \S+/, '')} --partition ${shellWord(partition)}`
+  return { ...call, client: call.client.inPartition(partition), args: [written, service], sameAgent }
+}
+
+/** Notes if an intention for a caller of another partition has no effect yet, because the destination is not exported there. */
+export async function noteMissingExport({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
+  const query = { source, destination }
+  const answer = await client.json<{ Allowed: boolean }>('GET', '/v1/connect/intentions/check', { query }).catch(() => undefined)
+  if (answer?.Allowed !== false) return
+  const { partition = '' } = splitPartition(source)
+  const command = `isthmus services export --name ${shellWord(destination)} --consumer-partitions ${shellWord(partition)}${sameAgent}`
+  context.stderr.write(`Note: this applies once ${destination} is exported to the partition ${partition}: ${command}\n`)
+}

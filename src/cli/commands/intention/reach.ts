@@ -1,0 +1,37 @@
+/**
+ * Tells on standard error where a list of intentions misleads about who can reach a service: exposed paths are open without an intention, and an
+ * intention for a peering that does not exist matches no caller. Says nothing about records that cannot be read.
+ */
+import { isSameName } from '../../../mesh/service-name.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
+import type { AgentCall } from '../../command.ts'
+
+interface Exposing {
+  Expose?: { Paths?: { Path?: string; ListenerPort?: number }[] | null }
+}
+
+export async function warnOfExposedPaths({ client, context }: AgentCall, service: string): Promise<void> {
+  const read = <Answer>(path: string) => client.json<Answer>('GET', path).catch(() => undefined)
+  const [instances = [], ...defaults] = await Promise.all([
+    read<{ ServiceKind?: string; ServiceProxy?: Exposing }[]>(apiPath`/v1/catalog/connect/${service}`),
+    read<Exposing>(apiPath`/v1/config/service-defaults/${service}`),
+    read<Exposing>('/v1/config/proxy-defaults/global'),
+  ])
+  // As for the snapshot of a sidecar: the first list that is not empty counts.
+  const paths = instances
+    .filter(each => each.ServiceKind === 'connect-proxy')
+    .flatMap(({ ServiceProxy }) => [ServiceProxy, ...defaults].find(each => each?.Expose?.Paths?.length)?.Expose?.Paths ?? [])
+  for (const place of new Set(paths.map(({ Path, ListenerPort }) => `${Path} on port ${ListenerPort}`)))
+    context.stderr.write(
+      `Warning: a sidecar of ${service} exposes ${place} to every host that reaches it; intentions do not apply there.\n`,
+    )
+}
+
+export async function noteMissingPeerings({ client, context }: AgentCall, found: readonly { SourcePeer?: string }[]): Promise<void> {
+  const named = new Set(found.flatMap(({ SourcePeer }) => SourcePeer || []))
+  const peerings = named.size === 0 ? undefined : await client.json<{ Name: string }[]>('GET', '/v1/peerings').catch(() => undefined)
+  for (const peer of named) {
+    if (peerings?.every(({ Name }) => !isSameName(Name, peer)))
+      context.stderr.write(`Note: there is no peering ${peer}; the intentions for its callers apply once a peering gets that name.\n`)
+  }
+}

@@ -1,0 +1,47 @@
+/** An intention for a local service does not apply to a peer's service with the same name. Warns of that on stderr, after one was created. */
+import { shellWord } from '../../../lib/shell-word.ts'
+import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
+import { isSameName } from '../../../mesh/service-name.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
+import type { AgentCall } from '../../command.ts'
+
+interface ExportsView {
+  Services?: { Name: string; Consumers?: { Peer?: string }[] | null }[] | null
+}
+
+/** After an intention that allows a caller which this cluster does not have: warns if the destination is exported to peers. */
+export async function warnAboutPeerCallers({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
+  // A partition has one such entry, with its own name.
+  const [entry] = await client.json<ExportsView[]>('GET', '/v1/config/exported-services').catch(() => [])
+  const rows = (entry?.Services ?? []).filter(({ Name }) => Name === '*' || isSameName(Name, destination))
+  const peers = new Set(rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer }) => Peer || [])))
+  if (peers.size === 0) return
+  const named = `${source}@${peers.size === 1 ? [...peers][0] : 'PEER'}`
+  context.stderr.write(
+    `This does not apply to ${named}, a service of a peer. For the entry that allows it: isthmus intention create -allow ${shellWord(named)} ${shellWord(destination)}${sameAgent}\n`,
+  )
+}
+
+/** After an intention that denies: warns if such a service is still allowed. */
+export async function warnAboutPeerNamesakes(
+  { client, context, sameAgent }: AgentCall,
+  source: string,
+  destination: string,
+): Promise<void> {
+  let entry: IntentionsEntry
+  try {
+    entry = await client.json<IntentionsEntry>('GET', apiPath`/v1/config/service-intentions/${destination}`)
+  } catch {
+    // The intention itself was written successfully.
+    return
+  }
+  for (const { Name = '', Peer, Action, Permissions } of entry.Sources ?? []) {
+    const mayCall =
+      Action === 'allow' || (Array.isArray(Permissions) && Permissions.some(each => (each as { Action?: string }).Action === 'allow'))
+    if (!Peer || !mayCall || !isSameName(Name, source)) continue
+    const named = `${Name}@${Peer}`
+    context.stderr.write(
+      `This does not apply to ${named}, a service of a peer, which is still allowed to call ${destination}. For the entry that denies it: isthmus intention create -deny ${shellWord(named)} ${shellWord(destination)}${sameAgent}\n`,
+    )
+  }
+}

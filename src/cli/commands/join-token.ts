@@ -1,0 +1,74 @@
+/** `isthmus join-token`: lets agents of other hosts join this cluster. */
+import { Option, type Command } from 'commander'
+import { doing } from '../../api-client/errors.ts'
+import { formatDuration } from '../../lib/duration.ts'
+import { UserError } from '../../lib/user-error.ts'
+import { decodeJoinToken, loopbackAdvice } from '../../wire/join-token.ts'
+import { apiPath } from '../../api-client/api-path.ts'
+import { agentCommand, checkFormat, durationMs, say, table, wholeNumber, withFormat } from '../command.ts'
+import type { CliContext } from '../context.ts'
+import { printNotes } from '../known-names.ts'
+
+/** A row of GET /v1/operator/join-tokens. */
+interface TokenView {
+  ID: string
+  /** The only node that may use it; empty for any. */
+  Node: string
+  Uses: number
+  Used: number
+  CreateTime: string
+  ExpirationTime: string
+}
+
+interface CreateFlags {
+  ttl: number
+  uses: number
+  node?: string
+  format: string
+}
+
+export function registerJoinToken(program: Command, context: CliContext): void {
+  const token = program.command('join-token').description('Let agents of other hosts join this cluster')
+  const create = agentCommand<CreateFlags>(
+    token,
+    'create',
+    'Create a token for a new host, which starts with: isthmus agent --join @FILE',
+    context,
+    async ({ client, flags }) => {
+      const format = checkFormat(flags.format)
+      const body = { TTL: formatDuration(flags.ttl), Uses: flags.uses, Node: flags.node }
+      const answer = await doing(
+        'creating a join token',
+        client.json<TokenView & { JoinToken: string }>('POST', '/v1/operator/join-token', { body }),
+      )
+      say(context, format === 'json' ? JSON.stringify(answer) : answer.JoinToken)
+      const advice = loopbackAdvice(decodeJoinToken(answer.JoinToken))
+      if (advice !== undefined) printNotes(context, [advice])
+    },
+  )
+  withFormat(create)
+    .addOption(new Option('--ttl <duration>', 'how long hosts may join with it').argParser(durationMs).default(3_600_000, '1h'))
+    .option('--uses <number>', 'how many hosts may join with it', wholeNumber, 1)
+    .option('--node <name>', 'the only node that may join with it')
+
+  const list = agentCommand<{ format: string }>(token, 'list', 'List the join tokens', context, async ({ client, flags }) => {
+    const format = checkFormat(flags.format)
+    const tokens = await doing('listing join tokens', client.json<TokenView[]>('GET', '/v1/operator/join-tokens'))
+    if (format === 'json') return say(context, JSON.stringify(tokens))
+    if (tokens.length === 0) return say(context, 'There are no join tokens.')
+    const rows = tokens.map(each => [each.ID, `${each.Used} of ${each.Uses}`, each.Node || '<any>', stateOf(each)])
+    say(context, table([['ID', 'Used', 'Node', 'Expires'], ...rows]))
+  })
+  withFormat(list)
+
+  agentCommand(token, 'revoke <id>', 'Revoke a join token; hosts that joined with it stay', context, async ({ client, args }) => {
+    const [id = ''] = args
+    if (id === '') throw new UserError('Name the token to revoke; "isthmus join-token list" shows the ids')
+    await doing('revoking the join token', client.call('DELETE', apiPath`/v1/operator/join-token/${id}`))
+    say(context, `Revoked the join token ${id}`)
+  })
+}
+
+function stateOf({ ExpirationTime: end }: TokenView): string {
+  return Date.parse(end) <= Date.now() ? `${end} (expired)` : end
+}

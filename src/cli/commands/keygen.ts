@@ -1,0 +1,12 @@
+/** `isthmus keygen`: makes a key for the setting `encrypt`, by which agents of other hosts join. */
+import type { Command } from 'commander'
+import { randomBytes } from 'node:crypto'
+import { say } from '../command.ts'
+import type { CliContext } from '../context.ts'
+
+export function registerKeygen(program: Command, context: CliContext): void {
+  program
+    .command('keygen')
+    .description('Make a key for "encrypt", with which agents of other hosts join')
+    .action(() => say(context, randomBytes(32).toString('base64')))
+}

@@ -1,0 +1,40 @@
+/** Helpers for the kv commands: paths of keys, base64, and 64-bit flags, which JavaScript numbers would round. */
+import { escaped } from '../../../api-client/api-path.ts'
+
+export interface KvView {
+  Key: string
+  Value: string | null
+  /** Text if the number would lose precision. */
+  Flags: number | string
+  LockIndex: number
+  Session?: string
+  CreateIndex: number
+  ModifyIndex: number
+}
+
+/** Removes one leading slash from a key, as `consul` does: `/app` means `app`, and `//app` means `/app`. */
+export function typedKey(text: string): string {
+  return text.startsWith('/') ? text.slice(1) : text
+}
+
+/** The API path of a key. Agents normalize slashes and dots in paths, so these are escaped in keys that would change. */
+export function keyPath(key: string): string {
+  const changed = /^\/|\/\/|(?:^|\/)\.\.?(?:\/|$)/.test(key)
+  return `/v1/kv/${changed ? escaped(key) : key.split('/').map(escaped).join('/')}`
+}
+
+/** Undefined for invalid base64. Line breaks are allowed, because the `base64` program writes them. */
+export function fromBase64(text: string): Buffer | undefined {
+  const plain = text.replace(/\s+/g, '')
+  return plain.length % 4 === 0 && /^[A-Za-z0-9+/]*={0,2}$/.test(plain) ? Buffer.from(plain, 'base64') : undefined
+}
+
+/** Quotes long numbers, so that they are parsed as text. `"Flags":` inside a string does not match, because its quotes are escaped. */
+export function longFlags(body: Buffer): Buffer {
+  return Buffer.from(body.toString().replace(/"Flags":(\s*)(\d{16,})/g, '"Flags":$1"$2"'))
+}
+
+/** Reverts `longFlags` in printed text. */
+export function unquotedFlags(text: string): string {
+  return text.replace(/"Flags":(\s*)"(\d{16,})"/g, '"Flags":$1$2')
+}

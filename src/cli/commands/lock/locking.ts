@@ -1,0 +1,76 @@
+/** Shared by the lock and the semaphore of `isthmus lock`: their interface, reading keys, and watching them. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { UserError } from '../../../lib/user-error.ts'
+import { indexOf, nextIndex } from '../../blocking-query.ts'
+import type { AgentClient } from '../../../api-client/client.ts'
+import { keyPath, longFlags, type KvView } from '../kv/api.ts'
+
+export interface HeldLock {
+  readonly path: string
+  /** Name for messages. */
+  readonly what: string
+  /** Returns false if `signal` was aborted before the lock was acquired. */
+  acquire(signal: AbortSignal): Promise<boolean>
+  /** Resolves when the lock is lost. */
+  lost(signal: AbortSignal, retries: number): Promise<void>
+  release(): Promise<void>
+  /** Deletes the keys; returns false if others use them. */
+  cleanUp(): Promise<boolean>
+}
+
+export interface Found {
+  views: KvView[]
+  /** Index for the next blocking query. */
+  index: string | undefined
+}
+
+/** Wait time of a blocking query. */
+const wait = '15s'
+/** Delay before retrying a lock that is free, but in the lock-delay of its former holder. */
+export const lockDelayRetryMs = 5000
+const monitorRetryMs = 1000
+
+export async function read(
+  client: AgentClient,
+  key: string,
+  query: Record<string, string | undefined>,
+  signal?: AbortSignal,
+): Promise<Found> {
+  const answer = await client.call('GET', keyPath(key), { query: { wait, ...query }, signal }, [404])
+  const views = answer.status === 404 ? [] : (client.parse(longFlags(answer.body)) as KvView[])
+  return { views, index: nextIndex(indexOf(answer), query['index']) }
+}
+
+/** Undefined if `signal` was aborted, instead of an error. */
+export async function unlessAborted<T>(signal: AbortSignal, work: () => Promise<T>): Promise<T | undefined> {
+  try {
+    return signal.aborted ? undefined : await work()
+  } catch (error) {
+    if (signal.aborted) return undefined
+    throw error
+  }
+}
+
+/** Watches the keys until the lock is lost. If the agent does not answer, it is asked up to `retries` more times. */
+export async function untilLost(
+  look: (index: string | undefined) => Promise<{ ours: boolean; index: string | undefined }>,
+  signal: AbortSignal,
+  retries: number,
+): Promise<void> {
+  let index: string | undefined
+  let failures = 0
+  while (!signal.aborted) {
+    try {
+      const found = await look(index)
+      if (!found.ours) return
+      index = found.index
+      failures = 0
+    } catch (error) {
+      // The next answer may come from another agent, or from one whose indexes have started again.
+      index = undefined
+      failures += 1
+      if (signal.aborted || !(error instanceof UserError) || failures > retries) return
+      await unlessAborted(signal, () => delay(monitorRetryMs, undefined, { signal }))
+    }
+  }
+}

@@ -1,0 +1,221 @@
+/**
+ * `isthmus run`: runs a program with its sidecar, for containers and single programs. The program starts when its upstreams can be reached. At the end, callers leave
+ * first, then the program ends, which can make calls until then, and the sidecar last.
+ */
+import type { Command } from 'commander'
+import { constants } from 'node:os'
+import { setTimeout as delay } from 'node:timers/promises'
+import { hostPort, type HostPort } from '../../lib/address.ts'
+import { messageOf } from '../../lib/errors.ts'
+import { visible, visibleLines } from '../../lib/escaped-text.ts'
+import { LogOutput } from '../../lib/log-output.ts'
+import { createLogger, parseLogLine, type Logger } from '../../lib/log.ts'
+import { UserError } from '../../lib/user-error.ts'
+import { whileAlive } from '../../lib/while-alive.ts'
+import type { RunningSidecar } from '../../proxy/sidecar.ts'
+import { parseLoopback } from '../address.ts'
+import { withStartingAgent } from '../process/absent-agent.ts'
+import { Child, type ChildEnd } from '../process/child.ts'
+import { agentCommand } from '../command.ts'
+import type { CliContext } from '../context.ts'
+import { drainOption } from '../process/proxy-process.ts'
+import { chooseRegistration } from '../../registration/choose.ts'
+import { withPlaceFlags } from '../place-flags.ts'
+import { proxyNodeVariable } from '../../registration/node-registration.ts'
+import type { Registration, PlaceFlags } from '../../registration/registration.ts'
+import { canListen } from '../../registration/service-file.ts'
+
+interface RunFlags extends PlaceFlags {
+  service?: string
+  admin?: HostPort
+  drainTime: number
+  logLevel: string
+}
+
+/** They end the program once its callers have left. */
+const endSignals = ['SIGTERM', 'SIGINT', 'SIGQUIT'] as const
+/** They mean something to the program only. */
+const otherSignals = ['SIGHUP', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH', 'SIGALRM', 'SIGCONT'] as const
+/** A server that is away must not use up the time that is left to end. */
+const deregisterMs = 2000
+/** Container hosts kill after 10 s, and the program needs time to end, too. */
+const drainMs = 5000
+/** After the program ended by itself, its sidecar refuses calls so that callers repeat them elsewhere. */
+const refusingMs = 2000
+const patienceMs = 10_000
+const pollMs = 200
+
+export function registerRun(program: Command, context: CliContext): void {
+  const command = agentCommand<RunFlags>(program, 'run', 'Run a program with its sidecar', context, async ({ client, flags, args }) => {
+    const { service } = flags
+    if (service === undefined || args.length === 0) throw new UserError('Write it as: isthmus run --service FILE -- PROGRAM ARGUMENTS')
+    const registration = await chooseRegistration({ file: service, kind: 'sidecar' }, flags, client, context)
+    const { app } = registration
+    if (app !== undefined && !(await canListen(app.host, app.port)))
+      throw new UserError(
+        `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
+      )
+    const code = await whileAlive(new Run(registration, flags, args, context).end())
+    if (code !== 0) throw new UserError('', code)
+  })
+    .argument('[child...]', 'program to run, with its arguments')
+    .option('--service <file>', 'file that defines the service, as for "isthmus services register"')
+  withPlaceFlags(command)
+    .option(
+      '--admin <address>',
+      'loopback host:port for readiness, metrics and the plan of the sidecar; on a node of its own, also for reports of TTL checks',
+      parseLoopback,
+    )
+    .option(
+      '--cache-dir <dir>',
+      'directory that stores the last plan, the certificate and its key (mode 0600), to start while the server is down',
+    )
+    .addOption(drainOption('--drain-time <duration>', 'maximum time for open requests to end before the program is asked to', drainMs))
+    .option('--log-level <level>', 'of the sidecar: trace, debug, info, warn or err', 'warn')
+}
+
+class Run {
+  readonly #registration: Registration
+  readonly #flags: RunFlags
+  readonly #args: readonly string[]
+  readonly #context: CliContext
+  /** Not the stream of the context, which blocks once the program shares it. */
+  readonly #output = new LogOutput(2, readable)
+  readonly #logger: Logger
+  readonly #asked: Promise<NodeJS.Signals>
+  #child: Child | undefined
+  #signal: NodeJS.Signals | undefined
+  #deregistered: Promise<unknown> | undefined
+
+  constructor(registration: Registration, flags: RunFlags, args: readonly string[], context: CliContext) {
+    this.#registration = registration
+    this.#flags = flags
+    this.#args = args
+    this.#context = context
+    this.#logger = createLogger({ level: flags.logLevel, stream: this.#output })
+    this.#asked = new Promise(resolve => {
+      for (const signal of endSignals) {
+        process.on(signal, () => {
+          // The second one does not wait for callers.
+          if (this.#signal !== undefined) this.#child?.kill(signal)
+          this.#signal ??= signal
+          resolve(signal)
+        })
+      }
+    })
+    for (const signal of otherSignals) process.on(signal, () => this.#child?.forward(signal))
+    // pm2 passes its settings in the environment.
+    if (context.env['treekill'] === 'true')
+      this.#say(
+        'pm2 will stop the program before its callers have left; set treekill: false (--no-treekill), and a kill_timeout above --drain-time',
+      )
+  }
+
+  /** Resolves with the exit code of the program. */
+  async end(): Promise<number> {
+    const { cacheDir, admin } = this.#flags
+    const registration = this.#registration
+    const isEnding = () => this.#signal !== undefined
+    await withStartingAgent(() => registration.begin(this.#logger), { cacheDir, say: text => this.#say(text), isEnding })
+    // Loaded only here, so that other commands start faster.
+    const { startSidecar } = await import('../../proxy/sidecar.ts')
+    const { proxyId, agent, report, isAppDownUnreported: refusesCallers } = registration
+    const onUnknown = () => registration.again()
+    try {
+      const sidecar = await startSidecar({ proxyId, agent, admin, cacheDir, logger: this.#logger, report, onUnknown, refusesCallers })
+      try {
+        return await this.#withSidecar(sidecar)
+      } finally {
+        await sidecar.close()
+      }
+    } finally {
+      await this.#deregister()
+    }
+  }
+
+  #deregister(): Promise<unknown> {
+    this.#deregistered ??= Promise.race([this.#registration.end(), delay(deregisterMs, undefined, { ref: false })])
+    return this.#deregistered
+  }
+
+  async #withSidecar(sidecar: RunningSidecar): Promise<number> {
+    const ready = new AbortController()
+    this.#registration.hurry?.('proxy', ready.signal)
+    const early = await Promise.race([this.#asked, this.#ready(sidecar)])
+    ready.abort()
+    if (early !== undefined) return exitCode(early)
+    // For processes that serve in turn, which this one has none of.
+    delete process.env[proxyNodeVariable]
+    const options = { shell: false, env: {}, stdin: 'inherit', ownGroup: !process.stdin.isTTY } as const
+    const child = (this.#child = new Child(this.#args, options, this.#context))
+    child.guard()
+    const over = new AbortController()
+    void this.#tellWhenServing(sidecar, over.signal)
+    const first = await Promise.race([child.exited, this.#asked])
+    over.abort()
+    await this.#deregister()
+    if (typeof first === 'string') {
+      await Promise.race([sidecar.drainInbound(this.#flags.drainTime), child.exited])
+      // While no server answers, callers have not heard of the end, and would keep the program busy.
+      await sidecar.endInbound(0)
+      // With a terminal, the program has got the signal of the keyboard itself.
+      child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
+    } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
+    const end = await child.exited
+    // What it started and left behind.
+    await child.stop()
+    await sidecar.idle(this.#flags.drainTime)
+    return this.#codeOf(end)
+  }
+
+  #codeOf({ code, problem }: ChildEnd): number {
+    if (code === 127 && problem !== undefined) this.#say(problem)
+    return code
+  }
+
+  /** Resolves when the sidecar serves; says why it does not yet. */
+  async #ready(sidecar: RunningSidecar): Promise<undefined> {
+    await sidecar.ready().catch((error: unknown) => {
+      if (this.#signal !== undefined) return
+      this.#say(`the program starts when its sidecar is ready: ${messageOf(error)}`)
+      return sidecar.serving()
+    })
+    return undefined
+  }
+
+  async #tellWhenServing({ partition }: RunningSidecar, until: AbortSignal): Promise<void> {
+    const { proxyId } = this.#registration
+    const beganMs = performance.now()
+    let isTold = false
+    this.#registration.hurry?.('app', until)
+    while (!until.aborted) {
+      const problem = await this.#registration.problem().catch(messageOf)
+      if (until.aborted) return
+      if (problem === undefined)
+        return this.#say(
+          `${proxyId} serves, registered with ${this.#registration.place}${partition ? `, in the partition ${partition}` : ''}`,
+        )
+      if (!isTold && performance.now() - beganMs > patienceMs) {
+        this.#say(`the program gets no calls yet: ${problem}`)
+        isTold = true
+      }
+      await delay(pollMs)
+    }
+  }
+
+  #say(text: string): void {
+    this.#output.write(visibleLines(`isthmus: ${text}\n`))
+  }
+}
+
+function exitCode(signal: NodeJS.Signals): number {
+  return 128 + constants.signals[signal]
+}
+
+/** A line of the log beside the output of the program. */
+function readable(line: string): string {
+  const parsed = parseLogLine(line)
+  if (!parsed) return line
+  const facts = Object.entries(parsed.fields).map(([key, value]) => `${key}=${typeof value === 'string' ? value : JSON.stringify(value)}`)
+  return `isthmus: ${parsed.level}: ${visible(parsed.msg)}${facts.length > 0 ? ` (${visible(facts.join(', '))})` : ''}\n`
+}

@@ -1,0 +1,106 @@
+/** `isthmus sidecar`: runs the registered sidecar proxy of a service, or registers a service and runs its sidecar. */
+import type { Command } from 'commander'
+import { doing } from '../../api-client/errors.ts'
+import { UserError } from '../../lib/user-error.ts'
+import { sidecarId } from '../../mesh/service-name.ts'
+import type { PlaceFlags } from '../../registration/registration.ts'
+import { withStartingAgent } from '../process/absent-agent.ts'
+import type { AgentClient } from '../../api-client/client.ts'
+import { agentCommand } from '../command.ts'
+import type { CliContext } from '../context.ts'
+import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
+import { withPlaceFlags } from '../place-flags.ts'
+import { sidecarsOf, type ServiceView } from '../../registration/sidecars-of.ts'
+
+interface SidecarFlags extends ProxyFlags, PlaceFlags {
+  service?: string
+  for?: string
+  id?: string
+}
+
+export function registerSidecar(program: Command, context: CliContext): void {
+  const command = agentCommand<SidecarFlags>(program, 'sidecar', 'Run the sidecar of a service', context, async ({ client, flags }) => {
+    const { service, cacheDir } = flags
+    if (service === undefined && (flags.node ?? flags.address) !== undefined)
+      throw new UserError('--node and --address need --service FILE')
+    const register = async (file: string) => {
+      // Only a service from a file needs the parsers and the checks.
+      const { chooseRegistration } = await import('../../registration/choose.ts')
+      return chooseRegistration({ file, kind: 'sidecar', inherits: inheritsSockets() }, oneOf(flags), client, context)
+    }
+    const registration = service === undefined ? undefined : await register(service)
+    const proxyId =
+      registration?.proxyId ??
+      (await withStartingAgent(() => proxyIdOf(client, flags), { cacheDir, say: text => context.stderr.write(`${text}\n`) }))
+    await runProxy(flags, {
+      name: `sidecar ${proxyId}`,
+      registration,
+      async start(sockets, admin, logger) {
+        // Loaded only here, so that other commands start faster.
+        const { startSidecar } = await import('../../proxy/sidecar.ts')
+        const agent = registration?.agent ?? client.endpoint
+        const onUnknown = registration && (() => registration.again())
+        const refusesCallers = registration?.isAppDownUnreported
+        return startSidecar({ proxyId, agent, admin, cacheDir, sockets, logger, report: registration?.report, onUnknown, refusesCallers })
+      },
+    })
+  })
+  command
+    .option('--for <service-id>', 'id of a registered service')
+    .option('--id <proxy-id>', 'id of the proxy, instead of --for')
+    .option(
+      '--service <file>',
+      'register the service that this file defines, instead of --for: with the agent of this host, or at the server that --http-addr names',
+    )
+  withProxyFlags(withPlaceFlags(command))
+}
+
+function oneOf(flags: SidecarFlags): SidecarFlags {
+  if ((flags.for ?? flags.id) !== undefined) throw new UserError('give either --service FILE, --for SERVICE_ID or --id PROXY_ID')
+  return flags
+}
+
+/** Timeout for asking the agent, if the answer is also in the cache. */
+const agentTimeoutMs = 5000
+
+/** The proxy with this --id, or the only one whose destination is the service of --for, like `connect envoy -sidecar-for`. */
+export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, 'for' | 'id' | 'cacheDir'>): Promise<string> {
+  if ((flags.for === undefined) === (flags.id === undefined))
+    throw new UserError('give either --for SERVICE_ID, --id PROXY_ID or --service FILE')
+  if (flags.id !== undefined) return flags.id
+  const { cachedProxies } = await import('../../proxy/control/cache.ts')
+  const kept = flags.cacheDir === undefined ? undefined : cachedProxies(flags.cacheDir).find(each => each.serviceId === flags.for)
+  const signal = kept && AbortSignal.timeout(agentTimeoutMs)
+  let services: Record<string, ServiceView>
+  try {
+    const { status, body } = await doing(
+      'retrieving the services of the agent',
+      client.call('GET', '/v1/agent/services', signal && { signal }, [503]),
+    )
+    // No server says what this token may do, but the agent may have kept the plan for it, under the id that it gives to sidecars.
+    if (status === 503) return kept?.proxyId ?? sidecarId(flags.for!)
+    services = client.parse(body) as Record<string, ServiceView>
+  } catch (error) {
+    if (kept === undefined) throw error
+    // The agent is down: start from the cache. The proxy connects to the agent once that is back.
+    return kept.proxyId
+  }
+  const found = sidecarsOf(flags.for!, services)
+  if (found.length === 1) return found[0]!
+  if (found.length === 0 && (await isEnforcing(client))) {
+    throw new UserError(
+      `No sidecar proxy of ${flags.for} that this token may see, and ACLs are enforced: give a token with service:write for it (--token-file FILE), or register the service with "connect": {"sidecar_service": {}} first, with the agent of this host`,
+    )
+  }
+  throw new UserError(
+    found.length === 0
+      ? `No sidecar proxy registered for ${flags.for}; register the service with "connect": {"sidecar_service": {}} first, with the agent of this host`
+      : `More than one sidecar proxy registered for ${flags.for}: choose one with --id (${found.join(', ')})`,
+  )
+}
+
+/** Agents of Consul do not have this endpoint. */
+async function isEnforcing(client: AgentClient): Promise<boolean> {
+  const found = await client.json<{ Mode?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  return found?.Mode === 'enforce'
+}

@@ -1,0 +1,102 @@
+/** `isthmus top`: the traffic and the problems of the mesh, live in a terminal, and once for a pipe. */
+import { setMaxListeners } from 'node:events'
+import { setTimeout as delay } from 'node:timers/promises'
+import { ReadStream, type WriteStream } from 'node:tty'
+import { Option, type Command } from 'commander'
+import { doing } from '../../../api-client/errors.ts'
+import { abortAfter } from '../../../lib/abort.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { isObject } from '../../../lib/shape.ts'
+import { visible } from '../../../lib/escaped-text.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import { agentCommand, checkFormat, durationMs, say, wholeNumber, withFormat, type AgentCall } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+import { interruption } from '../../process/interruption.ts'
+import { sortOrders, topLines, type SortOrder } from './top-lines.ts'
+import { TopScreen } from './top-screen.ts'
+
+interface Flags {
+  once?: boolean
+  interval?: number
+  limit: number
+  sort: SortOrder
+  format: string
+}
+
+/** A server ends the reports of the proxies 30 s after the last question. */
+const intervalMs = { least: 500, usual: 1000, most: 20_000 } as const
+const answerMs = 10_000
+const completeMs = 120_000
+
+export function registerTop(program: Command, context: CliContext): void {
+  const command = agentCommand<Flags>(program, 'top', 'Show the rates, errors, latency and problems of the mesh', context, async call => {
+    const { once, format, interval = intervalMs.usual } = call.flags
+    if (interval < intervalMs.least || interval > intervalMs.most) throw new UserError('--interval must be between 500ms and 20s')
+    const isLive = checkFormat(format) === 'pretty' && !once && context.env['TERM'] !== 'dumb'
+    await (isLive && context.terminal ? showLive(call, context.terminal, interval) : printOnce(call))
+  })
+  withFormat(command)
+    .argument('[service...]', 'only these services, with each of their proxies')
+    .option('--once', 'print one table and end; the default for pipes and for JSON')
+    .option('--interval <duration>', 'time between updates, from 500ms to 20s (default: 1s)', durationMs)
+    .option('--limit <rows>', 'most services to fetch: those with problems, then the busiest', wholeNumber, 200)
+    .addOption(new Option('--sort <order>', 'order of the services in the table').choices(sortOrders).default('problems'))
+}
+
+async function printOnce(call: AgentCall<Flags>): Promise<void> {
+  const { flags, context } = call
+  const untilMs = performance.now() + completeMs
+  let answer = await ask(call)
+  while (!answer.summary.complete && performance.now() < untilMs) answer = await delay(250).then(() => ask(call))
+  // The escapes of `visible` are those of JSON.
+  const lines =
+    flags.format === 'json'
+      ? JSON.stringify(answer.json, undefined, 2).split('\n').map(visible)
+      : topLines(answer.summary, { sort: flags.sort, width: Infinity, maxProblems: Infinity }).map(({ text }) => text)
+  say(context, lines.join('\n'))
+}
+
+/** Only the first question may fail the command. */
+async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: number): Promise<void> {
+  const { stdin, env } = call.context
+  const { summary } = await ask(call)
+  const quit = new AbortController()
+  const { signal } = quit
+  // Each question leaves a listener until its time limit has passed.
+  setMaxListeners(0, signal)
+  const onQuit = () => quit.abort()
+  const signals = interruption()
+  signals.signal.addEventListener('abort', onQuit)
+  const input = stdin instanceof ReadStream ? stdin : undefined
+  const screen = new TopScreen(summary, { output, input, sort: call.flags.sort, hasColors: !env['NO_COLOR'], onQuit })
+  try {
+    while (await delay(everyMs, true, { signal }).catch(() => false)) {
+      const patience = abortAfter(signal, answerMs)
+      await ask(call, patience).then(
+        answer => screen.show(answer.summary),
+        (error: unknown) => signal.aborted || screen.fail(patience.aborted ? `${call.client.address} does not answer.` : messageOf(error)),
+      )
+    }
+  } finally {
+    screen.close()
+    signals.close()
+  }
+}
+
+async function ask({ client, flags, args }: AgentCall<Flags>, signal?: AbortSignal): Promise<{ json: unknown; summary: TrafficSummary }> {
+  const query = { name: args, limit: flags.limit }
+  const json = await doing('reading the traffic', client.json<unknown>('GET', '/v1/isthmus/traffic', { query, signal }))
+  const { data, error } = TrafficSummary.safeParse(withOwnKeys(json))
+  if (error)
+    throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${error.issues[0]!.path.join('.')}`)
+  return { json, summary: data }
+}
+
+/** `ProxyID` becomes `proxyId`. `decode` would refuse the members that a later agent adds. */
+function withOwnKeys(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(withOwnKeys)
+  if (!isObject(value)) return value
+  const own = (key: string) => key.charAt(0).toLowerCase() + key.slice(1).replace(/ID$/, 'Id')
+  return Object.fromEntries(Object.entries(value).map(([key, each]) => [own(key), withOwnKeys(each)]))
+}

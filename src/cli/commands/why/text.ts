@@ -1,0 +1,68 @@
+/** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
+import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
+import type { ProbeReport } from './probe.ts'
+
+const marks = { ok: 'ok', warning: '! ', failed: 'NO', unknown: '? ' } as const
+const maxListed = 20
+
+/** `sameAgent` has the flags to add to commands for this agent. Commands for the operator of a peer stay without them. */
+export function reportText(report: WhyReport, sameAgent = ''): string {
+  const { source, destination, origin, request, verdict, text, next } = report
+  const lines = [
+    origin ? `${request.method} ${origin}${request.path} at ${source}` : `${source} -> ${destination} ${request.method} ${request.path}`,
+    '',
+    ...report.steps.flatMap(stepLines),
+    '',
+    `${verdict}: ${text}`,
+  ]
+  if (next) lines.push(`next: ${withFlags(next, sameAgent)}`)
+  return lines.join('\n')
+}
+
+/** Adds the flags to commands. Stops at the first brace, where a config entry begins. */
+function withFlags(next: string, flags: string): string {
+  const command = /\bisthmus (?:peering (?:read|establish)|sidecar|gateway)\b/g
+  return next.replace(/^[^{]*/, head => head.replace(command, found => `${found}${flags}`))
+}
+
+function stepLines(step: WhyStep): string[] {
+  const from = (step.from ?? []).map(({ entry, index }) => `${entry} @${index}`).join(', ')
+  const target = step.target === undefined ? '' : `${step.target}: `
+  const head = `  ${marks[step.state]} ${step.step.padEnd(10)} ${target}${step.text}${from === '' ? '' : ` [${from}]`}`
+  const certificates = (step.certificates ?? []).map(
+    ({ subject, notAfter, expired }) => `${subject}, until ${notAfter}${expired ? ', EXPIRED' : ''}`,
+  )
+  const details = [
+    ...(step.details ?? []),
+    ...limited((step.endpoints ?? []).map(endpointLine)),
+    ...certificates,
+    ...limited((step.intentions ?? []).flatMap(ruleLines)),
+  ]
+  return [head, ...details.map(line => `       ${line}`)]
+}
+
+function limited(lines: string[]): string[] {
+  return lines.length <= maxListed
+    ? lines
+    : [...lines.slice(0, maxListed), `and ${lines.length - maxListed} more; use --format json to see all`]
+}
+
+function endpointLine({ address, port, id, healthy, health }: WhyEndpoint): string {
+  return `${address}:${port} ${healthy ? 'healthy' : 'DOWN'} (${id.split('@')[0]}${health === '' ? '' : `: ${health}`})`
+}
+
+function ruleLines({ rule, entry, index, precedence, decides, why, permissions = [] }: WhyRule): string[] {
+  const head = `${decides ? '*' : '-'} ${rule} (precedence ${precedence})${why === '' ? '' : ` ${why}`} [${entry} @${index}]`
+  const lines = permissions.map(each => {
+    const said = each.why === '' ? (each.matches ? 'matches' : '') : each.why
+    return `    ${each.decides ? '*' : '-'} permission ${each.permission} (${each.action}) ${said}`
+  })
+  return [head, ...lines]
+}
+
+export function probeText({ sent, outcome, agrees, differs, endpoints, next }: ProbeReport): string {
+  const lines = [`live: ${sent}`, `  ${outcome}`, ...endpoints.map(({ at, text }) => `  ${at} ${text}`)]
+  lines.push(differs === '' ? (agrees ? '  same result as above' : '  nothing to compare it with') : `  DIFFERS: ${differs}`)
+  if (next) lines.push(`next: ${next}`)
+  return lines.join('\n')
+}

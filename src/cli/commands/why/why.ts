@@ -1,0 +1,81 @@
+/** `isthmus why`: explains a call step by step from the agent's data, and with --live also tests it. */
+import type { Command } from 'commander'
+import { doing } from '../../../api-client/errors.ts'
+import { decode } from '../../../lib/shape.ts'
+import { shellWord } from '../../../lib/shell-word.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { WhyReport } from '../../../mesh/explain/why-report.ts'
+import { agentCommand, checkFormat, collectTexts, say, withFormat } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+import { warnOfDetached } from '../../detached-proxies.ts'
+import { probe } from './probe.ts'
+import { probeText, reportText } from './text.ts'
+
+interface Flags {
+  header?: string[]
+  peer?: string
+  live?: boolean
+  format: string
+}
+
+export function registerWhy(program: Command, context: CliContext): void {
+  const command = agentCommand<Flags>(program, 'why', 'Explain step by step what happens to a call', context, async call => {
+    const { flags, client } = call
+    const format = checkFormat(flags.format)
+    const url = urlQuestionOf(call.args)
+    if (url && flags.live) throw new UserError('--live sends through a sidecar only: send the request to the gateway with curl')
+    const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
+    const answer = await doing('asking why', client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query }))
+    const decoded = decode(WhyReport, answer)
+    if (!decoded.ok)
+      throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
+    const live = flags.live ? await probe(decoded.value, query.path, flags.header ?? []) : undefined
+    const json = live === undefined ? answer : { ...answer, Live: live }
+    say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
+    for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))
+      if (name) context.stderr.write(`Note: a service of the partition ${partition} is written ${partition}/default/${service}\n`)
+    await warnOfDetached(call, [decoded.value.source, decoded.value.destination])
+    if (format === 'json') return
+    if (live !== undefined) return say(context, `\n${probeText(live)}`)
+    const { verdict, next, probe: facts, source } = decoded.value
+    if (verdict === 'allow' && next === undefined && facts !== undefined)
+      say(context, `next: if the call fails nevertheless, test it with --live, on the host of the sidecar of ${source}`)
+  })
+  // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
+  withFormat(command.allowUnknownOption())
+    .argument(
+      '[call...]',
+      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or GATEWAY [METHOD] URL',
+    )
+    .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
+    .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
+    .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")
+}
+
+/** Parses `edge https://shop/x`, with a method before or after the URL. Undefined without a URL. */
+function urlQuestionOf([source, ...rest]: readonly string[]): { source: string; url: string; method: string } | undefined {
+  const url = rest.find(each => /^[a-z]+:\/\//i.test(each))
+  if (source === undefined || url === undefined) return undefined
+  const [method = 'GET', ...more] = rest.filter(each => each !== url && each !== '->')
+  if (more.length > 0 || !/^[a-z]+$/i.test(method)) throw new UserError('With a URL, write: isthmus why GATEWAY [METHOD] URL')
+  return { source, url, method: method.toUpperCase() }
+}
+
+/** Parses `web -> api GET /x`, in one or several arguments, with or without the arrow. */
+export function questionOf(args: readonly string[]): { source: string; destination: string; method: string; path: string } {
+  const words = args
+    .flatMap(each => (each.includes('->') && each !== '->' ? each.split(/\s*->\s*|\s+/) : each.split(/\s+/)))
+    .filter(each => each !== '' && each !== '->')
+  if (words.includes('-'))
+    throw new UserError('The shell took `->` for a redirection and created an empty file; write: isthmus why web api')
+  const unknown = words.find(each => each.startsWith('-'))
+  if (unknown !== undefined) throw new UserError(`error: unknown option '${unknown}'`)
+  const [source, destination, method = 'GET', path = '/', ...more] = words
+  if (source === undefined || destination === undefined || more.length > 0) {
+    const usage = 'Missing source or destination: isthmus why SRC DST[@PEER] [METHOD PATH]'
+    const isOne = source !== undefined && destination === undefined
+    throw new UserError(isOne ? `${usage}\nFor all that may call ${source}: isthmus intention match ${shellWord(source)}` : usage)
+  }
+  if (!path.startsWith('/') && path !== '*') throw new UserError(`${JSON.stringify(path)} is not a path: it must begin with a slash`)
+  return { source, destination, method: method.toUpperCase(), path }
+}

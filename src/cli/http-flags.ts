@@ -1,0 +1,41 @@
+/** The flags by which a command names its agent. */
+import type { Command } from 'commander'
+import type { HttpFlags } from '../api-client/settings.ts'
+import { shellWord } from '../lib/shell-word.ts'
+import { partitionOption } from './partition-flag.ts'
+
+/**
+ * The flags that lead to the same agent, for commands that are printed. The text begins with a blank unless it is empty. Tokens and passwords
+ * are left out, because the output of terminals is logged and shared.
+ */
+export function addressFlags(flags: HttpFlags): string {
+  const given = [
+    ['--http-addr', flags.httpAddr?.replace(/^([a-z]+:\/\/)?[^/]*@/i, '$1')],
+    ['--ca-file', flags.caFile],
+    ['--ca-path', flags.caPath],
+    ['--client-cert', flags.clientCert],
+    ['--client-key', flags.clientKey],
+    ['--tls-server-name', flags.tlsServerName],
+    ['--datacenter', flags.datacenter],
+    ['--partition', flags.partition || undefined],
+  ] as const
+  return given.map(([flag, value]) => (value === undefined ? '' : ` ${flag} ${shellWord(value)}`)).join('')
+}
+
+export function withHttpFlags(command: Command): Command {
+  return command
+    .option('--http-addr <address>', 'the agent: host:port, http(s)://host:port or unix:///path (ISTHMUS_HTTP_ADDR, CONSUL_HTTP_ADDR)')
+    .option(
+      '--token <token>',
+      'token; better in a file or in ISTHMUS_HTTP_TOKEN or CONSUL_HTTP_TOKEN, because arguments can be seen by others',
+    )
+    .option('--token-file <file>', 'file that holds the token (ISTHMUS_HTTP_TOKEN_FILE, CONSUL_HTTP_TOKEN_FILE)')
+    .option('--ca-file <file>', 'CA that signed the certificate of the agent (ISTHMUS_CACERT, CONSUL_CACERT)')
+    .option('--ca-path <dir>', 'directory of CA files (ISTHMUS_CAPATH, CONSUL_CAPATH)')
+    .option('--client-cert <file>', 'certificate to show to the agent (ISTHMUS_CLIENT_CERT, CONSUL_CLIENT_CERT)')
+    .option('--client-key <file>', 'key of that certificate (ISTHMUS_CLIENT_KEY, CONSUL_CLIENT_KEY)')
+    .option('--tls-server-name <name>', 'name to expect in the certificate of the agent (ISTHMUS_TLS_SERVER_NAME, CONSUL_TLS_SERVER_NAME)')
+    .option('--datacenter <name>', 'datacenter to query; default: that of the agent')
+    .addOption(partitionOption())
+    .option('--stale', 'accept an answer from any server, even if it is out of date')
+}

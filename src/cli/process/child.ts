@@ -1,0 +1,190 @@
+/**
+ * A program run by a command: through a shell by default, in a process group of its own, with the standard output of this process. To stop it, the
+ * whole group gets SIGTERM, and SIGKILL after 5 s.
+ */
+import { spawn, type ChildProcess } from 'node:child_process'
+import { closeSync, openSync, readdirSync, readFileSync, readSync } from 'node:fs'
+import { constants } from 'node:os'
+import { delimiter, join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { CliContext } from '../context.ts'
+
+export interface ChildOptions {
+  /** False: the first argument is the program, the others are its arguments. */
+  shell: boolean
+  /** Added to the environment of this process. */
+  env: Record<string, string>
+  /** Standard input: none, that of this process, or this text. */
+  stdin: 'ignore' | 'inherit' | { text: string }
+  /** False: it stays in the group of this process, and so can read from its terminal. Default: true. */
+  ownGroup?: boolean
+  /** A file descriptor for its output and errors. Default: those of this process. */
+  output?: number
+}
+
+/** How the program ended. */
+export interface ChildEnd {
+  /** As in a shell: 128 plus the signal number, or 127 if the program could not be started. */
+  code: number
+  /** Undefined on success, otherwise a description as Go gives it. */
+  problem: string | undefined
+}
+
+const graceMs = 5000
+const groupPollMs = 50
+/** A zombie remains until its parent or init reaps it. Some init processes do so every 2 s, some never. */
+const collectedMs = 3000
+/** Windows has no process groups: only the program itself is ended there. */
+const hasGroups = process.platform !== 'win32'
+
+export class Child {
+  readonly #process: ChildProcess
+  readonly #hasGroup: boolean
+  readonly #isInShell: boolean
+  /** Resolves when the program has ended. Processes that it started may still run. */
+  readonly exited: Promise<ChildEnd>
+  /** Resolves when all processes of the group have ended. */
+  readonly ended: Promise<ChildEnd>
+
+  constructor(args: readonly string[], { shell, env, stdin, ownGroup = true, output }: ChildOptions, context: CliContext) {
+    const [program, ...rest] = shell ? inShell(args.join(' '), context) : (args as [string, ...string[]])
+    const child = spawn(program, rest, {
+      env: { ...context.env, ...env },
+      stdio: [typeof stdin === 'string' ? stdin : 'pipe', output ?? 'inherit', output ?? 'inherit'],
+      detached: hasGroups && ownGroup,
+    })
+    this.#hasGroup = hasGroups && ownGroup
+    this.#isInShell = shell
+    this.#process = child
+    this.exited = new Promise(resolve => {
+      child.once('error', error => resolve({ code: 127, problem: startProblem(program, error, context.env['PATH']) }))
+      child.once('exit', (code, signal) => resolve(endOf(code, signal)))
+    })
+    this.ended = this.exited.then(async end => {
+      if (ownGroup) await groupEnded(child.pid)
+      return end
+    })
+    if (typeof stdin === 'string') return
+    // The program may not read its input. Without a free file descriptor there is no stream, and the error event follows.
+    child.stdin?.on('error', () => undefined)
+    child.stdin?.end(stdin.text)
+  }
+
+  /** Undefined if it could not be started. */
+  get pid(): number | undefined {
+    return this.#process.pid
+  }
+
+  /** Ends the group if this process is killed: a shell waits for the end of its input, which only this process can write. */
+  guard(): void {
+    const { pid } = this.#process
+    if (!this.#hasGroup || pid === undefined) return
+    const script = 'read -r _; kill -TERM "-$1"'
+    const watcher = spawn('/bin/sh', ['-c', script, 'sh', String(pid)], { stdio: ['pipe', 'ignore', 'ignore'], detached: true })
+    watcher.on('error', () => undefined)
+    watcher.stdin.on('error', () => undefined)
+    watcher.unref()
+    void this.exited.then(() => watcher.kill('SIGKILL'))
+  }
+
+  /**
+   * Passes a signal on as if it had been sent to the program, which decides what its workers get. The signals of a keyboard go to the whole group, as from a
+   * terminal: a shell ignores them while it waits. So do all signals if this class has put a shell in between.
+   */
+  forward(signal: NodeJS.Signals): void {
+    if (this.#isInShell || signal === 'SIGINT' || signal === 'SIGQUIT') this.kill(signal)
+    else this.#process.kill(signal)
+  }
+
+  /** Sends the signal to all processes of the group. */
+  kill(signal: NodeJS.Signals): void {
+    const { pid, exitCode, signalCode } = this.#process
+    // /proc may be that of another PID namespace, and not show the program.
+    const runs = pid !== undefined && exitCode === null && signalCode === null
+    if (!this.#hasGroup) this.#process.kill(signal)
+    else if (runs || groupRuns(pid)) signalGroup(pid!, signal)
+  }
+
+  async stop(): Promise<void> {
+    this.kill('SIGTERM')
+    const force = setTimeout(() => this.kill('SIGKILL'), graceMs)
+    await this.ended
+    clearTimeout(force)
+  }
+}
+
+function endOf(code: number | null, signal: NodeJS.Signals | null): ChildEnd {
+  if (signal !== null) return { code: 128 + constants.signals[signal], problem: `signal: ${signal}` }
+  return { code: code ?? 1, problem: code === 0 ? undefined : `exit status ${code}` }
+}
+
+function signalGroup(leader: number, signal: NodeJS.Signals | 0): boolean {
+  try {
+    return process.kill(-leader, signal)
+  } catch (error) {
+    // The group exists, but belongs to another user.
+    return (error as NodeJS.ErrnoException).code === 'EPERM'
+  }
+}
+
+/** Resolves when the group is empty, or when only zombies are left for 3 s. */
+async function groupEnded(leader: number | undefined): Promise<void> {
+  if (!hasGroups || leader === undefined) return
+  let endedAtMs: number | undefined
+  while (signalGroup(leader, 0)) {
+    if (groupRuns(leader)) endedAtMs = undefined
+    else if (performance.now() - (endedAtMs ??= performance.now()) > collectedMs) return
+    await delay(groupPollMs)
+  }
+}
+
+/** True if the group has a process that is not a zombie. */
+function groupRuns(leader: number | undefined): boolean {
+  if (!hasGroups || leader === undefined || !signalGroup(leader, 0)) return false
+  if (process.platform !== 'linux') return true
+  return readdirSync('/proc').some(name => /^\d+$/.test(name) && runsInGroup(name, leader))
+}
+
+function runsInGroup(pid: string, leader: number): boolean {
+  try {
+    // Fields: `pid (name) state parent group ...`. The name may contain any character.
+    const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
+    const [state, , group] = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
+    return Number(group) === leader && state !== 'Z' && state !== 'X'
+  } catch {
+    return false
+  }
+}
+
+function inShell(script: string, { env }: CliContext): [string, ...string[]] {
+  if (process.platform === 'win32') return [env['COMSPEC'] ?? 'cmd', '/C', script]
+  return [env['SHELL'] || '/bin/sh', '-c', script]
+}
+
+/** The system reports ENOENT also for a script whose interpreter is missing. */
+function startProblem(program: string, error: NodeJS.ErrnoException, path = ''): string {
+  if (error.code !== 'ENOENT') return error.message
+  const isPath = program.includes('/')
+  const files = isPath ? [program] : path.split(delimiter).map(directory => join(directory, program))
+  const head = files.map(headOf).find(each => each !== undefined)
+  const exec = `exec: ${JSON.stringify(program)}`
+  if (head === undefined) return `${exec}: ${isPath ? 'no such file or directory' : 'executable file not found in $PATH'}`
+  const interpreter = /^#![ \t]*([^ \t\n]+)/.exec(head)?.[1]
+  if (interpreter === undefined) return `${exec}: the file exists, but not the loader that it needs; it may be built for another system`
+  const advice = interpreter.endsWith('\r') ? '; change the line ends of the file from CRLF to LF' : ''
+  return `${exec}: its interpreter ${JSON.stringify(interpreter)} was not found${advice}`
+}
+
+/** The first bytes of a file; undefined if it cannot be read. */
+function headOf(file: string): string | undefined {
+  let descriptor: number | undefined
+  try {
+    descriptor = openSync(file, 'r')
+    const bytes = Buffer.alloc(256)
+    return bytes.toString('utf8', 0, readSync(descriptor, bytes))
+  } catch {
+    return undefined
+  } finally {
+    if (descriptor !== undefined) closeSync(descriptor)
+  }
+}

@@ -1,0 +1,198 @@
+/**
+ * Runs a proxy process in one of its roles: alone, as the successor of another process, as a supervisor with workers, or as a worker. Each takes over
+ * listening sockets from its predecessor by name. Only the first process registers the service, and only the last deregisters it.
+ */
+import { InvalidArgumentError, Option, type Command } from 'commander'
+import type { HostPort } from '../../lib/address.ts'
+import { formatDuration } from '../../lib/duration.ts'
+import { messageOf } from '../../lib/errors.ts'
+import { visibleLines } from '../../lib/escaped-text.ts'
+import { LogOutput } from '../../lib/log-output.ts'
+import { createLogger, type Logger } from '../../lib/log.ts'
+import { leaveStreamsNonBlocking } from '../../lib/standard-streams.ts'
+import { UserError } from '../../lib/user-error.ts'
+import { drainTimes } from '../../proxy/drain-times.ts'
+import { InheritedSockets, takeInherited } from '../../proxy/sockets/inherited.ts'
+import type { SocketSource } from '../../proxy/sockets/listening-sockets.ts'
+import type { RunningProxy } from '../../proxy/proxy-base.ts'
+import { parseLoopback } from '../address.ts'
+import { durationMs } from '../command.ts'
+import { withStartingAgent } from './absent-agent.ts'
+import { PidFile } from './pid-file.ts'
+import { usableProcessors } from './processors.ts'
+import { untilSignal } from './running.ts'
+import type { Registration } from '../../registration/registration.ts'
+import { ServiceManager } from './service-manager.ts'
+import { endsWithContainer, reportReady, reportStarted, startSuccessor, takeRole, type Successor } from './successor.ts'
+import { Supervisor } from './supervisor.ts'
+import { runWorker } from './worker.ts'
+
+export interface ProxyFlags {
+  admin?: HostPort
+  cacheDir?: string
+  drainTime: number
+  restartDrainTime: number
+  workers: number
+  pidFile?: string
+  logLevel: string
+}
+
+export interface ProxyJob {
+  /** Such as `sidecar web-sidecar-proxy`. */
+  name: string
+  /** Of a proxy that registers itself. */
+  registration?: Registration | undefined
+  /** Called before the first process registers it. `inherited`: names of sockets that it was given. */
+  begin?(inherited: ReadonlySet<string>): Promise<void>
+  start(sockets: SocketSource, admin: HostPort | undefined, logger: Logger): Promise<RunningProxy>
+}
+
+const maxWorkers = 128
+const maxDrainMs = 86_400_000
+/** Time for ending the process after its drain time. */
+const endingMs = 10_000
+
+/** Flags of both kinds of proxy. */
+export function withProxyFlags(command: Command): Command {
+  return command
+    .option('--admin <address>', 'loopback host:port for readiness, metrics and the plan', parseLoopback)
+    .option(
+      '--cache-dir <dir>',
+      'directory that stores the last plan, the certificate and its key (mode 0600), to start while the agent is down',
+    )
+    .addOption(
+      drainOption('--drain-time <duration>', 'maximum time for open requests and connections to end after SIGTERM', drainTimes.drainMs),
+    )
+    .addOption(
+      drainOption('--restart-drain-time <duration>', 'the same after SIGUSR2, in the process that is replaced', drainTimes.handOverMs),
+    )
+    .option('--workers <n>', 'number of processes that share the listening sockets; auto: one for each usable processor', workerCount, 1)
+    .option('--pid-file <file>', 'write the id of the serving process to this file')
+    .option('--log-level <level>', 'trace, debug, info, warn or err', 'info')
+}
+
+/** True if this process gets listening sockets from a predecessor, a supervisor or systemd: then it is no mistake that its port is in use. */
+export function inheritsSockets(): boolean {
+  return takeRole({ ...process.env }, process.connected) !== 'first' || process.env['LISTEN_PID'] === String(process.pid)
+}
+
+export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> {
+  const role = takeRole(process.env, process.connected)
+  if (role === 'orphan') throw new UserError('this process is a worker whose supervisor has ended')
+  leaveStreamsNonBlocking()
+  const logger = createLogger({ level: flags.logLevel })
+  if (role === 'worker') return runWorker(sockets => job.start(sockets, undefined, logger), flags.drainTime, flags.restartDrainTime)
+  const isSuccessor = role === 'successor'
+  if (isSuccessor) reportStarted()
+  const inherited = takeInherited(process.env, process.pid, isSuccessor)
+  const pidFile = new PidFile(flags.pidFile)
+  const manager = new ServiceManager(process.env, { logger, isSuccessor })
+  const start = async () => {
+    try {
+      return await startProxy()
+    } catch (error) {
+      pidFile.restore()
+      throw error
+    }
+  }
+  const { registration } = job
+  const startProxy = async () => {
+    if (!isSuccessor) {
+      pidFile.write()
+      await job.begin?.(new Set(inherited.keys()))
+      if (registration)
+        await withStartingAgent(() => registration.begin(logger), { cacheDir: flags.cacheDir, say: text => logger.warn(text) })
+    } else await registration?.takeOver?.(logger)
+    const sockets = new InheritedSockets(inherited, isSuccessor)
+    const proxy =
+      flags.workers > 1
+        ? await Supervisor.start({ count: flags.workers, inherited, sockets, admin: flags.admin, report: registration?.report, logger })
+        : await job.start(sockets, flags.admin, logger)
+    let ending = false
+    // A successor that is stopped before it serves leaves the registration to its predecessor.
+    let ownsRegistration = !isSuccessor
+    const serving = new AbortController()
+    registration?.hurry?.('proxy', serving.signal)
+    const announce = async () => {
+      await proxy.serving()
+      serving.abort()
+      ownsRegistration = true
+      pidFile.write()
+      // Dropped like a log line if the reader has stalled: in a queue it would keep the process from ending.
+      new LogOutput(1).write(visibleLines(`==> ${job.name} is running${proxy.admin ? `, admin on port ${proxy.admin.port}` : ''}\n`))
+      // Before the replaced process may end: the service manager would take the end of the main process for the end of the service.
+      await manager.ready(`${job.name} is ready`)
+      reportReady(isSuccessor)
+    }
+    announce().catch((error: unknown) => {
+      if (ending) return
+      logger.error({ error: messageOf(error) }, 'proxy failed to start; exiting')
+      pidFile.restore()
+      process.exit(1)
+    })
+    let successor: Successor | undefined
+    let replaced = false
+    const close = async () => {
+      pidFile.remove()
+      await proxy.close()
+    }
+    return {
+      async stop() {
+        ending = true
+        successor?.cancel()
+        void manager.stopping(flags.drainTime + endingMs)
+        serving.abort()
+        // First, so that callers here and in peers stop using it before its connections are drained.
+        if (!ownsRegistration) await registration?.handedOver?.()
+        else if (!replaced) await registration?.end()
+        await proxy.drain(flags.drainTime)
+        await close()
+      },
+      // Nothing to reload: it logs to standard error, and its configuration comes from the agent.
+      reload: () => Promise.resolve(),
+      async replace() {
+        if (endsWithContainer()) {
+          logger.error(
+            'SIGUSR2 ignored: this process is the main process of a container, which would end with it; start another container instead',
+          )
+          return undefined
+        }
+        await manager.reloading()
+        successor = startSuccessor(proxy.descriptors(), logger, { isManaged: manager.isNotified })
+        replaced = await successor.ready
+        if (!replaced) {
+          await manager.ready(`${job.name} is ready; its successor failed to start`)
+          return undefined
+        }
+        await registration?.handedOver?.()
+        manager.leave()
+        return async () => {
+          await proxy.handOver(flags.restartDrainTime)
+          ending = true
+          await close()
+        }
+      },
+    }
+  }
+  await untilSignal(start, { isService: true })
+}
+
+/** The default is shown as a duration in the help, because a bare number is read as seconds. */
+export function drainOption(flags: string, what: string, defaultMs: number): Option {
+  return new Option(flags, what).argParser(drainTime).default(defaultMs, formatDuration(defaultMs))
+}
+
+function drainTime(text: string): number {
+  const ms = durationMs(text)
+  if (ms > maxDrainMs) throw new InvalidArgumentError('write at most 24h.')
+  return ms
+}
+
+function workerCount(text: string): number {
+  const count = text === 'auto' ? usableProcessors() : Number(text)
+  if (!Number.isInteger(count) || count < 1 || count > maxWorkers)
+    throw new InvalidArgumentError(`write a number from 1 to ${maxWorkers}, or auto.`)
+  if (count > 1 && process.platform === 'win32')
+    throw new UserError('--workers is not supported on Windows, where processes cannot share sockets')
+  return count
+}

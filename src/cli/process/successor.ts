@@ -1,0 +1,150 @@
+/**
+ * Starts this program again as a child process that gets the listening sockets: as successor of this process, or as worker. The child learns its role from
+ * an environment variable, which only counts together with an IPC channel. This process continues unchanged until the successor reports that it is ready;
+ * a successor that fails or takes longer than 30 s is killed.
+ */
+import { spawn, type ChildProcess } from 'node:child_process'
+import { readFileSync } from 'node:fs'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { environmentFor } from '../../proxy/sockets/inherited.ts'
+
+export type Role = 'first' | 'successor' | 'worker' | 'orphan'
+
+export const successorLimits = {
+  readyMs: 30_000,
+  /** Time between SIGTERM and SIGKILL for a failed successor. */
+  endMs: 5000,
+} as const
+
+const roleVariable = 'ISTHMUS_PROCESS'
+
+/**
+ * Reads the role of this process and removes it from the environment. `orphan`: a worker whose supervisor ended during its start. It must exit, because as
+ * `first` it would start workers of its own.
+ */
+export function takeRole(env: Record<string, string | undefined>, hasParent: boolean): Role {
+  const role = env[roleVariable]
+  delete env[roleVariable]
+  if (role === 'worker') return hasParent ? role : 'orphan'
+  return hasParent && role === 'successor' ? role : 'first'
+}
+
+/**
+ * Runs the same command line again, with the program that is now on disk. With `orphaned`, a shell starts it and exits, so that init becomes its parent; the
+ * IPC channel remains.
+ */
+export function spawnSelf(role: 'successor' | 'worker', sockets: ReadonlyMap<string, number>, orphaned = false): ChildProcess {
+  const env = { ...process.env, ...environmentFor([...sockets.keys()]), [roleVariable]: role }
+  const command = [process.execPath, ...process.execArgv, ...process.argv.slice(1)] as const
+  const [program, ...args] = orphaned ? (['/bin/sh', '-c', '"$@" &', 'sh', ...command] as const) : command
+  return spawn(program, args, { env, stdio: ['inherit', 'inherit', 'inherit', ...sockets.values(), 'ipc'] })
+}
+
+export interface Successor {
+  /** True once it is ready, false if it failed. */
+  ready: Promise<boolean>
+  /** Kills the successor unless it is ready. */
+  cancel(): void
+}
+
+/** Init programs of containers. They exit with the program that they started. */
+const inits = new Set(['tini', 'docker-init', 'dumb-init', 'catatonit'])
+
+/** True if the container ends with this process, which would also kill a successor. */
+export function endsWithContainer(
+  pid = process.pid,
+  parent = process.ppid,
+  readName = () => readFileSync('/proc/1/comm', 'utf8'),
+): boolean {
+  if (pid === 1) return true
+  try {
+    return parent === 1 && inits.has(readName().trim())
+  } catch {
+    return false
+  }
+}
+
+/**
+ * `isManaged`: started by systemd. When the main process changes, systemd waits for the old one to end only if the new one is its own child; hence the
+ * successor is orphaned. Otherwise systemd would kill it.
+ */
+export function startSuccessor(
+  sockets: ReadonlyMap<string, number>,
+  logger: Logger,
+  { readyMs = successorLimits.readyMs, isManaged = false }: { readyMs?: number; isManaged?: boolean } = {},
+): Successor {
+  const beganMs = performance.now()
+  let child: ChildProcess
+  try {
+    child = spawnSelf('successor', sockets, isManaged)
+  } catch (error) {
+    // Node throws some errors, for example if the program file is being written.
+    logger.error({ problem: messageOf(error) }, 'starting the successor failed; this process continues')
+    return { ready: Promise.resolve(false), cancel: () => undefined }
+  }
+  let pid = isManaged ? undefined : child.pid
+  let settle: (problem: string) => void = () => {}
+  const ready = new Promise<boolean>(resolve => {
+    let over = false
+    const timer = setTimeout(() => settle(`it was not ready within ${readyMs} ms`), readyMs)
+    settle = problem => {
+      if (over) return
+      over = true
+      clearTimeout(timer)
+      const fields = { pid, afterMs: Math.round(performance.now() - beganMs) }
+      if (problem === '') logger.info(fields, 'the successor is ready; this process ends when its connections are closed')
+      else {
+        logger.error({ ...fields, problem }, 'the successor failed; this process continues')
+        if (pid !== undefined) end(pid)
+      }
+      if (child.connected) child.disconnect()
+      child.unref()
+      resolve(problem === '')
+    }
+    child.on('message', message => {
+      if (typeof message !== 'object' || message === null) return
+      if ('started' in message) pid = Number(message.started)
+      if ('ready' in message) settle('')
+    })
+    child.on('error', error => settle(error.message))
+    if (isManaged) child.on('disconnect', () => settle('it ended; see its log'))
+    else child.on('exit', (code, signal) => settle(`it ended with ${signal ?? `exit code ${code}`}`))
+  })
+  return { ready, cancel: () => settle('it was cancelled') }
+}
+
+/** Sends the process id of a successor to the process that started it. */
+export function reportStarted(): void {
+  if (process.connected) process.send!({ started: process.pid }, () => undefined)
+}
+
+/** Tells the predecessor that this process is ready, so that it can end. Any other parent keeps its channel, and gets the message of pm2's `wait_ready`. */
+export function reportReady(isSuccessor: boolean): void {
+  if (!process.connected) return
+  if (!isSuccessor) return void process.send!('ready', () => undefined)
+  process.send!({ ready: true }, () => {
+    if (process.connected) process.disconnect()
+  })
+}
+
+/** Sends SIGTERM, and SIGKILL after 5 s. Polls, because the process may not be our child. */
+function end(pid: number): void {
+  if (!signal(pid, 'SIGTERM')) return
+  const endsMs = performance.now() + successorLimits.endMs
+  const look = setInterval(() => {
+    const isOver = performance.now() > endsMs
+    if (isOver) signal(pid, 'SIGKILL')
+    if (isOver || !signal(pid, 0)) clearInterval(look)
+  }, 100)
+  look.unref()
+}
+
+/** Returns false if the process no longer exists. */
+function signal(pid: number, name: NodeJS.Signals | 0): boolean {
+  try {
+    return process.kill(pid, name)
+  } catch {
+    return false
+  }
+}

@@ -1,0 +1,313 @@
+/**
+ * Supervises the workers of a proxy: holds all listening sockets by name without accepting connections, restarts workers that end, and runs the admin server
+ * for all of them. A socket stays open while any worker uses it, even if that worker is restarted, so that waiting connections are not lost.
+ */
+import type { ChildProcess } from 'node:child_process'
+import { rmSync } from 'node:fs'
+import { Socket } from 'node:net'
+import type { HostPort } from '../../lib/address.ts'
+import { Backoff } from '../../lib/backoff.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { countersOf, createRegistry, type MetricsJson } from '../../lib/metrics.ts'
+import { startAdminServer, type AdminServer, type AdminSource } from '../../proxy/admin.ts'
+import { adminSocket, ListeningSockets, type OpenSocket, type SocketSource } from '../../proxy/sockets/listening-sockets.ts'
+import { MetricsOutlets, metricsSocket } from '../../proxy/telemetry/metrics-outlets.ts'
+import type { RunningProxy } from '../../proxy/proxy-base.ts'
+import { spawnSelf } from './successor.ts'
+import type { FromWorker, Question, ToWorker } from './worker.ts'
+
+export const supervisorLimits = {
+  restart: { firstMs: 100, maxMs: 10_000, jitter: 0.5 },
+  /** A worker that ran longer than this is restarted without a growing delay. */
+  longMs: 30_000,
+  answerMs: 1000,
+} as const
+
+/** A libuv handle, which Node can send to another process. */
+interface Handle {
+  fd: number
+  close(): void
+}
+
+interface Worker {
+  index: number
+  child: ChildProcess
+  beganMs: number
+  ready: boolean
+  open: readonly OpenSocket[]
+  asked: Map<number, (value: unknown) => void>
+  /** The metrics that it reported last. */
+  metrics: MetricsJson
+}
+
+export interface SupervisorOptions {
+  count: number
+  /** File descriptors of listening sockets that are already open. */
+  inherited: Map<string, number>
+  /** Provides the socket of the admin server. */
+  sockets: SocketSource
+  admin: HostPort | undefined
+  report?: AdminSource['report']
+  logger: Logger
+}
+
+export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'descriptors' | 'drain' | 'handOver' | 'close'> {
+  readonly #options: SupervisorOptions
+  readonly #handles = new Map<string, Handle>()
+  /** Paths of unix sockets. */
+  readonly #paths = new Map<string, string>()
+  /** Sockets that a worker is binding, and the workers that wait for them. */
+  readonly #binding = new Map<string, { by: Worker; waiting: Worker[] }>()
+  readonly #workers = new Map<number, Worker>()
+  readonly #backoffs = new Map<number, Backoff>()
+  readonly #own: ListeningSockets
+  readonly #outlets: MetricsOutlets
+  readonly #registry = createRegistry('supervisor')
+  /** Last reported counters of ended workers, so that sums never decrease. */
+  #endedCounters: Promise<MetricsJson> = Promise.resolve([])
+  #adminServer: AdminServer | undefined
+  #ending: 'drain' | 'handOver' | undefined
+  #isReady = false
+  #lastId = 0
+  readonly #ready: Promise<void>
+  #settle!: { resolve: () => void; reject: (error: unknown) => void }
+  #onExit: () => void = () => {}
+
+  static async start(options: SupervisorOptions): Promise<Supervisor> {
+    const supervisor = new Supervisor(options)
+    if (!options.sockets.succeeds) await supervisor.#openAdmin()
+    for (let index = 1; index <= options.count; index += 1) supervisor.#spawn(index)
+    return supervisor
+  }
+
+  private constructor(options: SupervisorOptions) {
+    this.#options = options
+    this.#own = new ListeningSockets(options.sockets)
+    this.#outlets = new MetricsOutlets({ read: this.#status().metrics, sockets: this.#own, logger: options.logger })
+    for (const [name, fd] of options.inherited) {
+      if (name === adminSocket || name === metricsSocket) continue
+      options.inherited.delete(name)
+      // A net.Socket that is never read or written: the only way to get a handle for a descriptor without accepting connections.
+      const { _handle: handle } = new Socket({ fd, readable: false, writable: false }) as unknown as { _handle: Handle }
+      this.#handles.set(name, handle)
+    }
+    this.#ready = new Promise((resolve, reject) => {
+      this.#settle = { resolve, reject }
+    })
+    this.#ready.catch(() => {})
+  }
+
+  /** Resolves when all workers are ready. */
+  serving(): Promise<void> {
+    return this.#ready
+  }
+
+  get admin(): { port: number } | undefined {
+    return this.#adminServer && { port: this.#adminServer.port }
+  }
+
+  descriptors(): Map<string, number> {
+    return new Map([...this.#own.descriptors(), ...[...this.#handles].map(([name, { fd }]) => [name, fd] as const)])
+  }
+
+  /** The workers have the drain time from their flags. */
+  async drain(): Promise<void> {
+    await this.#end('drain')
+  }
+
+  async handOver(): Promise<void> {
+    this.#own.handOver()
+    this.#outlets.handOver()
+    const ended = this.#end('handOver')
+    for (const name of this.#handles.keys()) this.#drop(name)
+    await ended
+  }
+
+  async close(): Promise<void> {
+    this.#ending ??= 'drain'
+    this.#settle.reject(new MeshError('unavailable', 'the proxy was closed'))
+    for (const { child } of this.#workers.values()) child.kill('SIGKILL')
+    for (const name of this.#handles.keys()) this.#drop(name)
+    await this.#outlets.close()
+    await this.#adminServer?.close()
+  }
+
+  async #end(how: 'drain' | 'handOver'): Promise<void> {
+    this.#ending = how
+    for (const worker of this.#workers.values()) send(worker, { end: how })
+    while (this.#workers.size > 0) {
+      await new Promise<void>(resolve => {
+        this.#onExit = resolve
+      })
+    }
+  }
+
+  #spawn(index: number): void {
+    const child = spawnSelf('worker', new Map())
+    const worker: Worker = { index, child, beganMs: performance.now(), ready: false, open: [], asked: new Map(), metrics: [] }
+    this.#workers.set(index, worker)
+    this.#options.logger.info({ worker: index, pid: child.pid }, 'worker started')
+    child.on('message', (message, handle) => this.#onMessage(worker, message as FromWorker, handle as unknown as Handle | undefined))
+    child.on('error', error => {
+      this.#options.logger.error({ worker: index, error: error.message }, 'cannot communicate with a worker')
+      // A process that could not be started has no exit event.
+      if (child.pid === undefined) this.#ended(worker, error.message)
+    })
+    child.on('exit', (code, signal) => this.#ended(worker, signal ?? code ?? 'no code'))
+  }
+
+  #ended(worker: Worker, how: string | number): void {
+    const { index } = worker
+    this.#workers.delete(index)
+    for (const answer of worker.asked.values()) answer(undefined)
+    this.#endedCounters = this.#endedCounters.then(gone => countersOf([gone, worker.metrics]))
+    for (const [name, binding] of this.#binding) {
+      binding.waiting = binding.waiting.filter(each => each !== worker)
+      if (binding.by === worker) this.#bound(name, undefined)
+    }
+    this.#onExit()
+    if (this.#ending) return this.#sweep()
+    const waitMs = this.#spawnLater(index, performance.now() - worker.beganMs)
+    this.#options.logger.warn({ worker: index, pid: worker.child.pid, how, waitMs }, 'worker ended; restarting it')
+  }
+
+  /** Returns the wait in ms, which grows with each failure. `livedMs` is how long the last worker ran. */
+  #spawnLater(index: number, livedMs = 0): number {
+    let backoff = this.#backoffs.get(index)
+    if (!backoff) this.#backoffs.set(index, (backoff = new Backoff(supervisorLimits.restart)))
+    if (livedMs > supervisorLimits.longMs) backoff.reset()
+    const waitMs = Math.round(backoff.nextMs())
+    const again = setTimeout(() => {
+      if (this.#ending) return
+      try {
+        this.#spawn(index)
+      } catch (error) {
+        // Node throws some errors, for example if the program file is being written.
+        const nextMs = this.#spawnLater(index)
+        this.#options.logger.error({ worker: index, error: messageOf(error), waitMs: nextMs }, 'starting a worker failed; retrying')
+      }
+    }, waitMs)
+    // Does not keep an ended supervisor alive.
+    again.unref()
+    return waitMs
+  }
+
+  #onMessage(worker: Worker, message: FromWorker, handle: Handle | undefined): void {
+    if ('claim' in message) this.#claimed(worker, message.claim)
+    else if ('bound' in message) {
+      // The worker reports the socket as open only later. Until then, a sweep must not close it.
+      if (handle) worker.open = [...worker.open, { name: message.bound }]
+      this.#bound(message.bound, handle)
+    } else if ('failed' in message) this.#bound(message.failed, undefined)
+    else if ('outlets' in message) this.#outlets.apply(message.outlets)
+    else if ('answers' in message) worker.asked.get(message.answers)?.(message.value)
+    else {
+      if ('ready' in message) worker.ready = true
+      else {
+        worker.open = message.open
+        for (const { name, path } of message.open) if (path !== undefined) this.#paths.set(name, path)
+      }
+      this.#sweep()
+      this.#becomeReady()
+    }
+  }
+
+  /** Passes the socket to the worker. If it is not bound yet, one worker at a time binds it. */
+  #claimed(worker: Worker, name: string): void {
+    const handle = this.#handles.get(name)
+    const binding = this.#binding.get(name)
+    if (handle) send(worker, { granted: name }, handle)
+    else if (binding) binding.waiting.push(worker)
+    else {
+      this.#binding.set(name, { by: worker, waiting: [] })
+      send(worker, { granted: name })
+    }
+  }
+
+  /** The socket is bound; or binding failed, and the next waiting worker tries. */
+  #bound(name: string, handle: Handle | undefined): void {
+    if (handle) {
+      this.#drop(name)
+      this.#handles.set(name, handle)
+    }
+    const waiting = this.#binding.get(name)?.waiting ?? []
+    this.#binding.delete(name)
+    for (const worker of waiting) this.#claimed(worker, name)
+  }
+
+  #drop(name: string, path?: string): void {
+    this.#handles.get(name)?.close()
+    this.#handles.delete(name)
+    if (path !== undefined && this.#ending !== 'handOver') rmSync(path, { force: true })
+  }
+
+  /** Closes sockets that no worker uses. Only while all workers are ready, because a starting worker may still request them. */
+  #sweep(): void {
+    if (!this.#ending && !this.#allReady()) return
+    const open = new Set([...this.#workers.values()].flatMap(worker => worker.open.map(each => each.name)))
+    for (const name of this.#handles.keys()) if (!open.has(name)) this.#drop(name, this.#paths.get(name))
+  }
+
+  #allReady(): boolean {
+    return this.#workers.size === this.#options.count && [...this.#workers.values()].every(worker => worker.ready)
+  }
+
+  #becomeReady(): void {
+    if (this.#isReady || !this.#allReady()) return
+    this.#isReady = true
+    this.#openAdmin().then(() => {
+      this.#own.settled()
+      this.#settle.resolve()
+    }, this.#settle.reject)
+  }
+
+  async #openAdmin(): Promise<void> {
+    const { admin } = this.#options
+    if (admin && !this.#adminServer) this.#adminServer = await startAdminServer(admin, this.#status(), this.#own)
+  }
+
+  #status(): AdminSource {
+    const each = async <T>(question: Question, none: T) => {
+      const workers = [...this.#workers.values()]
+      return Promise.all(workers.map(async worker => ({ worker, value: ((await this.#ask(worker, question)) as T | undefined) ?? none })))
+    }
+    return {
+      report: this.#options.report,
+      metrics: async () => {
+        for (const { worker, value } of await each<MetricsJson[]>('metrics', [])) if (value[0]) worker.metrics = value[0]
+        const ofWorkers = [...this.#workers.values()].map(worker => worker.metrics)
+        return [...ofWorkers, await this.#endedCounters, await this.#registry.getMetricsAsJSON()]
+      },
+      notReady: async () => {
+        if (this.#ending) return this.#ending === 'drain' ? ['draining'] : []
+        const missing = (await each('notReady', ['does not answer'])).flatMap(({ worker, value }) =>
+          value.map(problem => `worker ${worker.index}: ${problem}`),
+        )
+        return this.#workers.size < this.#options.count ? [...missing, 'a worker is restarting'] : missing
+      },
+      plan: async () => (await each<unknown>('plan', undefined)).find(({ value }) => value !== undefined)?.value,
+      certs: async () => ({ workers: (await each<unknown>('certs', undefined)).map(({ value }) => value) }),
+    }
+  }
+
+  /** Undefined if the worker does not answer within 1 s. */
+  #ask(worker: Worker, question: Question): Promise<unknown> {
+    const id = (this.#lastId += 1)
+    return new Promise(resolve => {
+      const answer = (value: unknown) => {
+        clearTimeout(timer)
+        worker.asked.delete(id)
+        resolve(value)
+      }
+      const timer = setTimeout(() => answer(undefined), supervisorLimits.answerMs)
+      worker.asked.set(id, answer)
+      send(worker, { question, id })
+    })
+  }
+}
+
+function send({ child }: Worker, message: ToWorker, handle?: Handle): void {
+  // If the worker has just ended, its exit event follows.
+  if (child.connected) child.send(message, handle as unknown as Socket | undefined, {}, () => undefined)
+}

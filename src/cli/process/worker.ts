@@ -1,0 +1,112 @@
+/**
+ * A worker process of a proxy with --workers: a proxy without an admin server. It requests all listening sockets from its supervisor, binds those that are not
+ * bound yet, and reports which it uses. It ends on request, or when the supervisor has ended.
+ */
+import type { Server } from 'node:net'
+import { isSameJson } from '../../lib/same-json.ts'
+import { handleOf, type OpenSocket, type SocketSource } from '../../proxy/sockets/listening-sockets.ts'
+import type { OutletSettings } from '../../proxy/telemetry/metrics-outlets.ts'
+import type { RunningProxy } from '../../proxy/proxy-base.ts'
+
+/** What the supervisor's admin server can request from a worker. */
+export type Question = 'metrics' | 'notReady' | 'plan' | 'certs'
+
+/** Messages from a worker. `bound` comes with the socket's handle. */
+export type FromWorker =
+  | { claim: string }
+  | { bound: string }
+  | { failed: string }
+  | { open: readonly OpenSocket[] }
+  | { outlets: OutletSettings }
+  | { ready: true }
+  | { answers: number; value: unknown }
+/** Messages to a worker. `granted` comes with a handle; without one, the worker must bind the socket. */
+export type ToWorker = { granted: string } | { question: Question; id: number } | { end: 'drain' | 'handOver' }
+
+export async function runWorker(
+  start: (sockets: SocketSource) => Promise<RunningProxy>,
+  drainMs: number,
+  handOverMs: number,
+): Promise<void> {
+  const sockets = new SupervisedSockets()
+  let proxy: RunningProxy | undefined
+  // Signals to the whole process group are meant for the supervisor, which then decides.
+  for (const signal of ['SIGINT', 'SIGQUIT', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) process.on(signal, () => undefined)
+  const leave = new Promise<() => Promise<void> | undefined>(resolve => {
+    const drain = () => resolve(() => proxy?.drain(drainMs))
+    process.on('SIGTERM', drain)
+    // The supervisor has ended: release the ports for the next one.
+    process.on('disconnect', () => resolve(() => proxy?.handOver(drainMs)))
+    process.on('message', (message: ToWorker, handle: unknown) => {
+      if ('granted' in message) sockets.granted(message.granted, handle)
+      else if ('question' in message) void answer(proxy, message)
+      else if (message.end === 'drain') drain()
+      else resolve(() => proxy?.handOver(handOverMs))
+    })
+  })
+  proxy = await start(sockets)
+  proxy.serving().then(
+    () => send({ ready: true }),
+    // Closed before it was ready.
+    () => undefined,
+  )
+  await (
+    await leave
+  )()
+  await proxy.close()
+  // The IPC channel would keep the process alive.
+  process.exit(0)
+}
+
+async function answer(proxy: RunningProxy | undefined, { question, id }: { question: Question; id: number }): Promise<void> {
+  const starting = question === 'notReady' ? ['starting'] : undefined
+  send({ answers: id, value: proxy ? await proxy.status[question]() : starting })
+}
+
+class SupervisedSockets implements SocketSource {
+  readonly shared = true
+  readonly succeeds = false
+  #outlets: OutletSettings | undefined
+  readonly #waiting = new Map<string, ((handle: unknown) => void)[]>()
+
+  claim(name: string): Promise<unknown> {
+    return new Promise(resolve => {
+      this.#waiting.set(name, [...(this.#waiting.get(name) ?? []), resolve])
+      send({ claim: name })
+    })
+  }
+
+  granted(name: string, handle: unknown): void {
+    const [first, ...others] = this.#waiting.get(name) ?? []
+    if (others.length > 0) this.#waiting.set(name, others)
+    else this.#waiting.delete(name)
+    first?.(handle)
+  }
+
+  bound(name: string, server: Server): void {
+    send({ bound: name }, handleOf(server))
+  }
+
+  failed(name: string): void {
+    send({ failed: name })
+  }
+
+  changed(open: readonly OpenSocket[]): void {
+    send({ open })
+  }
+
+  outlets(outlets: OutletSettings): void {
+    if (isSameJson(outlets, this.#outlets)) return
+    this.#outlets = outlets
+    send({ outlets })
+  }
+
+  settled(): void {
+    // The supervisor closes unused sockets.
+  }
+}
+
+function send(message: FromWorker, handle?: unknown): void {
+  // Without a supervisor, this process is about to end.
+  if (process.connected) process.send!(message, handle as Server | undefined, {}, () => undefined)
+}

@@ -1,0 +1,77 @@
+/**
+ * Listeners and clusters that an operator has written in Envoy's JSON (`envoy_*_json`). As in Consul, they get the TLS of the mesh, and the public listener the
+ * intentions. A listener that cannot be read is left out: the usual one would lack the checks that the operator has put into it.
+ */
+import { messageOf } from '../../lib/errors.ts'
+import type { Configuration } from './configuration.ts'
+import { resourceTypes, type Json } from './forms.ts'
+
+/** Stands for a text that an Envoy has refused. No setting is empty. */
+export const refusedText = ''
+
+const managerType = 'envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager'
+
+/** Undefined for a text that is not set, or cannot be read; the latter is added to the problems. */
+export function readEscapeHatch(
+  into: Configuration,
+  key: string,
+  text: string | undefined,
+  type: 'listener' | 'cluster' | 'tracing',
+): Json | undefined {
+  if (text === undefined) return undefined
+  try {
+    if (text === refusedText) throw new Error('Envoy has refused it')
+    const json = into.around.read(type === 'tracing' ? `${managerType}.Tracing` : resourceTypes[type], text)
+    if (type !== 'tracing' && !json['name']) throw new Error('it has no name')
+    return json
+  } catch (error) {
+    const result = type === 'listener' ? 'that port stays closed' : 'it is ignored'
+    into.problems.add(`${key} cannot be read, so ${result}: ${messageOf(error).slice(0, 300)}`)
+    return undefined
+  }
+}
+
+export interface Guards {
+  transport_socket: Json
+  /** Goes before the filters of a chain that does not read requests. */
+  ofConnections: Json
+  /** Go before the HTTP filters. Undefined if the protocol of the service has no requests. */
+  ofRequests: readonly Json[] | undefined
+  /** Members of an HTTP connection manager, unless it has its own. */
+  manager: Json
+  /** Members that replace its own. */
+  normalization: Json | undefined
+}
+
+export function guarded(listener: Json, { transport_socket, ofConnections, ofRequests, manager, normalization }: Guards): Json {
+  const managerOf = (filter: Json) => {
+    const config = filter['typed_config'] as Json | undefined
+    return config?.['@type'] === `type.googleapis.com/${managerType}` ? config : undefined
+  }
+  const withGuards = (filter: Json): Json => {
+    const own = managerOf(filter)
+    if (own === undefined) return filter
+    const before = (filters: unknown) => [...ofRequests!, ...listOf(filters)]
+    // An upgrade may have a list of filters of its own.
+    const upgrade_configs = listOf(own['upgrade_configs']).map(each =>
+      each['filters'] ? { ...each, filters: before(each['filters']) } : each,
+    )
+    const options = 'common_http_protocol_options'
+    const enforced = normalization && { ...normalization, [options]: { ...(own[options] as Json), ...(normalization[options] as Json) } }
+    return { ...filter, typed_config: { ...manager, ...own, ...enforced, http_filters: before(own['http_filters']), upgrade_configs } }
+  }
+  const chainOf = (chain: Json): Json => {
+    const filters = listOf(chain['filters'])
+    return {
+      ...chain,
+      transport_socket,
+      filters: ofRequests && filters.some(managerOf) ? filters.map(withGuards) : [ofConnections, ...filters],
+    }
+  }
+  const other = listener['default_filter_chain'] as Json | undefined
+  return { ...listener, filter_chains: listOf(listener['filter_chains']).map(chainOf), default_filter_chain: other && chainOf(other) }
+}
+
+function listOf(value: unknown): readonly Json[] {
+  return (value ?? []) as Json[]
+}

@@ -1,0 +1,468 @@
+/**
+ * Compiles a snapshot into a plan, which requests read. A request uses the plan it started with. A change creates a new plan in which
+ * unchanged parts are the same objects, so that their TLS contexts and connection pools stay valid. Contradictory resources (a peer's name
+ * in another trust domain, two owners of one SNI) are refused and listed in `problems`; the rest of the plan works.
+ */
+import { compileIntentions, type Authorizer } from '../authorize.ts'
+import {
+  defaultBalance,
+  defaultCircuitLimits,
+  defaultOutlierLimits,
+  defaultRetryLimits,
+  type Balance,
+  type CircuitLimits,
+  type OutlierLimits,
+  type RetryLimits,
+} from '../balance/config.ts'
+import type { Picker } from '../balance/picker.ts'
+import { isHashing, pickerOf } from '../balance/policy.ts'
+import { RequestHash } from '../balance/request-hash.ts'
+import { RoundRobin } from '../balance/round-robin.ts'
+import type { EdgeListener } from '../edge/listener.ts'
+import { isHttpLike } from '../protocol.ts'
+import { compileRoutes } from '../gateway-routes.ts'
+import { Memo } from '../memo.ts'
+import { defaultPartition, partitionNameProblem, partitionOf } from '../partition-name.ts'
+import { compileRouting, type RoutingPlan } from '../routing/routing.ts'
+import { isExternalSniOf } from '../sni.ts'
+import {
+  addressOf,
+  isBehindGateways,
+  names,
+  type ChainResource,
+  type Endpoint,
+  type JwtProviderResource,
+  type LinkedService,
+  type Intentions,
+  type Resource,
+  type ResourceKind,
+  type ResourceValue,
+  type Reverse,
+  type Self,
+  type UpstreamResource,
+} from './snapshot.ts'
+import { partitionOfId, realmOf, trustDomainOf } from '../spiffe.ts'
+
+/** By `resourceKey`. A deleted resource may be missing, or present with a null value. */
+export type Resources = ReadonlyMap<string, Resource>
+
+export function resourceKey(resource: { kind: string; name: string }): string {
+  return `${resource.kind}/${resource.name}`
+}
+
+/** The CA roots of the local cluster, which are valid for all its partitions, or those of a peer, valid for its exported partition. */
+export interface RootsPlan {
+  trustDomain: string
+  /** See `realmOf`. For the local cluster, the trust domain. */
+  realm: string
+  /** Empty for the local cluster. */
+  peer: string
+  /** Never empty. */
+  exportedPartition: string
+  pems: readonly string[]
+  version: string
+}
+
+export interface EndpointsPlan {
+  endpoints: readonly Endpoint[]
+  picker: Picker
+}
+
+export interface UpstreamPlan extends EndpointsPlan {
+  name: string
+  resource: UpstreamResource
+  /** Trust domain of the cluster that owns the service; empty while unknown. */
+  trustDomain: string
+  /** That of its roots; empty while unknown. */
+  realm: string
+  spiffeIds: ReadonlySet<string>
+  /** The only roots that may verify the server. */
+  rootPems: readonly string[]
+  /** Number of healthy instances behind endpoints that are gateways, if known. */
+  instances?: number | undefined
+  /** The peer's gateways behind endpoints that are gateways of this cluster. */
+  behind?: readonly string[] | undefined
+  /** Set if it must not be dialled. */
+  problem: UpstreamProblem | undefined
+  /** For policies that send equal requests to the same endpoint: what makes requests equal. */
+  hash: RequestHash | undefined
+  limits: CircuitLimits
+  outlier: OutlierLimits
+  retry: RetryLimits
+  /** Changes when existing connections must not be used any more. Changed endpoints do not affect it. */
+  version: string
+}
+
+export interface UpstreamProblem {
+  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni'
+  text: string
+}
+
+export interface ChainPlan {
+  name: string
+  resource: ChainResource
+  routing: RoutingPlan
+}
+
+export interface LinkedPlan {
+  resource: LinkedService
+  /** Decides about the callers of the service. The upstreams are in the plan of the gateway. */
+  plan: SidecarPlan
+}
+
+export interface SidecarPlan {
+  kind: 'sidecar'
+  revision: number
+  self: Self
+  authorizer: Authorizer
+  /** The sources that the authorizer is compiled from. */
+  intentions: Intentions['sources']
+  /** The app's protocol has requests, and each is authorized. Otherwise the connection is. */
+  l7: boolean
+  /** By realm: those of the local cluster and of every known peer. */
+  roots: ReadonlyMap<string, RootsPlan>
+  /** By the realms whose identities may connect: the own partition, and the partitions and peers to which this service is exported. */
+  inboundRoots: ReadonlyMap<string, RootsPlan>
+  /** By `names.of`. */
+  upstreams: ReadonlyMap<string, UpstreamPlan>
+  /** By the name that the app dials. Their targets are in `upstreams`. */
+  chains: ReadonlyMap<string, ChainPlan>
+  /** Providers that the intentions refer to, by name. */
+  jwtProviders: ReadonlyMap<string, JwtProviderResource>
+  /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
+  listeners: readonly EdgeListener[]
+  /** Only a terminating gateway has any. By service. */
+  linked: ReadonlyMap<string, LinkedPlan>
+  problems: readonly string[]
+  /** Used by the next compilation. */
+  memo: Memo
+}
+
+export interface GatewayRoute extends EndpointsPlan {
+  sni: string
+  service: string
+  peer: string
+  /** See `SniRoute`. */
+  partition?: string | undefined
+  scope: 'exported' | 'server' | 'internal' | 'imported' | 'peer-server'
+  /** Set if TLS is terminated here: the upstream or chain that requests are routed to. */
+  upstream?: string | undefined
+  /** See `SniRoute`. */
+  hasRequests?: boolean | undefined
+}
+
+export interface ReversePlan extends Reverse {
+  roots: RootsPlan
+}
+
+export interface GatewayPlan {
+  kind: 'gateway'
+  revision: number
+  self: Self
+  /** Routes at the WAN address, by lower-case SNI. */
+  wan: ReadonlyMap<string, GatewayRoute>
+  /** Routes at the listening address. Same as `wan` if there is only one address. */
+  lan: ReadonlyMap<string, GatewayRoute>
+  /** Routes at an address where callers of this cluster and of others arrive. */
+  shared: ReadonlyMap<string, GatewayRoute>
+  /** By realm: those of the local cluster and of the peers that it deals with. */
+  roots: ReadonlyMap<string, RootsPlan>
+  /** Upstreams for requests whose TLS ends here, by name. */
+  upstreams: ReadonlyMap<string, UpstreamPlan>
+  chains: ReadonlyMap<string, ChainPlan>
+  /** By peer. */
+  reverse: ReadonlyMap<string, ReversePlan>
+  /** True if any service has this endpoint, whether or not a route leads to it. */
+  isListed(endpoint: Endpoint): boolean
+  problems: readonly string[]
+  memo: Memo
+}
+
+export type Plan = SidecarPlan | GatewayPlan
+
+/** Compiles a complete set of resources, ended by a `sync`. Undefined without `self`: the proxy is not registered. */
+export function compile(resources: Resources, previous?: Plan, revision = 0): Plan | undefined {
+  const self = valueOf(resources, 'self', undefined)
+  if (self === undefined) return undefined
+  const compiler = new Compiler(resources, self.value, previous?.memo)
+  const plan = self.value.kind === 'mesh-gateway' ? compiler.gateway(revision) : compiler.sidecar(revision)
+  plan.memo.seal()
+  return plan
+}
+
+interface Found<K extends ResourceKind> {
+  name: string
+  version: string
+  value: ResourceValue<K>
+}
+
+/** The resource of this kind and name; without a name, the only one of its kind. */
+function valueOf<K extends ResourceKind>(resources: Resources, kind: K, name: string | undefined): Found<K> | undefined {
+  if (name === undefined) return allOf(resources, kind)[0]
+  const resource = resources.get(`${kind}/${name}`)
+  return resource === undefined || resource.value === null ? undefined : (resource as unknown as Found<K>)
+}
+
+/** Sorted by name, so that the result does not depend on the order of arrival. */
+function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[] {
+  const found: Found<K>[] = []
+  for (const resource of resources.values())
+    if (resource.kind === kind && resource.value !== null) found.push(resource as unknown as Found<K>)
+  return found.sort((a, b) => (a.name < b.name ? -1 : 1))
+}
+
+class Compiler {
+  readonly #resources: Resources
+  readonly #self: Self
+  readonly #memo: Memo
+  readonly #problems: string[] = []
+
+  constructor(resources: Resources, self: Self, before: Memo | undefined) {
+    this.#resources = resources
+    this.#self = self
+    this.#memo = new Memo(before)
+    for (const { service, owner } of self.unreachable ?? []) {
+      this.#problems.push(`service ${service}: unreachable, because ${owner} was registered first and differs only in case; rename one`)
+    }
+  }
+
+  sidecar(revision: number): SidecarPlan {
+    const self = this.#self
+    const roots = this.#roots()
+    const inbound = this.#inboundPeers(roots)
+    return {
+      kind: 'sidecar',
+      revision,
+      self,
+      ...this.#authorizer(inbound),
+      l7: isHttpLike(self.protocol),
+      roots,
+      inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
+      upstreams: this.#upstreams(roots),
+      chains: this.#chains(),
+      jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
+      listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
+      linked: this.#linked(),
+      problems: this.#problems,
+      memo: this.#memo,
+    }
+  }
+
+  gateway(revision: number): GatewayPlan {
+    const self = this.#self
+    const rows = (['exported', 'server', 'internal', 'imported', 'peer-server'] as const).flatMap(scope =>
+      allOf(this.#resources, scope).map(({ version, value }) => ({ scope, version, value })),
+    )
+    const roots = this.#roots()
+    const upstreams = this.#upstreams(roots)
+    const chains = this.#chains()
+    const rootsByPeer = new Map([...roots.values()].map(each => [each.peer, each]))
+    const reverse = new Map<string, ReversePlan>()
+    for (const { name, value } of allOf(this.#resources, 'reverse')) {
+      const pinned = rootsByPeer.get(name)
+      if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
+    }
+    const { wan, lan, shared, problems } = compileRoutes(rows, {
+      self,
+      passesTo: peer => self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
+      rootsByPeer,
+      routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
+      memo: this.#memo,
+      endpoints: name => this.#endpoints(name),
+      endpointsVersion: name => this.#version('endpoints', name),
+    })
+    this.#problems.push(...problems)
+    const lists = [...this.#resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? [each.value.endpoints] : []))
+    let listed: Set<string> | undefined
+    return {
+      kind: 'gateway',
+      revision,
+      self,
+      wan,
+      lan,
+      shared,
+      roots,
+      upstreams,
+      chains,
+      reverse,
+      isListed: endpoint => (listed ??= new Set(lists.flat().map(addressOf))).has(addressOf(endpoint)),
+      problems: this.#problems,
+      memo: this.#memo,
+    }
+  }
+
+  /** Each service is compiled from its own resources alone, so that no rule or token provider of another one applies to it. */
+  #linked(): Map<string, LinkedPlan> {
+    const linked = new Map<string, LinkedPlan>()
+    const roots = allOf(this.#resources, 'roots').map(({ name }) => `roots/${name}`)
+    const { draining, partition } = this.#self
+    for (const { name, version, value } of allOf(this.#resources, 'linked')) {
+      const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
+      const own = keys.flatMap(key => this.#resources.get(key) ?? [])
+      const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
+        const self: Resource = { kind: 'self', name, version, value: { ...value.self, draining, ...(partition && { partition }) } }
+        const resources = new Map([self, ...own].map(each => [resourceKey(each), each]))
+        return { resource: value, plan: compile(resources, before?.plan) as SidecarPlan }
+      })
+      linked.set(name, part)
+    }
+    return linked
+  }
+
+  #version(kind: ResourceKind, name: string): string {
+    return valueOf(this.#resources, kind, name)?.version ?? ''
+  }
+
+  /** Each realm has one owner. All of the local trust domain belong to this cluster; one claimed by two peers belongs to neither. */
+  #roots(): Map<string, RootsPlan> {
+    const found = allOf(this.#resources, 'roots').map(({ name, version, value: { trustDomain, pems, ...value } }) => {
+      const local = name === names.localRoots
+      const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
+      const realm = realmOf(trustDomain, exportedPartition)
+      return { name, local, plan: { trustDomain, realm, peer: local ? '' : name, exportedPartition, pems, version } }
+    })
+    const claims = new Map<string, number>()
+    const isWellFormed = (plan: RootsPlan) => !plan.trustDomain.includes('/') && partitionNameProblem(plan.exportedPartition) === undefined
+    for (const { plan } of found) if (isWellFormed(plan)) claims.set(plan.realm, (claims.get(plan.realm) ?? 0) + 1)
+    const roots = new Map<string, RootsPlan>()
+    for (const { name, local, plan } of found) {
+      const { trustDomain, realm, version } = plan
+      if (local !== (trustDomain === this.#self.trustDomain)) {
+        this.#problems.push(`roots ${name}: the trust domain ${trustDomain} is ${local ? 'not that' : 'that'} of this cluster: refused`)
+      } else if (!isWellFormed(plan)) {
+        this.#problems.push(`roots ${name}: the trust domain or the exported partition is malformed: refused`)
+      } else if (!local && claims.get(realm)! > 1) {
+        this.#problems.push(`roots ${name}: the trust domain ${realm} is claimed by several peers: refused`)
+      } else {
+        roots.set(
+          realm,
+          this.#memo.part(`roots/${name}`, version, () => plan),
+        )
+      }
+    }
+    return roots
+  }
+
+  #inboundPartitions(roots: ReadonlyMap<string, RootsPlan>): (readonly [string, RootsPlan])[] {
+    const { trustDomain, partition, inboundPartitions = [] } = this.#self
+    const local = roots.get(trustDomain)
+    return local ? [partitionOf(partition), ...inboundPartitions].map(each => [realmOf(trustDomain, each), local] as const) : []
+  }
+
+  #inboundPeers(roots: ReadonlyMap<string, RootsPlan>): RootsPlan[] {
+    const wanted = new Set(this.#self.inboundPeers)
+    return [...roots.values()].filter(({ peer }) => peer !== '' && wanted.has(peer))
+  }
+
+  #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
+    const self = this.#self
+    const intentions = valueOf(this.#resources, 'intentions', self.service)
+    // A missing list is not an empty one: without it, all callers are denied.
+    if (intentions === undefined && self.kind === 'sidecar')
+      this.#problems.push(`intentions ${self.service}: missing; every caller is denied`)
+    const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
+    const httpLike = isHttpLike(self.protocol)
+    const peers = inbound.map(({ peer, trustDomain, exportedPartition }) => [peer, { trustDomain, exportedPartition }] as const)
+    const rulesVersion = JSON.stringify([
+      intentions?.version,
+      defaultAction,
+      httpLike,
+      self.trustDomain,
+      self.partition,
+      self.inboundPartitions,
+    ])
+    const authorizer = this.#memo.part('authorizer', rulesVersion + JSON.stringify(peers), () =>
+      compileIntentions(intentions?.value.sources ?? [], {
+        localTrustDomain: self.trustDomain,
+        localPartition: self.partition,
+        partitions: self.inboundPartitions,
+        peers: new Map(peers),
+        defaultAction,
+        httpLike,
+      }),
+    )
+    return { authorizer, intentions: intentions?.value.sources ?? [] }
+  }
+
+  #endpoints(name: string): EndpointsPlan {
+    const found = valueOf(this.#resources, 'endpoints', name)
+    return this.#memo.part<EndpointsPlan & { picker: RoundRobin }>(`endpoints/${name}`, found?.version ?? '', before => {
+      const endpoints = found?.value.endpoints ?? []
+      return { endpoints, picker: new RoundRobin(endpoints, before?.picker) }
+    })
+  }
+
+  /** Requested in every compilation, so that the picker keeps its state when endpoints or settings change. */
+  #picker(name: string, source: string, endpoints: readonly Endpoint[], balance: Balance): Picker {
+    const settings = balance === defaultBalance ? '' : JSON.stringify(balance)
+    const version = `${this.#version('endpoints', source)}/${endpoints.length}/${settings}`
+    return this.#memo.part<Picker>(`picker/${name}`, version, before => pickerOf(endpoints, balance, before))
+  }
+
+  #chains(): Map<string, ChainPlan> {
+    const chains = new Map<string, ChainPlan>()
+    for (const { name, version, value } of allOf(this.#resources, 'chain')) {
+      const { plan, problems } = this.#memo.part(`chain/${name}`, version, () => {
+        const found: string[] = []
+        return { plan: { name, resource: value, routing: compileRouting(value.chain, found) }, problems: found }
+      })
+      chains.set(name, plan)
+      for (const problem of problems) this.#problems.push(`chain ${name}: ${problem}`)
+    }
+    return chains
+  }
+
+  #upstreams(roots: ReadonlyMap<string, RootsPlan>): Map<string, UpstreamPlan> {
+    const byPeer = new Map([...roots.values()].map(each => [each.peer, each]))
+    const upstreams = new Map<string, UpstreamPlan>()
+    for (const { name, version, value } of allOf(this.#resources, 'upstream')) {
+      const owner = byPeer.get(value.peer)
+      const problem = upstreamProblem(value, owner)
+      if (problem !== undefined) this.#problems.push(`upstream ${name}: ${problem.text}`)
+      // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
+      const source = problem === undefined ? valueOf(this.#resources, 'endpoints', value.endpoints)?.value : undefined
+      const endpoints = source?.endpoints ?? []
+      const balance = value.balance ?? defaultBalance
+      const picker = this.#picker(name, value.endpoints, endpoints, balance)
+      const session = `${version}/${owner?.version ?? ''}/${problem?.text ?? ''}`
+      upstreams.set(
+        name,
+        this.#memo.part(`upstream/${name}`, `${session}/${this.#version('endpoints', value.endpoints)}`, () => ({
+          name,
+          resource: value,
+          trustDomain: owner?.trustDomain ?? '',
+          realm: owner?.realm ?? '',
+          spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
+          rootPems: owner?.pems ?? [],
+          endpoints,
+          instances: source?.instances,
+          behind: source?.behind,
+          picker,
+          problem,
+          hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
+          limits: value.limits ?? defaultCircuitLimits,
+          // Gateways should not be ejected for errors of the apps behind them, so this is off for them unless configured.
+          outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
+          retry: value.retry ?? defaultRetryLimits,
+          version: session,
+        })),
+      )
+    }
+    return upstreams
+  }
+}
+
+/** Why this upstream must not be dialled; undefined if it may be. Its identities and SNI must belong to the cluster that owns it. */
+function upstreamProblem({ service, peer, sni, spiffeIds }: UpstreamResource, owner: RootsPlan | undefined): UpstreamProblem | undefined {
+  if (owner === undefined) {
+    return { code: 'no-trust-bundle', text: `no trust bundle of ${peer === '' ? 'our own cluster' : `peer ${peer}`} yet` }
+  }
+  const { trustDomain, realm, exportedPartition } = owner
+  const foreign = spiffeIds.find(id => trustDomainOf(id) !== trustDomain || (peer !== '' && partitionOfId(id) !== exportedPartition))
+  if (foreign !== undefined) return { code: 'wrong-identity', text: `the identity ${foreign} is not in the trust domain ${realm}` }
+  if (spiffeIds.length === 0) return { code: 'wrong-identity', text: 'no identity to verify' }
+  if (owner.peer !== '' && !isExternalSniOf(sni, trustDomain, service, exportedPartition)) {
+    return { code: 'wrong-sni', text: `the SNI ${sni} has not the external form in the trust domain ${realm}` }
+  }
+  return undefined
+}

@@ -1,0 +1,65 @@
+/**
+ * Finds out which way the calls to one peer have to take, and tells the agent, which sends the sidecars that way. The direct way is open if a gateway
+ * of the peer proves its identity at one of its own addresses. Without a session, a closed direct way changes nothing: the peer may be down.
+ */
+import type { PeerWay } from '../../../mesh/peer-way.ts'
+import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
+import { reverseLimits } from './limits.ts'
+
+export interface ReachabilityProbeOptions {
+  /** Of the present plan. */
+  facts: () => { tls: PeerTls; addresses: readonly { address: string; port: number }[]; told: PeerWay; rttMs: number }
+  hasSession: () => boolean
+  report: (way: PeerWay) => void
+}
+
+const probe = { name: { gateway: '0', number: 0, replaces: 0 }, protocol: probeProtocol }
+
+export class ReachabilityProbe {
+  readonly #options: ReachabilityProbeOptions
+  #found: PeerWay | undefined
+  #failures = 0
+  #timer: NodeJS.Timeout | undefined
+  #isProbing = false
+  #isClosed = false
+
+  constructor(options: ReachabilityProbeOptions) {
+    this.#options = options
+  }
+
+  /** What this gateway has found, or else what another one has. */
+  get way(): PeerWay {
+    return this.#found ?? this.#options.facts().told
+  }
+
+  /** Begins to probe, if there is a reason to. A peer that dials no sessions, such as a Consul, is never probed. */
+  start(): void {
+    if (this.#timer !== undefined || this.#isProbing || this.#isClosed) return
+    if (this.#options.hasSession() || this.way === 'reverse') void this.#probe()
+  }
+
+  close(): void {
+    this.#isClosed = true
+    clearTimeout(this.#timer)
+  }
+
+  async #probe(): Promise<void> {
+    const { facts, hasSession, report } = this.#options
+    const { tls, addresses, rttMs } = facts()
+    const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * rttMs
+    this.#isProbing = true
+    const results = await Promise.all(addresses.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
+    this.#isProbing = false
+    for (const each of results) if (each.ok) each.stream.destroySoon()
+    if (this.#isClosed) return
+    const isOpen = results.some(each => each.ok)
+    this.#failures = isOpen || addresses.length === 0 || !hasSession() ? 0 : this.#failures + 1
+    const isClosed = this.#failures >= (this.#found === 'direct' ? reverseLimits.probeFailures : 1)
+    if (isOpen || isClosed) report((this.#found = isOpen ? 'direct' : 'reverse'))
+    const again = () => {
+      this.#timer = undefined
+      this.start()
+    }
+    this.#timer = setTimeout(again, isOpen || isClosed ? reverseLimits.probeEveryMs : reverseLimits.probeMs).unref()
+  }
+}

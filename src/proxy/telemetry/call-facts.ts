@@ -1,0 +1,174 @@
+/** Describes a record in the words of `why`. Requests that went the same way get the same object, so that their text is made once. */
+import { hostPort } from '../../lib/address.ts'
+import type { Decision } from '../../mesh/authorize.ts'
+import { decisionCode } from '../../mesh/explain/decision-facts.ts'
+import { shown } from '../../mesh/service-name.ts'
+import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
+import type { CallFacts, Reason } from '../../mesh/records/request-facts.ts'
+import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
+import { denied, noWebSockets } from '../http1/request-handler.ts'
+import { callerOf, denyHeader } from '../inbound/inbound-authorizer.ts'
+import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
+
+/** Descriptions that are kept, and how many of them for one endpoint and kind of connection. */
+const limits = { all: 1024, alike: 16 } as const
+
+/** A description with what it was made from, as far as it does not show that itself. */
+interface Known extends Pick<RequestRecord, 'decision' | 'xfcc' | 'upstream' | 'cause'> {
+  call: CallFacts
+  source: string
+  reason: string
+  told: string | undefined
+}
+
+/** Valid for one plan. */
+export class Calls {
+  readonly #plan: Plan
+  readonly #known = new Map<string, Map<RequestRecord['endpoint'], Known[]>>()
+  #count = 0
+
+  constructor(plan: Plan) {
+    this.#plan = plan
+  }
+
+  of(record: RequestRecord): CallFacts {
+    const { decision, xfcc, upstream, cause, route, head } = record
+    const { status, grpcStatus, source, reason, retried } = record.outcome
+    const told = mayBeDenial(record.outcome) ? toldDenial(record) : undefined
+    const alike = this.#alike(record)
+    for (const known of alike) {
+      const { call } = known
+      if (call.status !== status || call.grpcStatus !== grpcStatus || call.retried !== retried || call.route !== route) continue
+      if (call.method !== (head?.method ?? '') || call.protocol !== protocolOf(record)) continue
+      if (known.decision !== decision || known.xfcc !== xfcc || known.upstream !== upstream || known.cause !== cause) continue
+      if (known.source === source && known.reason === reason && known.told === told) return call
+    }
+    const call = describe(record, record.connection.plan?.() ?? this.#plan, told)
+    if (alike.unshift({ call, decision, xfcc, upstream, cause, source, reason, told }) > limits.alike) alike.pop()
+    else if (++this.#count > limits.all) {
+      this.#known.clear()
+      this.#count = 0
+    }
+    return call
+  }
+
+  #alike({ connection, endpoint }: RequestRecord): Known[] {
+    const { kind } = connection.addresses
+    let byEndpoint = this.#known.get(kind)
+    if (byEndpoint === undefined) this.#known.set(kind, (byEndpoint = new Map()))
+    let alike = byEndpoint.get(endpoint)
+    if (alike === undefined) byEndpoint.set(endpoint, (alike = []))
+    return alike
+  }
+}
+
+function protocolOf({ head }: RequestRecord): string {
+  if (head === undefined) return ''
+  return head.version === undefined ? 'HTTP/2' : head.version === 1 ? 'HTTP/1.1' : 'HTTP/1.0'
+}
+
+/** What the server's sidecar said when it denied the request. A peer or another partition names no rule, so its denial is known only by the form of the response. */
+function toldDenial(record: RequestRecord): string | undefined {
+  if (record.connection.door === 'inbound') return undefined
+  const header = (name: string) => record.responseHeader(name)
+  const isText = header('content-type') === 'text/plain' && header('content-length') === String(denied.body.length)
+  return header(denyHeader) ?? (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
+}
+
+/** The inverse of `toldOf` in mesh/authorize.ts. */
+function toldDecision(told: string): Decision {
+  if (told.startsWith('no intention')) return { allow: false, reason: 'default', rule: '' }
+  const [rule = '', more = ''] = told.slice(0, 512).split(', ')
+  const permission = /^permission (\d+)$/.exec(more)?.[1]
+  return { allow: false, reason: 'intention', rule, ...(permission ? { permission: Number(permission) } : { unproven: more !== '' }) }
+}
+
+function describe(record: RequestRecord, plan: Plan, told: string | undefined): CallFacts {
+  const { connection, outcome, upstream, head } = record
+  const { door, serverName, peerUri } = connection
+  const { service, partition, spiffeId, app } = plan.self
+  const decision = told === undefined ? record.decision : toldDecision(told)
+  const isInbound = door === 'inbound'
+  const isForwarded = outcome.source === 'app' && outcome.reason !== 'denied'
+  const endpoint: typeof app = isInbound && decision?.allow ? (app ?? record.endpoint) : record.endpoint
+  const cause = causeOf(record, decision)
+  const isAllowed = decision?.allow ?? (isForwarded && head !== undefined)
+  return {
+    door,
+    service,
+    ...(partition && { partition }),
+    caller: door === 'outbound' ? service : callerName(record, plan),
+    destination: isInbound ? service : shown(names.parse(connection.upstream)) || (upstream ? shown(upstream.resource) : ''),
+    target: upstream ? targetName(upstream) : '',
+    route: record.route,
+    cluster: isInbound && app ? 'local_app' : (upstream?.resource.sni ?? ''),
+    endpoint: endpoint ? (endpoint.socketPath ?? hostPort(endpoint.address, endpoint.port)) : '',
+    protocol: protocolOf(record),
+    method: head?.method ?? '',
+    status: outcome.status,
+    grpcStatus: outcome.grpcStatus,
+    decision: decision?.audited ? 'audit' : isAllowed ? 'allow' : decision ? 'deny' : '',
+    intention: `${decision?.rule ?? ''}${decision?.permission === undefined ? '' : `, permission ${decision.permission}`}`,
+    reason: cause.reason,
+    detail: cause.detail,
+    isForwarded,
+    retried: outcome.retried,
+    localAddress: connection.addresses.local,
+    serverName,
+    peerUri,
+    localUri: spiffeId,
+  }
+}
+
+function callerName({ connection: { peerUri }, xfcc }: RequestRecord, plan: Plan): string {
+  if (plan.kind === 'sidecar') return shown(callerOf(plan.authorizer, peerUri, xfcc))
+  const identity = parseSpiffeId(peerUri)
+  return identity?.kind === 'service'
+    ? shown({ service: identity.service, peer: plan.roots.get(realmOf(identity.trustDomain, identity.partition))?.peer ?? '' })
+    : ''
+}
+
+function targetName(upstream: UpstreamPlan): string {
+  const subset = subsetOf(upstream)
+  return `${subset}${subset && '.'}${shown(upstream.resource)}`
+}
+
+/** Empty for a whole service. The server name of a subset begins with the subset. */
+export function subsetOf({ resource: { peer, sni, service } }: UpstreamPlan): string {
+  return peer === '' ? sni.slice(0, Math.max(0, sni.indexOf(`.${service}.default.`))) : ''
+}
+
+/** By the reason of an outcome. */
+const reasons: Readonly<Record<string, Reason>> = {
+  denied: 'denied',
+  'malformed-request': 'malformed-request',
+  'no-route': 'no-route',
+  'token-needed': 'token-needed',
+  timeout: 'timeout',
+  'request-timeout': 'timeout',
+  'head timeout': 'timeout',
+  overflow: 'overflow',
+  'upstream-reset': 'upstream-reset',
+  'connection termination': 'upstream-reset',
+  'client-abort': 'client-abort',
+  [noWebSockets.reason]: 'unsupported-upgrade',
+  closed: 'proxy-closed',
+  'internal-error': 'internal-error',
+  'internal error': 'internal-error',
+}
+
+function causeOf({ outcome: { source, reason }, cause, connection }: RequestRecord, decision: Decision | undefined): Cause {
+  const code = decision && decisionCode(decision)
+  if (decision?.allow === false) return { reason: code!, detail: '' }
+  if (cause !== undefined) return cause
+  if (reason === 'ok') return { reason: code ?? '', detail: '' }
+  if (Object.hasOwn(reasons, reason)) return { reason: reasons[reason]!, detail: '' }
+  if (isUnreached(reason)) return { reason: connection.door === 'inbound' ? 'app-unreachable' : 'unreachable-target', detail: reason }
+  return { reason: source === 'downstream' ? 'malformed-request' : 'malformed-response', detail: reason }
+}
+
+/** True for the outcome of a request that got no connection. */
+export function isUnreached(reason: string): boolean {
+  return reason === 'remote connection failure' || reason === 'connection timeout' || reason === 'no healthy upstream'
+}

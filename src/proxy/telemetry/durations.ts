@@ -1,0 +1,49 @@
+/** The histogram of request durations. A request increments one plain number; the cumulative buckets are computed at a scrape. */
+import type { Metric } from 'prom-client'
+import type { Registry } from '../../lib/metrics.ts'
+
+/** Upper bounds of the buckets. One more bucket takes all longer requests. */
+export const durationBoundsMs: readonly number[] = [0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000]
+
+const name = 'isthmus_proxy_request_duration_seconds'
+
+/** The durations of the requests of one upstream, or of the app. */
+export interface Durations {
+  door: string
+  upstream: string
+  /** Requests by bucket, not cumulative. */
+  buckets: Float64Array
+  seconds: { count: number }
+}
+
+export function bucketOf(durationMs: number): number {
+  let bucket = 0
+  while (bucket < durationBoundsMs.length && durationMs > durationBoundsMs[bucket]!) bucket++
+  return bucket
+}
+
+/** prom-client's own histogram hashes the labels for every observation, and cannot be given counts. */
+export function registerDurations(registry: Registry, all: ReadonlyMap<string, Durations>, service: () => string): void {
+  const about = {
+    name,
+    help: 'Time from the head of a request to the end of its response; of a WebSocket, to its 101. The label service is the service of the proxy.',
+    type: 'histogram',
+    aggregator: 'sum',
+  }
+  const get = () => Promise.resolve({ ...about, values: [...all.values()].flatMap(each => valuesOf(each, service())) })
+  registry.registerMetric({ ...about, labelNames: ['door', 'upstream', 'service'], get } as unknown as Metric)
+}
+
+function valuesOf({ door, upstream, buckets, seconds }: Durations, service: string) {
+  if (buckets.every(count => count === 0)) return []
+  const value = (part: string, number: number, more = {}) => ({
+    metricName: `${name}_${part}`,
+    labels: { door, upstream, service, ...more },
+    value: number,
+  })
+  let total = 0
+  const cumulative = Array.from(buckets, (count, i) =>
+    value('bucket', (total += count), { le: i < durationBoundsMs.length ? durationBoundsMs[i]! / 1000 : '+Inf' }),
+  )
+  return [...cumulative, value('sum', seconds.count), value('count', total)]
+}

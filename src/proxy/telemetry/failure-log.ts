@@ -1,0 +1,61 @@
+/**
+ * Logs failed and denied requests. The first failure of an upstream with a given cause is logged at once; repetitions are counted and logged
+ * together every ten seconds. Successful requests cost nothing here.
+ */
+import { formatDuration } from '../../lib/duration.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { RequestAttempts, TimeLimit } from '../../mesh/balance/request-attempts.ts'
+import type { Outcome } from '../http1/request-handler.ts'
+import { defaultHttp1Limits } from '../http1/limits.ts'
+import { visible } from '../../lib/escaped-text.ts'
+import type { RequestRecord } from './request-record.ts'
+
+const intervalMs = 10_000
+/** Most combinations of upstream and cause that are tracked. */
+const maxCauses = 1024
+
+/** For each time limit, the setting that it comes from. */
+export type TimeSettings = Readonly<Record<TimeLimit, string>>
+
+export class FailureLog {
+  readonly #logger: Logger
+  /** Failures since the last line, by upstream and cause. */
+  readonly #counts = new Map<string, number>()
+
+  constructor(logger: Logger) {
+    this.#logger = logger
+  }
+
+  /** The first line has the facts of `record`, which must have ended. */
+  report(level: 'info' | 'warn', upstream: string, text: string, record?: RequestRecord): void {
+    const key = `${upstream}\0${text}`
+    const count = this.#counts.get(key)
+    if (count !== undefined) return void this.#counts.set(key, count + 1)
+    if (this.#counts.size >= maxCauses) return
+    this.#log(level, upstream, text, key, 1, record?.connection.recorder.fieldsOf(record))
+  }
+
+  #log(level: 'info' | 'warn', upstream: string, text: string, key: string, count: number, fields?: object): void {
+    this.#logger[level]({ ...(upstream === '' ? {} : { upstream }), ...fields, count }, visible(text))
+    this.#counts.set(key, 0)
+    const timer = setTimeout(() => {
+      const more = this.#counts.get(key)!
+      if (more === 0) this.#counts.delete(key)
+      else this.#log(level, upstream, text, key, more)
+    }, intervalMs)
+    timer.unref()
+  }
+}
+
+/** The time limit that has ended a request. Must be called before the attempts are ended. */
+export function limitReached(attempts: RequestAttempts): ReturnType<RequestAttempts['limitReached']> {
+  return attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
+}
+
+/** Describes a request that got no response from `server`. Must be called before the attempts are ended. */
+export function failureText(server: string, { reason }: Outcome, attempts: RequestAttempts, settings: TimeSettings): string {
+  if (reason !== 'timeout') return `a call to ${server} failed: ${reason}`
+  const { limit, ms } = limitReached(attempts)
+  const what = limit === 'idle' ? 'was idle for' : 'was not answered within'
+  return `a call to ${server} ${what} ${formatDuration(ms)}: ${settings[limit]} sets this limit`
+}

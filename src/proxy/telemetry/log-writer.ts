@@ -1,0 +1,153 @@
+/**
+ * Writes the lines of an access log in batches, without ever making a request wait. Each write ends at the end of a line, so several workers
+ * can share a destination. Lines that cannot be written are dropped and counted. A file is opened again each second, which follows its rotation.
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { messageOf } from '../../lib/errors.ts'
+import type { FailureLog } from './failure-log.ts'
+import type { Tally } from './metrics.ts'
+import { openDestination, type LogDestination } from './log-destination.ts'
+
+export const logWriterLimits = { flushMs: 500, retryMs: 50, reopenMs: 1000, batchBytes: 512 * 1024, queueBytes: 4 * 1024 * 1024 } as const
+
+/** Where a writer or an exporter reports what it drops. */
+export interface Losses {
+  dropped: Tally
+  failures: Pick<FailureLog, 'report'>
+}
+
+const LF = 10
+
+export class LogWriter {
+  readonly #path: string
+  readonly #losses: Losses
+  /** Lines are collected in `#batch`, and wait in `#queue`. */
+  #batch: Buffer | undefined
+  #length = 0
+  readonly #queue: Buffer[] = []
+  /** A batch that was written, for reuse. */
+  #spare: Buffer | undefined
+  #flushTimer: NodeJS.Timeout | undefined
+  #reopenTimer: NodeJS.Timeout | undefined
+  #destination: LogDestination | undefined
+  #writing: Promise<void> | undefined
+  /** The last write ended within a line. */
+  #isCut = false
+  #closed = false
+
+  constructor(path: string, losses: Losses) {
+    this.#path = path
+    this.#losses = losses
+    // Opens the destination now, so that a wrong path is reported before the first request.
+    this.#enqueue(Buffer.alloc(0))
+  }
+
+  /** Copies the line. */
+  write(line: Uint8Array): void {
+    const { batchBytes } = logWriterLimits
+    if (this.#length + line.length > batchBytes) this.#endBatch()
+    if (line.length > batchBytes) return this.#enqueue(Buffer.from(line))
+    if (this.#batch === undefined) {
+      this.#batch = this.#spare ?? Buffer.allocUnsafeSlow(batchBytes)
+      this.#spare = undefined
+    }
+    this.#batch.set(line, this.#length)
+    this.#length += line.length
+    this.#flushTimer ??= this.#flushLater()
+  }
+
+  /** Writes what is queued, for `limitMs` at most. */
+  async flush(limitMs: number): Promise<void> {
+    clearTimeout(this.#flushTimer)
+    this.#flushTimer = undefined
+    this.#endBatch()
+    const waited = new AbortController()
+    await Promise.race([this.#writing, delay(limitMs, undefined, waited)])
+    waited.abort()
+  }
+
+  async close(limitMs: number): Promise<void> {
+    await this.flush(limitMs)
+    this.#closed = true
+    this.#release()
+  }
+
+  #flushLater(): NodeJS.Timeout {
+    return setTimeout(() => {
+      // While a write lasts, the batch goes on filling.
+      this.#flushTimer = this.#writing && this.#flushLater()
+      if (this.#writing === undefined) this.#endBatch()
+    }, logWriterLimits.flushMs).unref()
+  }
+
+  #endBatch(): void {
+    if (this.#length === 0) return
+    this.#enqueue(this.#batch!.subarray(0, this.#length))
+    this.#batch = undefined
+    this.#length = 0
+  }
+
+  #enqueue(bytes: Buffer): void {
+    if (this.#queue.reduce((sum, each) => sum + each.length, bytes.length) > logWriterLimits.queueBytes)
+      return this.#drop(bytes, 'its reader or disk is too slow')
+    this.#queue.push(bytes)
+    this.#writing ??= this.#writeQueue()
+  }
+
+  async #writeQueue(): Promise<void> {
+    for (let bytes = this.#queue.shift(); bytes !== undefined; bytes = this.#queue.shift()) {
+      await this.#writeBatch(bytes)
+      if (bytes.buffer.byteLength === logWriterLimits.batchBytes) this.#spare = Buffer.from(bytes.buffer)
+    }
+    this.#writing = undefined
+    if (this.#closed) this.#release()
+  }
+
+  async #writeBatch(bytes: Buffer): Promise<void> {
+    let at = 0
+    let waitMs = 0
+    do {
+      if (this.#closed) return this.#drop(bytes.subarray(at), 'it was closed before its reader or disk had taken them')
+      try {
+        const destination = this.#destination ?? (await this.#open())
+        if (this.#isCut) this.#isCut = (await destination.write(Buffer.of(LF))) === 0
+        else if (at < bytes.length) at += await destination.write(bytes.subarray(at, pieceEnd(bytes, at, destination.atomicBytes)))
+        waitMs = 0
+      } catch (error) {
+        if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') {
+          this.#isCut ||= at > 0 && bytes[at - 1] !== LF
+          this.#release()
+          return this.#drop(bytes.subarray(at), messageOf(error))
+        }
+        waitMs = Math.min(2 * waitMs + 1, logWriterLimits.retryMs)
+        await delay(waitMs, undefined, { ref: false })
+      }
+    } while (at < bytes.length)
+  }
+
+  async #open(): Promise<LogDestination> {
+    const destination = (this.#destination = await openDestination(this.#path))
+    if (destination.isRotated) this.#reopenTimer = setTimeout(() => this.#release(), logWriterLimits.reopenMs).unref()
+    return destination
+  }
+
+  /** A write that is under way ends first. */
+  #release(): void {
+    clearTimeout(this.#reopenTimer)
+    this.#destination?.close().catch(() => {})
+    this.#destination = undefined
+  }
+
+  #drop(bytes: Buffer, why: string): void {
+    const { dropped, failures } = this.#losses
+    for (let at = bytes.indexOf(LF); at >= 0; at = bytes.indexOf(LF, at + 1)) dropped.count += 1
+    failures.report('warn', '', `dropping lines of the access log ${this.#path}: ${why}`)
+  }
+}
+
+/** The end of the last whole line within `maxBytes`, or of the first line if that is longer. */
+function pieceEnd(bytes: Buffer, at: number, maxBytes: number): number {
+  if (bytes.length - at <= maxBytes) return bytes.length
+  const end = bytes.lastIndexOf(LF, at + maxBytes - 1) + 1
+  return end > at ? end : bytes.indexOf(LF, at) + 1 || bytes.length
+}

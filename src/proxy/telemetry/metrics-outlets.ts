@@ -1,0 +1,148 @@
+/**
+ * Takes the metrics of a proxy to other hosts, as its snapshot says: a port for Prometheus that serves nothing else, and statsd sinks. Of several workers,
+ * the supervisor has them. None of them can keep the proxy from serving.
+ */
+import { createServer, type Server } from 'node:http'
+import { hostPort } from '../../lib/address.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { merged, metricsType, type MetricsJson } from '../../lib/metrics.ts'
+import { isSameJson } from '../../lib/same-json.ts'
+import { StatsdSink } from '../../lib/statsd.ts'
+import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-settings.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+
+export type OutletSettings = Pick<Self, 'service' | 'proxyId' | 'datacenter' | 'metrics'>
+
+export interface MetricsOutletsOptions {
+  /** One entry for each process. */
+  read: () => Promise<MetricsJson[]>
+  sockets: ListeningSockets
+  logger: Logger
+}
+
+export const metricsSocket = 'metrics'
+
+const retryMs = 5000
+/** Scrapes within this time get the same text, so that other hosts cannot keep the proxy busy. */
+const sameTextMs = 250
+
+export class MetricsOutlets {
+  readonly #options: MetricsOutletsOptions
+  #settings: OutletSettings | undefined
+  #port: ScrapePort | undefined
+  #sinks: StatsdSink[] = []
+  #text: Promise<string> | undefined
+  #closed = false
+
+  constructor(options: MetricsOutletsOptions) {
+    this.#options = options
+  }
+
+  apply(settings: OutletSettings): void {
+    const before = this.#settings
+    if (this.#closed || isSameJson(before, settings)) return
+    this.#settings = settings
+    const scrape = settings.metrics?.scrape
+    if (!isSameJson(before?.metrics?.scrape, scrape)) {
+      this.#port?.close()
+      this.#port = scrape && new ScrapePort(scrape, () => this.#scrape(), this.#options)
+    }
+    for (const sink of this.#sinks) void sink.close()
+    this.#sinks = (['statsd', 'dogstatsd'] as const).flatMap(dialect => this.#sink(dialect, settings) ?? [])
+  }
+
+  /** Ends open connections too: Prometheus would go on scraping a process that was replaced. */
+  handOver(): void {
+    this.#closed = true
+    this.#port?.close()
+  }
+
+  async close(): Promise<void> {
+    this.handOver()
+    await Promise.all(this.#sinks.splice(0).map(sink => sink.close()))
+  }
+
+  #sink(dialect: 'statsd' | 'dogstatsd', { metrics, service, proxyId, datacenter }: OutletSettings): StatsdSink | undefined {
+    const { read, logger } = this.#options
+    const url = metrics?.[dialect]
+    if (!metrics || url === undefined) return undefined
+    const address = sinkAddress(url, process.env)
+    if (!address) {
+      logger.warn({ url }, `envoy_${dialect}_url does not result in udp://HOST:PORT; set its variable in the environment of this proxy`)
+      return undefined
+    }
+    return new StatsdSink({
+      ...address,
+      dialect,
+      prefix: ['isthmus'],
+      tags: [`datacenter:${datacenter}`, `proxy:${proxyId}`, ...metrics.tags],
+      everyMs: metrics.flushMs,
+      read: async () => merged(await read(), { service }).getMetricsAsJSON(),
+      logger,
+    })
+  }
+
+  #scrape(): Promise<string> {
+    return (this.#text ??= this.#options
+      .read()
+      .then(parts => merged(parts, { service: this.#settings!.service }).metrics())
+      .finally(() => setTimeout(() => (this.#text = undefined), sameTextMs).unref()))
+  }
+}
+
+type Address = NonNullable<MetricsSettings['scrape']>
+
+class ScrapePort {
+  readonly #text: () => Promise<string>
+  readonly #options: MetricsOutletsOptions
+  #server: Server | undefined
+  #retry: NodeJS.Timeout | undefined
+  #closed = false
+
+  constructor(at: Address, text: () => Promise<string>, options: MetricsOutletsOptions) {
+    this.#text = text
+    this.#options = options
+    void this.#listen(at)
+  }
+
+  close(): void {
+    this.#closed = true
+    clearTimeout(this.#retry)
+    if (this.#server) this.#options.sockets.release(this.#server)
+    this.#server?.closeAllConnections()
+  }
+
+  async #listen(at: Address): Promise<void> {
+    const { sockets, logger } = this.#options
+    const address = hostPort(at.host, at.port)
+    if (sockets.stopped) return
+    try {
+      this.#server = await sockets.listen(metricsSocket, { address: at.host, port: at.port }, () => this.#makeServer())
+      this.#server.on('error', error => logger.warn({ address, error: error.message }, 'accepting a connection failed'))
+      if (this.#closed) this.close()
+      else logger.info({ address }, 'serving metrics for Prometheus')
+    } catch (error) {
+      if (this.#closed) return
+      const next = 'give each proxy of this host an address of its own in its Config; retrying'
+      if (!this.#retry) logger.warn({ address, error: messageOf(error) }, `cannot listen on envoy_prometheus_bind_addr: ${next}`)
+      this.#retry = setTimeout(() => void this.#listen(at), retryMs).unref()
+    }
+  }
+
+  #makeServer(): Server {
+    const server = createServer({ requestTimeout: 10_000, headersTimeout: 5000, maxHeaderSize: 16_384 }, ({ method, url }, response) => {
+      const send = (status: number, type: string, body: string) =>
+        void response.writeHead(status, { 'content-type': type, 'x-content-type-options': 'nosniff' }).end(body)
+      if (method !== 'GET' && method !== 'HEAD') return send(405, 'text/plain', 'only GET\n')
+      if (url?.split('?', 1)[0] !== '/metrics') return send(404, 'text/plain', 'only /metrics\n')
+      this.#text().then(
+        text => send(200, metricsType, text),
+        (error: Error) => response.destroy(error),
+      )
+    })
+    server.maxConnections = 64
+    return server.setTimeout(30_000)
+  }
+}

@@ -1,0 +1,325 @@
+/**
+ * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; names of
+ * denied callers have a limit. Requests increment plain numbers that are looked up beforehand; prom-client reads them at a scrape.
+ */
+import { Counter, createRegistry, Gauge, type Registry } from '../../lib/metrics.ts'
+import type { EjectionCause } from '../../mesh/balance/outlier.ts'
+import { isServerError } from '../../mesh/balance/request-attempts.ts'
+import type { WhyCode } from '../../mesh/explain/why-report.ts'
+import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
+import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
+import type { Outcome } from '../http1/request-handler.ts'
+import type { Reason } from '../../mesh/records/request-facts.ts'
+
+/** Combinations of caller and reason that are counted apart. Further callers are counted as `*`. */
+export const maxDenialSeries = 256
+
+/** A number that only grows. */
+export interface Tally {
+  count: number
+}
+
+export type StatusClass = '1xx' | '2xx' | '3xx' | '4xx' | '5xx' | 'none'
+export type DecisionLabel = 'allow' | 'audit' | 'deny-intention' | 'deny-default' | 'deny-peer-default' | 'deny-identity' | 'malformed'
+export type Direction = 'inbound' | 'outbound' | 'gateway' | 'expose'
+/** How a connection between an app and the mesh in its process is made. */
+export type Via = 'memory' | 'socket'
+export type CircuitLimit = 'connections' | 'pending' | 'requests'
+export type RetryOutcome = 'ok' | 'failed' | 'over-budget'
+export type RefusalReason =
+  | 'tls'
+  | 'no-certificate'
+  | 'no-identity'
+  | 'unknown-trust-domain'
+  | 'untrusted'
+  | 'limit'
+  | 'not-ready'
+  | 'not-tls'
+  | 'proxy-protocol'
+  | 'malformed'
+  | 'too-long'
+  | 'no-server-name'
+  | 'unknown-server-name'
+  | 'timeout'
+  | 'no-endpoint'
+  | 'no-session'
+
+/** Counters for the requests of one upstream, or of the app (`''`). Indexed by status class. */
+export interface RequestTallies {
+  byClass: readonly [Tally, Tally, Tally, Tally, Tally, Tally]
+  seconds: Tally
+  buckets: Durations['buckets']
+}
+
+interface LastFailure {
+  detail: string
+  target: UpstreamResource | undefined
+}
+
+interface Family {
+  tallies: Map<string, { labels: Record<string, string>; tally: Tally }>
+}
+
+export class ProxyMetrics {
+  readonly registry: Registry
+  /** The service of the proxy, from its plan. */
+  service = ''
+  readonly #component: string
+  readonly durations = new Map<string, Durations>()
+  /** For traffic reports: the last failure, by the tally of its series. */
+  readonly #lastFailures = new Map<Tally, LastFailure>()
+  /** For traffic reports: requests that a peer or another partition denied, by upstream and by `names.of` the target. */
+  readonly remoteDenials = new Map<string, Map<string, number>>()
+  readonly #families = new Map<string, Family>()
+  /** Functions that return the current values of the gauges. The parts of the proxy replace them. */
+  readonly gauges = {
+    leafExpirySeconds: (): number => 0,
+    snapshotAgeSeconds: (): number => 0,
+    agentConnected: (): number => 0,
+    /** Names of the upstreams whose port cannot be bound. */
+    unbound: (): readonly string[] => [],
+    open: new Map<Direction, () => number>(),
+    /** By upstream. A gateway has a single entry. */
+    ejected: new Map<string, () => number>(),
+    /** By chain and resolver: the index of the target in use. */
+    failover: new Map<string, () => number>(),
+    /** By upstream: the index of the group of endpoints in use. */
+    locality: new Map<string, () => number>(),
+    /** By peer. */
+    reverseSessions: new Map<string, () => number>(),
+    pool: { idle: (): number => 0, busy: (): number => 0, sessions: (): number => 0 },
+  }
+
+  constructor(component: string) {
+    this.#component = component
+    this.registry = createRegistry(component)
+    const { registry, gauges } = this
+    this.#counter('isthmus_proxy_requests_total', 'Requests answered.', ['door', 'upstream', 'class', 'decision'])
+    this.#counter('isthmus_proxy_request_seconds_total', 'Total duration of requests in seconds.', ['door', 'upstream'])
+    registerDurations(registry, this.durations, () => this.service)
+    this.#counter(
+      'isthmus_proxy_denials_total',
+      `Requests and TCP connections that were denied, with the code of isthmus why as reason. Beyond ${maxDenialSeries} series the caller is *.`,
+      ['service', 'caller', 'peer', 'reason', 'caller_partition'],
+    )
+    this.#counter(
+      'isthmus_proxy_failures_total',
+      'Requests and TCP connections that failed at this proxy, by the reason in its access log.',
+      ['door', 'upstream', 'reason'],
+    )
+    this.#counter(
+      'isthmus_proxy_unanswered_connections_total',
+      'TCP connections to an upstream that the other end closed first, without sending a byte.',
+      ['upstream'],
+    )
+    this.#counter('isthmus_proxy_dropped_records_total', 'Lines of the access log and spans that were dropped.', ['kind'])
+    this.#counter('isthmus_proxy_decisions_total', 'Intention decisions about requests and TCP connections.', ['decision'])
+    this.#counter('isthmus_proxy_connections_total', 'Connections accepted.', ['door'])
+    this.#counter(
+      'isthmus_proxy_in_process_connections_total',
+      'Connections between an app and the mesh in its process, in memory or by a socket.',
+      ['door', 'via'],
+    )
+    this.#counter('isthmus_proxy_refused_total', 'Connections refused before any data was forwarded.', ['door', 'reason'])
+    this.#counter('isthmus_proxy_dials_total', 'Connection attempts to endpoints.', ['upstream', 'outcome'])
+    this.#counter('isthmus_proxy_ejections_total', 'Ejections of endpoints.', ['upstream', 'cause'])
+    this.#counter('isthmus_proxy_overflow_total', 'Requests and connections rejected by a circuit breaker limit.', ['upstream', 'limit'])
+    this.#counter('isthmus_proxy_retries_total', 'Retries of requests.', ['upstream', 'outcome'])
+    this.#counter('isthmus_proxy_failovers_total', 'Failovers of a resolver to another target, and back.', [
+      'upstream',
+      'target',
+      'direction',
+    ])
+    // With several workers, a gauge shows their sum, or the worst value where a sum makes no sense.
+    const gauge = (name: string, help: string, aggregator: 'sum' | 'min' | 'max', read: () => number) =>
+      new Gauge({
+        name,
+        help,
+        aggregator,
+        registers: [registry],
+        collect() {
+          this.set(read())
+        },
+      })
+    gauge('isthmus_proxy_leaf_expiry_seconds', "Seconds until the proxy's certificate expires.", 'min', () => gauges.leafExpirySeconds())
+    gauge('isthmus_proxy_snapshot_age_seconds', 'Seconds since the agent last confirmed the configuration of the proxy.', 'max', () =>
+      gauges.snapshotAgeSeconds(),
+    )
+    gauge('isthmus_proxy_agent_connected', '1 while connected to the agent, else 0.', 'min', () => gauges.agentConnected())
+    gauge('isthmus_proxy_unbound_upstreams', 'Upstreams whose local port cannot be bound.', 'max', () => gauges.unbound().length)
+    gauge('isthmus_proxy_pool_idle_streams', 'Idle pooled connections to endpoints and the app.', 'sum', () => gauges.pool.idle())
+    gauge('isthmus_proxy_pool_busy_streams', 'Pooled connections in use.', 'sum', () => gauges.pool.busy())
+    gauge('isthmus_proxy_mux_sessions', 'Open multiplexed connections, inbound and outbound.', 'sum', () => gauges.pool.sessions())
+    const by = (name: string, help: string, label: string, aggregator: 'sum' | 'max', values: ReadonlyMap<string, () => number>) => {
+      const labelled = new Gauge({
+        name,
+        help,
+        labelNames: [label],
+        aggregator,
+        registers: [registry],
+        collect() {
+          labelled.reset()
+          for (const [value, read] of values) labelled.set({ [label]: value }, read())
+        },
+      })
+    }
+    by('isthmus_proxy_connections_open', 'Open connections.', 'door', 'sum', gauges.open)
+    by(
+      'isthmus_proxy_failover_target',
+      'Index of the target that a resolver uses; 0 is the preferred one.',
+      'resolver',
+      'max',
+      gauges.failover,
+    )
+    by(
+      'isthmus_proxy_locality_tier',
+      'Locality of the endpoints in use: 0 same zone, 1 same region, 2 elsewhere.',
+      'upstream',
+      'max',
+      gauges.locality,
+    )
+    by(
+      'isthmus_proxy_reverse_sessions',
+      'Reverse sessions of a gateway with a peer that can carry calls.',
+      'peer',
+      'sum',
+      gauges.reverseSessions,
+    )
+    by('isthmus_proxy_ejected_endpoints', 'Endpoints that are currently ejected.', 'upstream', 'max', gauges.ejected)
+  }
+
+  /** Outside the default partition, every series has the label `partition`. */
+  setSelf({ service, partition }: Self): void {
+    this.service = service
+    this.registry.setDefaultLabels({ component: this.#component, ...(partition && { partition }) })
+  }
+
+  /** `decision` is empty where nothing is authorized: for outbound requests, and for requests refused before authorization. */
+  requests(direction: Direction, upstream: string, decision: DecisionLabel | '' = ''): RequestTallies {
+    const of = (cls: StatusClass) => this.#tally('isthmus_proxy_requests_total', { door: direction, upstream, class: cls, decision })
+    const seconds = this.#tally('isthmus_proxy_request_seconds_total', { door: direction, upstream })
+    const key = `${direction}\0${upstream}`
+    const buckets = this.durations.get(key)?.buckets ?? new Float64Array(durationBoundsMs.length + 1)
+    this.durations.set(key, { door: direction, upstream, buckets, seconds })
+    return {
+      byClass: [of('none'), of('1xx'), of('2xx'), of('3xx'), of('4xx'), of('5xx')],
+      seconds,
+      buckets,
+    }
+  }
+
+  decision(decision: DecisionLabel): Tally {
+    return this.#tally('isthmus_proxy_decisions_total', { decision })
+  }
+
+  denials({ service: caller, peer, partition }: UpstreamName, reason: WhyCode, service = this.service): Tally {
+    const name = 'isthmus_proxy_denials_total'
+    const { tallies } = this.#families.get(name)!
+    const labels = { service, caller, peer, reason, ...(partition && { caller_partition: partition }) }
+    const fits = tallies.size < maxDenialSeries || tallies.has(Object.values(labels).join('\0'))
+    return this.#tally(name, fits ? labels : { ...labels, caller: '*' })
+  }
+
+  countFailure(
+    direction: Direction,
+    upstream: string,
+    { reason, detail }: { reason: Reason; detail: string },
+    target?: UpstreamResource,
+  ): void {
+    const tally = this.#tally('isthmus_proxy_failures_total', { door: direction, upstream, reason })
+    tally.count += 1
+    this.#lastFailures.set(tally, { detail, target })
+  }
+
+  countRemoteDenial(upstream: string, target: UpstreamName): void {
+    const counts = this.remoteDenials.get(upstream) ?? new Map<string, number>()
+    const key = names.of(target)
+    this.remoteDenials.set(upstream, counts.set(key, (counts.get(key) ?? 0) + 1))
+  }
+
+  /** Like `counted`, with the last failure of each series. */
+  *failures(): Generator<[Record<string, string>, number, LastFailure]> {
+    for (const { labels, tally } of this.#families.get('isthmus_proxy_failures_total')!.tallies.values())
+      yield [labels, tally.count, this.#lastFailures.get(tally)!]
+  }
+
+  unanswered(upstream: string): Tally {
+    return this.#tally('isthmus_proxy_unanswered_connections_total', { upstream })
+  }
+
+  dropped(kind: 'access-log' | 'span'): Tally {
+    return this.#tally('isthmus_proxy_dropped_records_total', { kind })
+  }
+
+  connections(direction: Direction): Tally {
+    return this.#tally('isthmus_proxy_connections_total', { door: direction })
+  }
+
+  inProcessConnections(direction: Direction, via: Via): Tally {
+    return this.#tally('isthmus_proxy_in_process_connections_total', { door: direction, via })
+  }
+
+  refused(direction: Direction, reason: RefusalReason): Tally {
+    return this.#tally('isthmus_proxy_refused_total', { door: direction, reason })
+  }
+
+  dials(upstream: string, outcome: 'ok' | 'failed' | 'refused-identity'): Tally {
+    return this.#tally('isthmus_proxy_dials_total', { upstream, outcome })
+  }
+
+  ejections(upstream: string, cause: EjectionCause): Tally {
+    return this.#tally('isthmus_proxy_ejections_total', { upstream, cause })
+  }
+
+  overflows(upstream: string, limit: CircuitLimit): Tally {
+    return this.#tally('isthmus_proxy_overflow_total', { upstream, limit })
+  }
+
+  retries(upstream: string, outcome: RetryOutcome): Tally {
+    return this.#tally('isthmus_proxy_retries_total', { upstream, outcome })
+  }
+
+  /** `over`: to a less preferred target; `back`: to a more preferred one. */
+  failovers(upstream: string, target: string, direction: 'over' | 'back'): Tally {
+    return this.#tally('isthmus_proxy_failovers_total', { upstream, target, direction })
+  }
+
+  /** Labels and count of each series of a counter that is not 0. The labels of a series are always the same object. */
+  *counted(name: string): Generator<[Record<string, string>, number]> {
+    for (const { labels, tally } of this.#families.get(name)!.tallies.values()) if (tally.count > 0) yield [labels, tally.count]
+  }
+
+  #counter(name: string, help: string, labelNames: string[]): void {
+    const family: Family = { tallies: new Map() }
+    this.#families.set(name, family)
+    const counter = new Counter({
+      name,
+      help,
+      labelNames,
+      registers: [this.registry],
+      collect() {
+        counter.reset()
+        for (const { labels, tally } of family.tallies.values()) if (tally.count > 0) counter.inc(labels, tally.count)
+      },
+    })
+  }
+
+  #tally(name: string, labels: Record<string, string>): Tally {
+    const { tallies } = this.#families.get(name)!
+    const key = Object.values(labels).join('\0')
+    const known = tallies.get(key)
+    if (known) return known.tally
+    const tally: Tally = { count: 0 }
+    tallies.set(key, { labels, tally })
+    return tally
+  }
+}
+
+/** Adds one finished request. A failed gRPC call has the HTTP status 200, and counts by its gRPC status. */
+export function recordRequest(tallies: RequestTallies, outcome: Pick<Outcome, 'status' | 'grpcStatus' | 'durationMs' | 'upgradeMs'>): void {
+  const status = outcome.grpcStatus <= 0 || outcome.status !== 200 ? outcome.status : isServerError(outcome.grpcStatus) ? 500 : 400
+  const durationMs = status === 101 ? outcome.upgradeMs : outcome.durationMs
+  tallies.byClass[status >= 100 && status < 600 ? (((status / 100) | 0) as 1 | 2 | 3 | 4 | 5) : 0].count += 1
+  tallies.seconds.count += durationMs / 1000
+  tallies.buckets[bucketOf(durationMs)]! += 1
+}

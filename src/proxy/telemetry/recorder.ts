@@ -1,0 +1,197 @@
+/**
+ * Passes the records of a proxy to what its plan asks for: the access log, the tracer and taps. Denials go to the proxy's own log in any
+ * case. None of them can delay or fail a request: each has a bounded queue, and counts what it drops.
+ */
+import { hostname } from 'node:os'
+import { logInternalError } from '../../lib/internal-error.ts'
+import { visible } from '../../lib/escaped-text.ts'
+import type { Logger } from '../../lib/log.ts'
+import { textOf } from '../../mesh/match/text.ts'
+import type { Plan } from '../../mesh/plan/plan.ts'
+import { formatNotes, parseFormat, type FormatPart, type FormatSettings } from '../../mesh/records/log-format.ts'
+import { LogLines } from '../../mesh/records/log-lines.ts'
+import type { CallFacts, Door } from '../../mesh/records/request-facts.ts'
+import { Secrets } from '../../mesh/records/secrets.ts'
+import type { InternalClient } from '../../api-client/internal-client.ts'
+import { FailureLog } from './failure-log.ts'
+import type { ProxyMetrics } from './metrics.ts'
+import { Calls } from './call-facts.ts'
+import { LogWriter } from './log-writer.ts'
+import { isMalformedInMesh, isOtherProtocol, malformedText } from './protocol-mismatch.ts'
+import { RecordedConnection, type Cause, type RequestRecord, type RecordedSocket, type TlsFacts } from './request-record.ts'
+import { TapReports } from './tap-reports.ts'
+import { Tracer } from './tracer.ts'
+
+export interface RecorderOptions {
+  metrics: ProxyMetrics
+  logger: Logger
+  /** Without it, taps are ignored. */
+  agent?: InternalClient
+}
+
+/** Time for the last lines and spans of a proxy that stops. */
+const closeMs = 1000
+const ownLeafExpired: Cause = { reason: 'certificate-expired', detail: 'the certificate of this proxy has expired' }
+
+export class Recorder {
+  /** Every request is wanted, by an access log or a tap. */
+  isActive = false
+  tracer: Tracer | undefined
+  readonly #options: RecorderOptions
+  readonly #failures: FailureLog
+  readonly #taps: TapReports | undefined
+  /** The settings in use, as JSON. */
+  readonly #applied = new Map<string, string>()
+  #calls: Calls | undefined
+  #lines: LogLines | undefined
+  #writer: LogWriter | undefined
+  #logsRefusals = false
+  /** The wall clock minus the monotonic clock, and when that was last checked. */
+  #offsetMs = performance.timeOrigin
+  #checkedMs = -Infinity
+
+  constructor(options: RecorderOptions) {
+    this.#options = options
+    this.#failures = new FailureLog(options.logger)
+    this.#taps = options.agent && new TapReports(options.agent, () => this.#updateActive())
+  }
+
+  connection(door: Door, upstream: string, socket: RecordedSocket, tls: TlsFacts = {}): RecordedConnection {
+    return new RecordedConnection(this, door, upstream, socket, tls)
+  }
+
+  update(plan: Plan): void {
+    const { self } = plan
+    const { metrics, logger } = this.#options
+    this.#calls = new Calls(plan)
+    this.#updateLog(plan)
+    if (this.#changes('tracing', [self.tracing, self.tracingProblem, self.service])) {
+      if (self.tracingProblem !== undefined) logger.warn(self.tracingProblem)
+      void this.tracer?.close(closeMs)
+      this.tracer = self.tracing && new Tracer(self.tracing, self, { dropped: metrics.dropped('span'), failures: this.#failures })
+    }
+    this.#updateActive()
+  }
+
+  /** Takes what the last `sync` line of the snapshot stream says about taps. */
+  updateTaps(proxyId: string, ask: unknown): void {
+    this.#taps?.update(proxyId, ask)
+    this.#updateActive()
+  }
+
+  record(record: RequestRecord): void {
+    if (this.#calls === undefined || (record.isRefusal && !this.isActive)) return
+    try {
+      const { metrics } = this.#options
+      const { connection, outcome } = record
+      // The server closes such a connection without saying why.
+      if (outcome.source === 'upstream' && connection.door !== 'inbound' && metrics.gauges.leafExpirySeconds() < 0)
+        record.cause = ownLeafExpired
+      const call = this.#calls.of(record)
+      const target = record.upstream?.resource
+      if (outcome.source !== 'app' && !record.isRefusal) {
+        if (call.decision === 'deny') this.#logDenial(call, record)
+        else if (record.head === undefined && isMalformedInMesh(call, connection.upstream)) this.#noteMalformed(call, record)
+        else metrics.countFailure(call.door, connection.upstream, call, target)
+      } else if (call.decision === 'deny' && target && (target.peer || target.partition))
+        metrics.countRemoteDenial(connection.upstream, target)
+      if (this.#writer !== undefined && (this.#logsRefusals || !record.isRefusal)) this.#writer.write(this.#lines!.line(call, record))
+      if (record.span !== undefined) this.tracer?.end(record.span, call, record)
+      if (this.#taps?.isActive === true) this.#taps.add(call, record)
+    } catch (error) {
+      logInternalError(this.#options.logger, error, 'recording a request')
+    }
+  }
+
+  /** The fields of a line in the proxy's own log about a record that has ended. */
+  fieldsOf(record: RequestRecord): Record<string, string> {
+    if (this.#calls === undefined) return {}
+    const { caller, reason, detail, intention, target, endpoint, method } = this.#calls.of(record)
+    const fields = {
+      caller,
+      reason,
+      detail,
+      intention,
+      target,
+      endpoint,
+      method,
+      path: textOf(record.path.slice(0, 256)),
+      traceId: record.traceId,
+    }
+    return Object.fromEntries(Object.entries(fields).flatMap(([name, value]) => (value === '' ? [] : [[name, visible(value)]])))
+  }
+
+  /** Converts a monotonic time. `Date.now()` alone has whole milliseconds, in which a span could begin before its parent. */
+  wallMs(monotonicMs: number): number {
+    if (monotonicMs - this.#checkedMs > 1000) {
+      const [before, wallMs, after] = [performance.now(), Date.now(), performance.now()]
+      this.#checkedMs = after
+      // The clock was set, or the machine has slept.
+      if (wallMs > after + this.#offsetMs + 1 || wallMs < before + this.#offsetMs - 2) this.#offsetMs = wallMs + 0.5 - after
+    }
+    return monotonicMs + this.#offsetMs
+  }
+
+  /** Writes the lines and sends the spans that are waiting, before an end of the process that isthmus does not control. */
+  async flush(): Promise<void> {
+    await Promise.all([this.#writer?.flush(closeMs), this.tracer?.flush(closeMs)])
+  }
+
+  async close(): Promise<void> {
+    this.#taps?.close()
+    if (this.#writer === undefined && this.tracer === undefined) return
+    // Connections that were just destroyed are recorded when they have closed.
+    for (let turn = 0; turn < 2; turn++) await new Promise(setImmediate)
+    const closing = [this.#writer, this.tracer].filter(each => each !== undefined)
+    this.#writer = this.tracer = undefined
+    await Promise.all(closing.map(each => each.close(closeMs)))
+  }
+
+  #updateLog(plan: Plan): void {
+    const { metrics, logger } = this.#options
+    const { accessLogs, partition } = plan.self
+    const settings = accessLogs && { ...accessLogs, partition }
+    const secrets = new Secrets(plan.kind === 'sidecar' ? plan.jwtProviders.values() : [])
+    if (!this.#changes('format', [settings, secrets.names])) return
+    for (const note of settings ? formatNotes(settings) : []) logger.warn(note)
+    this.#lines = settings && new LogLines(usableFormat(settings), { secrets, hostname: hostname() })
+    this.#logsRefusals = settings?.disableListenerLogs !== true
+    const path = settings && (settings.type === 'file' ? (settings.path ?? '') : settings.type === 'stderr' ? '/dev/stderr' : '/dev/stdout')
+    if (!this.#changes('path', [path])) return
+    void this.#writer?.close(closeMs)
+    this.#writer =
+      path === undefined ? undefined : new LogWriter(path, { dropped: metrics.dropped('access-log'), failures: this.#failures })
+  }
+
+  #changes(name: string, settings: unknown[]): boolean {
+    const [before, now] = [this.#applied.get(name), JSON.stringify(settings)]
+    this.#applied.set(name, now)
+    return now !== before
+  }
+
+  #updateActive(): void {
+    this.isActive = this.#writer !== undefined || this.#taps?.isActive === true
+  }
+
+  /** The traffic summary leaves out malformed requests as the caller's fault. Another protocol is a fault of the configuration. */
+  #noteMalformed(call: CallFacts, record: RequestRecord): void {
+    const { upstream } = record.connection
+    const isMismatch = isOtherProtocol(call)
+    this.#options.metrics.countFailure(call.door, upstream, isMismatch ? { reason: 'protocol-mismatch', detail: call.detail } : call)
+    this.#failures.report(isMismatch ? 'warn' : 'info', upstream, malformedText(call), record)
+  }
+
+  #logDenial({ caller, peerUri, service, intention, reason }: CallFacts, record: RequestRecord): void {
+    const text = `denied a call from ${caller || peerUri} to ${service}: ${intention === '' ? reason : `${reason} (${intention})`}`
+    this.#failures.report('info', '', text, record)
+  }
+}
+
+/** `formatNotes` has said why a format is not used. */
+function usableFormat(settings: FormatSettings): FormatPart[] {
+  try {
+    return parseFormat(settings)
+  } catch {
+    return parseFormat({})
+  }
+}

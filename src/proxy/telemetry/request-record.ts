@@ -1,0 +1,229 @@
+/**
+ * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. Text is made of them when
+ * the recorder asks, so a request that is not logged, traced or tapped costs a few assignments.
+ */
+import type { Socket } from 'node:net'
+import { hostPort } from '../../lib/address.ts'
+import type { Decision } from '../../mesh/authorize.ts'
+import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
+import type { Door, Reason, RequestFacts } from '../../mesh/records/request-facts.ts'
+import { withoutQueryValues } from '../../mesh/records/secrets.ts'
+import type { TracedHead } from '../../mesh/records/trace-context.ts'
+import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Outcome } from '../http1/request-handler.ts'
+import type { Recorder } from './recorder.ts'
+import type { OpenSpan } from './tracer.ts'
+
+/** A request head of HTTP/1.x, which has a version and a host, or of HTTP/2. */
+export interface RecordedHead extends TracedHead {
+  readonly method: string
+  readonly target: string
+  readonly version?: 0 | 1
+  readonly host?: string
+  readonly authority?: string
+  hasSeveral(name: string): boolean
+}
+
+export type ReadableHead = Pick<TracedHead, 'get'>
+
+/** What a handler knows about a failure beyond its outcome. */
+export interface Cause {
+  reason: Reason
+  detail: string
+}
+
+const noOutcome: Outcome = {
+  status: 0,
+  source: 'app',
+  reason: 'ok',
+  durationMs: 0,
+  upgradeMs: 0,
+  grpcStatus: -1,
+  requestBytes: 0,
+  responseBytes: 0,
+  retried: false,
+}
+
+/** Status 403, or PERMISSION_DENIED of gRPC. */
+export function mayBeDenial({ status, grpcStatus }: Outcome): boolean {
+  return status === 403 || grpcStatus === 7
+}
+
+/** What the handshake has told about a connection. */
+export interface TlsFacts {
+  peerUri?: string
+  serverName?: unknown
+  /** At a terminating gateway: the present plan of the service that the server name has selected. */
+  plan?: (() => Plan) | undefined
+}
+
+/** A socket, or a stream of a session. */
+export interface RecordedSocket
+  extends Pick<Socket, 'bytesRead' | 'bytesWritten'>, Partial<Pick<Socket, 'remoteAddress' | 'remotePort' | 'localAddress' | 'localPort'>> {
+  once(event: 'close', listener: () => void): unknown
+}
+
+/** An accepted connection. The streams of a multiplexed one share it. */
+export class RecordedConnection {
+  readonly recorder: Recorder
+  readonly door: Door
+  /** The name of the upstream; empty for the app. */
+  readonly upstream: string
+  readonly peerUri: string
+  readonly serverName: string
+  readonly plan: TlsFacts['plan']
+  readonly #socket: RecordedSocket
+  #addresses: { remote: string; local: string; kind: string } | undefined
+
+  constructor(recorder: Recorder, door: Door, upstream: string, socket: RecordedSocket, { peerUri = '', serverName, plan }: TlsFacts) {
+    this.plan = plan
+    this.recorder = recorder
+    this.door = door
+    this.upstream = upstream
+    this.peerUri = peerUri
+    this.serverName = typeof serverName === 'string' ? serverName : ''
+    this.#socket = socket
+    // A closed socket no longer tells its addresses.
+    if (recorder.isActive) this.#addresses = this.#readAddresses()
+  }
+
+  /** `kind` is the same for connections that differ only in their remote address. */
+  get addresses(): { remote: string; local: string; kind: string } {
+    return (this.#addresses ??= this.#readAddresses())
+  }
+
+  /** Records a connection without requests, or one of its streams, when it closes. Until then the caller fills in the record. */
+  recordAtClose(socket = this.#socket): RequestRecord {
+    const record = new RequestRecord(this)
+    record.begunMs = performance.now()
+    if (this.door === 'outbound') record.trace()
+    socket.once('close', () => {
+      const source = record.cause !== undefined || record.decision?.allow === false ? 'internal' : 'app'
+      const bytes = { requestBytes: socket.bytesRead, responseBytes: socket.bytesWritten }
+      record.end({ ...noOutcome, ...bytes, source, durationMs: performance.now() - record.begunMs })
+    })
+    return record
+  }
+
+  /** Records a request that could not be parsed. */
+  malformed(status: number, reason: string): void {
+    new RequestRecord(this).end({ ...noOutcome, status, source: 'downstream', reason })
+  }
+
+  /** Records that the connection was refused before anything was forwarded. */
+  refused(reason: Reason, detail: string): void {
+    const record = new RequestRecord(this)
+    record.cause = { reason, detail }
+    record.isRefusal = true
+    record.end({ ...noOutcome, source: 'internal' })
+  }
+
+  #readAddresses() {
+    const { remoteAddress, remotePort, localAddress, localPort } = this.#socket
+    const local = localAddress === undefined ? '' : hostPort(localAddress, localPort!)
+    const kind = [this.door, this.upstream, this.peerUri, local, this.serverName].join('\0')
+    return { remote: remoteAddress === undefined ? '' : hostPort(remoteAddress, remotePort!), local, kind }
+  }
+}
+
+/** Reused for the requests of an HTTP/1.1 connection, so nothing may keep it after `end`. */
+export class RequestRecord implements RequestFacts {
+  readonly connection: RecordedConnection
+  head: RecordedHead | undefined
+  outcome = noOutcome
+  decision: Decision | undefined
+  /** X-Forwarded-Client-Cert of a gateway of this cluster. */
+  xfcc: string | undefined
+  route = ''
+  upstream: UpstreamPlan | undefined
+  endpoint: Endpoint | undefined
+  cause: Cause | undefined
+  isRefusal = false
+  traceId = ''
+  span: OpenSpan | undefined
+  /** Monotonic, like `respondedMs`. */
+  begunMs = 0
+  private respondedMs = 0
+  private response: ReadableHead | undefined
+  private target = ''
+
+  constructor(connection: RecordedConnection) {
+    this.connection = connection
+  }
+
+  /** Called before the head is edited. */
+  begin(head: RecordedHead, nowMs: number): void {
+    this.head = head
+    this.target = head.target
+    this.begunMs = nowMs
+    this.respondedMs = 0
+    this.decision = this.response = this.cause = this.span = undefined
+    this.traceId = ''
+  }
+
+  /** Opens a span if the request is sampled, and names it in the head. Called after intentions and routes have seen the head. */
+  trace(): void {
+    this.connection.recorder.tracer?.begin(this)
+  }
+
+  responded(head: ReadableHead): void {
+    this.response = head
+    if (this.connection.recorder.isActive) this.respondedMs = performance.now()
+  }
+
+  end(outcome: Outcome): void {
+    this.outcome = outcome
+    const { recorder } = this.connection
+    if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)
+  }
+
+  get startMs(): number {
+    return this.connection.recorder.wallMs(this.begunMs || performance.now())
+  }
+
+  get durationMs(): number {
+    return this.outcome.durationMs
+  }
+
+  get responseMs(): number {
+    return this.respondedMs === 0 ? -1 : this.respondedMs - this.begunMs
+  }
+
+  get requestBytes(): number {
+    return this.outcome.requestBytes
+  }
+
+  get responseBytes(): number {
+    return this.outcome.responseBytes
+  }
+
+  get remoteAddress(): string {
+    return this.connection.addresses.remote
+  }
+
+  get authority(): string {
+    return this.head?.host ?? this.head?.authority ?? ''
+  }
+
+  get path(): string {
+    return withoutQueryValues(this.target)
+  }
+
+  get forwardedPath(): string {
+    return withoutQueryValues(this.head?.target ?? '')
+  }
+
+  requestHeader(name: string): string | undefined {
+    return this.head?.get(name)
+  }
+
+  responseHeader(name: string): string | undefined {
+    return this.response?.get(name)
+  }
+
+  queryParameter(name: string): string | undefined {
+    const at = this.target.indexOf('?')
+    const parts = at < 0 ? [] : this.target.slice(at + 1).split('&')
+    return parts.find(part => part.startsWith(`${name}=`))?.slice(name.length + 1)
+  }
+}

@@ -1,0 +1,159 @@
+/** Registers a service and its proxy with the agent of this host, which runs the checks. Repeated if the agent was down or has lost its data. */
+import { hostPort, type HostPort } from '../lib/address.ts'
+import type { AgentAddress } from '../lib/agent-address.ts'
+import { Backoff } from '../lib/backoff.ts'
+import { encode } from '../lib/shape.ts'
+import { UserError } from '../lib/user-error.ts'
+import type { UserStreams } from '../lib/user-input.ts'
+import { listenAddress, ServiceDefinition } from '../mesh/service.ts'
+import { isNothingAnswers, statusOf, doing } from '../api-client/errors.ts'
+import { apiPath } from '../api-client/api-path.ts'
+import { type AgentClient, type Answer, warnOf } from '../api-client/client.ts'
+import type { Registration } from './registration.ts'
+import { appOf, canListen, proxyIdOf, serviceIdOf } from './service-file.ts'
+
+export interface AgentRegistrationOptions {
+  client: AgentClient
+  serviceId: string
+  proxyId: string
+  app: HostPort | undefined
+  /** Of `PUT /v1/agent/service/register`. */
+  body: object
+  /** The proxy can start without the agent, from its cache. */
+  isKept: boolean
+  /** Told once which settings have no effect. */
+  context?: UserStreams
+}
+
+/** The longest pause between attempts while no agent listens. They cost it nothing, and the service is away until one succeeds. */
+const absentAgentMs = 1000
+
+export class AgentRegistration implements Registration {
+  onRegisteredAgain: () => void = () => {}
+  readonly #options: AgentRegistrationOptions
+  readonly #backoff = new Backoff({ firstMs: 250, maxMs: 10_000, jitter: 0.5 })
+  #retry: NodeJS.Timeout | undefined
+  #closed = false
+
+  constructor(options: AgentRegistrationOptions) {
+    this.#options = options
+  }
+
+  get proxyId(): string {
+    return this.#options.proxyId
+  }
+
+  get app(): HostPort | undefined {
+    return this.#options.app
+  }
+
+  get place(): string {
+    return `the agent at ${this.#options.client.address}`
+  }
+
+  get agent(): AgentAddress {
+    return this.#options.client.endpoint
+  }
+
+  async begin(): Promise<void> {
+    const { serviceId, isKept, context } = this.#options
+    try {
+      const answer = await doing(`registering ${serviceId}`, this.#register())
+      if (context) warnOf(answer, serviceId, context)
+    } catch (error) {
+      if (!isKept && !awaitsServer(error)) throw error
+      // It can serve from its cache, or from the plan that the agent has kept; register it once that is possible.
+      this.again()
+    }
+  }
+
+  /** Retries in the background until it succeeds. */
+  again(): void {
+    if (this.#retry === undefined) this.#registerAfter(this.#backoff.nextMs())
+  }
+
+  #registerAfter(waitMs: number): void {
+    if (this.#closed) return
+    this.#retry = setTimeout(() => {
+      this.#register().then(
+        () => {
+          this.#retry = undefined
+          this.#backoff.reset()
+          this.onRegisteredAgain()
+        },
+        (error: unknown) => this.#registerAfter(Math.min(this.#backoff.nextMs(), isNothingAnswers(error) ? absentAgentMs : Infinity)),
+      )
+    }, waitMs)
+    this.#retry.unref()
+  }
+
+  async problem(): Promise<string | undefined> {
+    const { client, serviceId } = this.#options
+    const { status, headers, body } = await client.call('GET', apiPath`/v1/agent/health/service/id/${serviceId}`, {}, [404, 429, 503])
+    if (status === 200 || status === 429) return undefined
+    if (status === 404) return `${serviceId} is not registered`
+    if (!headers['content-type']?.includes('json')) return `its health is not known: ${body.toString().trim()}`
+    const { Checks = [] } = client.parse(body) as { Checks?: { CheckID: string; Status: string; Output: string }[] }
+    const failing = Checks.find(each => each.Status === 'critical')
+    return `${failing?.CheckID ?? 'a check'} fails: ${failing?.Output.trim() ?? ''}`
+  }
+
+  async end(): Promise<void> {
+    this.#closed = true
+    clearTimeout(this.#retry)
+    const { client, serviceId } = this.#options
+    await client.call('PUT', apiPath`/v1/agent/service/deregister/${serviceId}`, {}, [404]).catch(() => undefined)
+  }
+
+  #register(): Promise<Answer> {
+    // A version that crashed may have left checks that this one would never pass.
+    const query = { 'replace-existing-checks': 'true' }
+    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#options.body })
+  }
+}
+
+/** The agent answers, but no server has told it about the token. */
+function awaitsServer(error: unknown): boolean {
+  return statusOf(error) === 503
+}
+
+/** Refuses a proxy that runs: it would lose its registration to this one. */
+export async function refuseRunning(
+  proxyId: string,
+  client: AgentClient,
+  addressOfAgent: () => Promise<string | undefined>,
+): Promise<void> {
+  const known = await client.call('GET', apiPath`/v1/agent/service/${proxyId}`, {}, [404]).catch(() => undefined)
+  if (known?.status !== 200) return
+  const {
+    Address = '',
+    Port = 0,
+    Proxy,
+  } = client.parse(known.body) as { Address?: string; Port?: number; Proxy?: { Config?: Record<string, unknown> } }
+  // Without the permission to ask the agent, a listener at any address of this host counts.
+  const node = { address: Address || ((await addressOfAgent()) ?? '0.0.0.0') }
+  const { address, port } = listenAddress({ node, service: { address: Address, port: Port, proxy: { config: Proxy?.Config } } })
+  if (port > 0 && !(await canListen(address, port))) {
+    throw new UserError(
+      `${proxyId} runs already: ${hostPort(address, port)} is in use; stop it, give the service another id, or this one a node of its own (--node NAME; inside an app, ISTHMUS_NODE)`,
+    )
+  }
+}
+
+/** A registration of a service file. */
+export function registrationOf(
+  definition: ServiceDefinition,
+  client: AgentClient,
+  isKept: boolean,
+  context: UserStreams,
+): AgentRegistration {
+  return new AgentRegistration({
+    client,
+    serviceId: serviceIdOf(definition),
+    proxyId: proxyIdOf(definition),
+    app: appOf(definition),
+    body: encode(ServiceDefinition, definition) as object,
+    isKept,
+    context,
+  })
+}

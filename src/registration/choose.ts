@@ -1,0 +1,81 @@
+/** Decides where `--service FILE` is registered: with the agent of this host, or on a node of its own at the server that was named. */
+import { hostOfUrl, isLoopbackHost } from '../lib/address.ts'
+import { UserError } from '../lib/user-error.ts'
+import type { UserStreams } from '../lib/user-input.ts'
+import { cachedProxies } from '../proxy/control/cache.ts'
+import type { AgentClient } from '../api-client/client.ts'
+import { registrationNotes } from '../mesh/config/registration-notes.ts'
+import { definedChecks } from '../mesh/registration.ts'
+import { isTypical, type ServiceDefinition } from '../mesh/service.ts'
+import type { Self } from '../mesh/plan/snapshot.ts'
+import { refuseRunning, registrationOf } from './agent-registration.ts'
+import type { Registration, PlaceFlags } from './registration.ts'
+import { proxyIdOf, readService } from './service-file.ts'
+import { defaultPartition, otherPartition } from '../mesh/partition-name.ts'
+
+export type ProxyKind = Self['kind']
+
+/** True if the service gets a node of its own. `--http-addr` names a server; without it, the agent of this host is asked, wherever that listens. */
+export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: AgentClient): boolean {
+  return httpAddr !== undefined || node !== undefined || address !== undefined || isElsewhere(client)
+}
+
+/** Needs agent:read where ACLs are enforced. */
+async function addressOf(client: AgentClient): Promise<string | undefined> {
+  const self = await client.json<{ Member?: { Addr?: string } }>('GET', '/v1/agent/self').catch(() => undefined)
+  return self?.Member?.Addr || undefined
+}
+
+function problemOf({ name, kind = '' }: ServiceDefinition, wanted: ProxyKind): string | undefined {
+  if (isTypical(kind))
+    return wanted === 'sidecar' ? undefined : `${name} is no ${wanted.replace('-', ' ')}; run its sidecar: isthmus sidecar --service FILE`
+  const short = /^(mesh|ingress|api|terminating)-gateway$/.exec(kind)?.[1]
+  if (short === undefined) return `${name} is a ${kind}, and only services and gateways can be run`
+  const command = `isthmus gateway ${short === 'mesh' ? '' : `--kind ${short} `}--service FILE`
+  return wanted === kind ? undefined : `${name} is ${/^[ai]/.test(short) ? 'an' : 'a'} ${short} gateway; run it with ${command}`
+}
+
+/** What an agent would do for its checks. */
+function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): string | undefined {
+  const checks = [definition, definition.connect?.sidecarService ?? {}].flatMap(definedChecks)
+  if (checks.some(each => each.aliasNode)) return 'a check that follows another node needs an agent; leave alias_node out'
+  const ttl = checks.find(each => each.ttlMs)
+  if (ttl === undefined || admin !== undefined) return undefined
+  return `check ${JSON.stringify(ttl.id ?? ttl.name ?? 'with a ttl')} waits for reports of the app; say where it sends them, such as --admin 127.0.0.1:19000`
+}
+
+export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean {
+  return !address.startsWith('unix://') && !isLoopbackHost(hostOfUrl(address))
+}
+
+/** `inherits`: the process takes over the sockets of the proxy that runs. */
+export async function chooseRegistration(
+  { file, kind, inherits = false }: { file: string; kind: ProxyKind; inherits?: boolean },
+  flags: PlaceFlags,
+  client: AgentClient,
+  context: UserStreams,
+): Promise<Registration> {
+  const isOwn = hasOwnNode(flags, client)
+  const definition = await readService(file, context, isOwn ? 'files' : 'api')
+  const problem = problemOf(definition, kind) ?? (isOwn ? problemOfChecks(definition, flags) : undefined)
+  if (problem !== undefined) throw new UserError(`${file}: ${problem}`)
+  const named = otherPartition(definition.partition, client.partition ?? defaultPartition)
+  if (isOwn && named !== undefined) throw new UserError(`${file}: the service is in the partition ${named}; add --partition ${named}`)
+  const kept = flags.cacheDir === undefined ? undefined : cachedProxies(flags.cacheDir).find(each => each.proxyId === proxyIdOf(definition))
+  if (isOwn) {
+    for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
+    const { node, address } = flags
+    // Only a node of its own needs the code of checks.
+    const { NodeRegistration } = await import('./node-registration.ts')
+    return new NodeRegistration({
+      definition,
+      server: client.endpoint,
+      node,
+      address,
+      former: kept?.listen,
+      addressOfAgent: () => addressOf(client),
+    })
+  }
+  if (!inherits) await refuseRunning(proxyIdOf(definition), client, () => addressOf(client))
+  return registrationOf(definition, client, kept !== undefined, context)
+}

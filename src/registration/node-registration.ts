@@ -1,0 +1,299 @@
+/**
+ * Registers a service and its proxy on a node of their own at a server, for proxies without an agent on their host. This process runs the checks and reports
+ * them. The node is named after the service and the host; if another process of that name runs, a number is added.
+ */
+import { randomUUID } from 'node:crypto'
+import { hostname } from 'node:os'
+import { setTimeout as delay } from 'node:timers/promises'
+import { isLoopbackHost, type HostPort } from '../lib/address.ts'
+import type { AgentAddress } from '../lib/agent-address.ts'
+import { MeshError, messageOf } from '../lib/errors.ts'
+import type { Logger } from '../lib/log.ts'
+import { UserError } from '../lib/user-error.ts'
+import type { CheckStatus } from '../mesh/check.ts'
+import type { ServiceDefinition } from '../mesh/service.ts'
+import { ownNodePrefix } from '../wire/internal-api.ts'
+import { NodeChecks, type TtlReport } from './node-checks.ts'
+import { NodeReports } from './node-reports.ts'
+import type { Registration } from './registration.ts'
+import { appOf, canListen, expandService, proxyIdOf, reserveSidecarPort, serviceIdOf, type ReservedPort } from './service-file.ts'
+import { addressTowards, knock } from './way-to-server.ts'
+
+export interface NodeOptions {
+  definition: ServiceDefinition
+  server: AgentAddress
+  /** Default: after the service and the host. */
+  node: string | undefined
+  /** Under which others reach the proxy. Default: that of this host on the way to the server. */
+  address: string | undefined
+  /** Where the sidecar listens by its cached plan until a server answers. */
+  former?: { address: string; port: number } | undefined
+  /** The address of the agent's host for others, if it may be asked. */
+  addressOfAgent: () => Promise<string | undefined>
+}
+
+/** What the processes of one proxy share. */
+interface Place {
+  id: string
+  name: string
+  address: string
+  listensAt?: string
+  /** Of the sidecar, if its definition has none. */
+  port: number
+  /** The last reports of the app about its TTL checks, by check. */
+  reports?: Record<string, TtlReport>
+}
+
+/** Tells successors and workers the place. */
+export const proxyNodeVariable = 'ISTHMUS_PROXY_NODE'
+const maxNames = 1000
+/** How often checks run while their service starts. A proxy waits for its own check before it is ready. */
+const hurryMs = { proxy: 100, app: 500 } as const
+type Hurried = keyof typeof hurryMs
+const settleEveryMs = 1000
+const notYet = 'the server does not answer yet; registering once it does'
+
+export class NodeRegistration implements Registration {
+  readonly proxyId: string
+  readonly app: HostPort | undefined
+  readonly #options: NodeOptions
+  #place: Place | undefined
+  #checks: NodeChecks | undefined
+  #reports: NodeReports | undefined
+  #reserved: ReservedPort | undefined
+  #number = 1
+  /** Why the address or the port is not known yet. */
+  #awaited: string | undefined
+  readonly #hurried = new Map<Hurried, AbortSignal>()
+  #isOver = false
+
+  constructor(options: NodeOptions) {
+    this.#options = options
+    this.proxyId = proxyIdOf(options.definition)
+    this.app = appOf(options.definition)
+  }
+
+  get place(): string {
+    return `node ${this.#known.name} at ${this.#options.server.url}`
+  }
+
+  get agent(): AgentAddress {
+    return { ...this.#options.server, node: this.#known.id }
+  }
+
+  get #known(): Place {
+    this.#place ??= JSON.parse(process.env[proxyNodeVariable] ?? '{}') as Place
+    return this.#place
+  }
+
+  async begin(logger: Logger): Promise<void> {
+    const { definition, node, former } = this.#options
+    this.#place = { id: randomUUID(), name: node ?? this.#nextName(), address: '', port: 0 }
+    this.#share()
+    // At once, because the proxy listens by its cached plan before a server answers.
+    if (former && this.#choosesPort) this.#reserved = await reserveSidecarPort(await bindable(former.address), former.port)
+    const problem = await this.#settle()
+    if (problem !== undefined) {
+      // A wrong definition fails the start, whatever the address will be.
+      expandService(definition, { address: '127.0.0.1', listensAt: undefined, port: 1 })
+      logger.warn({ problem }, notYet)
+      void this.#beginLater(logger, problem).catch((error: unknown) => logger.error({ error: messageOf(error) }, 'cannot register'))
+      return
+    }
+    this.#open(logger)
+    await this.#register(logger)
+    this.#share()
+    this.#checks!.start()
+    this.#reports!.start()
+  }
+
+  async takeOver(logger: Logger): Promise<void> {
+    this.#open(logger)
+    await this.#checks!.takeOver(this.#known.reports ?? {})
+    this.#checks!.start()
+  }
+
+  async handedOver(): Promise<void> {
+    this.#isOver = true
+    this.#checks?.close()
+    await this.#reports?.stop()
+    this.#reports?.close()
+  }
+
+  hurry(what: Hurried, until: AbortSignal): void {
+    const isOver = () => {
+      // With another port than the cached one, the proxy may be ready before it listens at the reserved one.
+      const { former } = this.#options
+      if (former === undefined || former.port === this.#reserved?.port) this.#reserved?.release()
+      // Until a successor serves, its predecessor reports.
+      this.#reports?.start()
+    }
+    if (what === 'proxy') until.addEventListener('abort', isOver, { once: true })
+    this.#hurried.set(what, until)
+    this.#hurryChecks(what, until)
+  }
+
+  problem(): Promise<string | undefined> {
+    if (this.#awaited !== undefined) return Promise.resolve(`it is not registered yet: ${this.#awaited}`)
+    const failing = this.#checks?.all.find(({ status }) => status === 'critical')
+    return Promise.resolve(failing && `${failing.checkId} fails: ${failing.output}`)
+  }
+
+  readonly isAppDownUnreported = (): boolean =>
+    Boolean(this.#reports?.problem) &&
+    // A check without output has not run yet.
+    this.#checks!.all.some(({ serviceId, status, output }) => serviceId !== this.proxyId && status === 'critical' && output !== '')
+
+  again(): void {
+    this.#reports?.changed()
+  }
+
+  async end(): Promise<void> {
+    this.#isOver = true
+    this.#checks?.close()
+    await this.#reports?.stop()
+    // A server that is away notices later that this proxy is gone.
+    await this.#reports?.remove().catch(() => undefined)
+    this.#reports?.close()
+  }
+
+  get report(): ((checkId: string, status: CheckStatus, output: string) => void) | undefined {
+    return (checkId, status, output) => {
+      const report = this.#checks?.report(checkId, status, output)
+      if (!report) return
+      this.#known.reports = { ...this.#known.reports, [checkId]: report }
+      this.#share()
+    }
+  }
+
+  get #choosesPort(): boolean {
+    const { kind, connect } = this.#options.definition
+    return !kind && !connect?.sidecarService?.port
+  }
+
+  /** Finds the address and the port. Returns why that has to wait, as on a host whose network is not up yet. */
+  async #settle(): Promise<string | undefined> {
+    const { definition, server } = this.#options
+    const needsPort = this.#choosesPort && this.#reserved === undefined
+    let address: string
+    try {
+      address = this.#options.address ?? (await this.#ownAddress())
+      // Until a server answers, the ports are left to sidecars that serve from their cache: callers know them there.
+      if (needsPort) await knock(server)
+    } catch (error) {
+      if (error instanceof MeshError && error.code === 'unavailable') return error.message
+      throw error
+    }
+    // Behind a port that a container host forwards, for instance.
+    const dialled = definition.connect?.sidecarService?.address || definition.address || address
+    const at = await bindable(dialled)
+    if (needsPort) this.#reserved = await reserveSidecarPort(at)
+    Object.assign(this.#known, { address, port: this.#reserved?.port ?? 0 }, at !== dialled && { listensAt: at })
+    return undefined
+  }
+
+  async #beginLater(logger: Logger, problem: string | undefined): Promise<void> {
+    while (problem !== undefined) {
+      this.#awaited = problem
+      await delay(settleEveryMs, undefined, { ref: false })
+      if (this.#isOver) return
+      problem = await this.#settle()
+      if (problem !== undefined && problem !== this.#awaited) logger.warn({ problem }, notYet)
+    }
+    if (this.#isOver) return
+    this.#open(logger)
+    this.#share()
+    this.#checks!.start()
+    this.#reports!.start(0)
+    this.#awaited = undefined
+    for (const [what, until] of this.#hurried) if (!until.aborted) this.#hurryChecks(what, until)
+  }
+
+  /** A server on this host is reached over loopback, where others do not reach this proxy. */
+  async #ownAddress(): Promise<string> {
+    const { server, addressOfAgent } = this.#options
+    const found = await addressTowards(server)
+    return isLoopbackHost(found) ? ((await addressOfAgent()) ?? found) : found
+  }
+
+  #hurryChecks(what: Hurried, until: AbortSignal): void {
+    const serviceId = what === 'proxy' ? this.proxyId : serviceIdOf(this.#options.definition)
+    this.#checks?.hurry(serviceId, hurryMs[what], until)
+  }
+
+  #open(logger: Logger): void {
+    const place = this.#known
+    const services = expandService(this.#options.definition, { ...place, listensAt: place.listensAt })
+    const checks = (this.#checks = new NodeChecks(services, { logger, onChange: () => this.#reports?.changed() }))
+    this.#reports = new NodeReports({
+      server: this.#options.server,
+      logger,
+      current: () => ({
+        name: place.name,
+        report: { id: place.id, address: place.address, meta: {}, services: services.map(each => each.service), checks: checks.all },
+      }),
+      // The server came back, and another process has the name by now.
+      onTaken: () => this.#rename(),
+    })
+  }
+
+  async #register(logger: Logger): Promise<void> {
+    for (;;) {
+      try {
+        return await this.#reports!.send()
+      } catch (error) {
+        if (error instanceof MeshError && error.code === 'conflict' && this.#rename()) continue
+        if (error instanceof MeshError && error.code !== 'unavailable') throw refused(error)
+        if (isUntrusted(error)) {
+          const { url } = this.#options.server
+          throw new UserError(`cannot trust the server at ${url}: ${messageOf(error)}; give its CA (--ca-file, or ISTHMUS_CACERT)`, 1, {
+            cause: error,
+          })
+        }
+        this.#reports!.problem = messageOf(error)
+        logger.warn({ problem: messageOf(error) }, notYet)
+        return
+      }
+    }
+  }
+
+  #share(): void {
+    process.env[proxyNodeVariable] = JSON.stringify(this.#place)
+  }
+
+  /** False if the name was given. */
+  #rename(): boolean {
+    if (this.#options.node !== undefined || this.#number > maxNames) return false
+    this.#known.name = this.#nextName()
+    this.#share()
+    return true
+  }
+
+  #nextName(): string {
+    const { name } = this.#options.definition
+    const host = hostname().replaceAll(/[^A-Za-z0-9-]+/g, '-')
+    const number = this.#number++
+    return `${ownNodePrefix(name)}${host}${number === 1 ? '' : `-${number}`}`
+  }
+}
+
+/** The address itself if this host has it, else all of its family. */
+async function bindable(address: string): Promise<string> {
+  return (await canListen(address, 0)) ? address : address.includes(':') ? '::' : '0.0.0.0'
+}
+
+/** A certificate does not become valid by waiting. */
+function isUntrusted(error: unknown): boolean {
+  return /CERT|SIGNATURE|SELF_SIGNED/.test((error as NodeJS.ErrnoException).code ?? '')
+}
+
+function refused(error: MeshError): UserError {
+  const isConsul = error.code === 'not-found' && error.message.includes('Invalid URL path')
+  return new UserError(
+    isConsul
+      ? 'the server is not an isthmus server; run the proxy beside an agent, without --http-addr'
+      : `the server refuses the registration: ${error.message}`,
+    1,
+    { cause: error },
+  )
+}

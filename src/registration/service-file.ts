@@ -1,0 +1,167 @@
+/** Reads the one service that a proxy is for, from a file as `isthmus services register` takes it, and expands it to what runs on its node. */
+import { createSocket } from 'node:dgram'
+import { createServer } from 'node:net'
+import { field, parseDocument } from '../lib/document.ts'
+import { UserError } from '../lib/user-error.ts'
+import { readText, type UserStreams } from '../lib/user-input.ts'
+import { expandSidecar } from '../mesh/sidecar-service.ts'
+import { hostPort, type HostPort } from '../lib/address.ts'
+import { decode, encode } from '../lib/shape.ts'
+import type { CheckDefinition } from '../mesh/check.ts'
+import { checkNodeService, checkServiceDefinition, definedChecks, nodeServiceOf, type ScriptSource } from '../mesh/registration.ts'
+import { FileService, isTypical, type ServiceDefinition } from '../mesh/service.ts'
+import { sidecarId } from '../mesh/service-name.ts'
+import type { CheckedService } from './node-checks.ts'
+import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
+
+/** `scripts`: whether its checks may run programs. */
+export async function readService(file: string, context: UserStreams, scripts: ScriptSource): Promise<FileService> {
+  const found = await definitionsOf([file], context)
+  if (found.length !== 1) throw new UserError(`${file} defines ${found.length} services; a proxy is for one: give each a file of its own`)
+  const decoded = decode(FileService, found[0], { blocks: true, ignores: asksNothing })
+  const problem = decoded.ok ? checkServiceDefinition(decoded.value, scripts)?.trimEnd() : decoded.issues.map(describeIssue).join('; ')
+  if (!decoded.ok || problem !== undefined) throw new UserError(`${file}: ${problem}`)
+  return withDefaults(decoded.value)
+}
+
+const checkInterval = 10_000
+const gatewayInterval = 2000
+
+/** The service has a sidecar, and is healthy only while its port accepts connections, unless it says something else. */
+function withDefaults(definition: ServiceDefinition): ServiceDefinition {
+  const { kind, connect } = definition
+  if (!isTypical(kind)) return definition
+  const app = appOf(definition)
+  const hasChecks = definedChecks(definition).length > 0
+  const checks: CheckDefinition[] =
+    hasChecks || !app ? [] : [{ name: 'App Listening', tcp: hostPort(app.host, app.port), intervalMs: checkInterval }]
+  return { ...definition, ...(checks.length > 0 && { checks }), connect: { ...connect, sidecarService: connect?.sidecarService ?? {} } }
+}
+
+/** Where the sidecar reaches the app; undefined for a unix socket or a gateway. */
+export function appOf({ kind, port, connect }: ServiceDefinition): HostPort | undefined {
+  const { localServiceAddress, localServicePort, localServiceSocketPath } = connect?.sidecarService?.proxy ?? {}
+  const dialled = localServicePort || port
+  if (!isTypical(kind) || !dialled || localServiceSocketPath) return undefined
+  return { host: localServiceAddress || '127.0.0.1', port: dialled }
+}
+
+export function serviceIdOf({ id, name }: ServiceDefinition): string {
+  return id || name
+}
+
+/** The id of the proxy of a definition: its sidecar, or the gateway itself. */
+export function proxyIdOf(definition: ServiceDefinition): string {
+  const serviceId = serviceIdOf(definition)
+  return isTypical(definition.kind) ? sidecarId(serviceId) : serviceId
+}
+
+/** What the definition puts on the node. `listensAt`: for proxies behind an address that is not one of this host. */
+export function expandService(
+  definition: ServiceDefinition,
+  { address, listensAt, port }: { address: string; listensAt: string | undefined; port: number },
+): CheckedService[] {
+  const bound = (service: CheckedService['service']) =>
+    listensAt === undefined || service.proxy.config?.['bind_address']
+      ? service
+      : { ...service, proxy: { ...service.proxy, config: { ...service.proxy.config, bind_address: listensAt } } }
+  const service = nodeServiceOf(definition)
+  const checks = definedChecks(definition)
+  if (!isTypical(definition.kind)) {
+    const dialled = hostPort(listensAt ? '127.0.0.1' : service.address || address, service.port ?? 0)
+    const own = { name: 'Mesh Gateway Listening', tcp: dialled, intervalMs: gatewayInterval }
+    return [{ service: bound(service), checks: checks.length > 0 ? checks : [own] }]
+  }
+  const given = definition.connect!.sidecarService!
+  const proxy = { mode: '', meshGateway: {}, expose: {}, ...given.proxy, config: { bind_address: listensAt, ...given.proxy?.config } }
+  const sidecarService = listensAt === undefined ? given : { ...given, proxy }
+  const sidecar = expandSidecar({ ...definition, connect: { sidecarService } }, service, { nodeAddress: address, port: () => port })!
+  const problem = checkNodeService(sidecar.service)
+  if (problem !== undefined) throw new UserError(`the sidecar of ${service.service}: ${problem.trimEnd()}`)
+  return [{ service, checks }, sidecar]
+}
+
+/** Ports for sidecars without one. An agent gives the lowest that is free, so these begin at the other end. */
+const sidecarPorts = { min: 21_000, max: 21_255 }
+
+export interface ReservedPort {
+  port: number
+  /** Call when the proxy listens. */
+  release(): void
+}
+
+/**
+ * The `former` port if it is free, or else the highest free one. Proxies that start at the same time must not choose the same one, so each holds the UDP port of that number until it
+ * listens.
+ */
+export async function reserveSidecarPort(address: string, former?: number): Promise<ReservedPort> {
+  const ports = Array.from({ length: sidecarPorts.max - sidecarPorts.min + 1 }, (_, i) => sidecarPorts.max - i)
+  for (const port of former !== undefined && ports.includes(former) ? [former, ...ports] : ports) {
+    const held = await holdUdp(address, port)
+    if (held === undefined) continue
+    if (await canListen(address, port)) return { port, release: () => held.close() }
+    held.close()
+  }
+  throw new UserError(`no port is free for the sidecar in ${sidecarPorts.min}-${sidecarPorts.max}; give sidecar_service a port`)
+}
+
+function holdUdp(address: string, port: number): Promise<{ close(): void } | undefined> {
+  const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4')
+  return new Promise(resolve => {
+    socket.once('error', () => {
+      socket.close()
+      resolve(undefined)
+    })
+    socket.bind({ port, address, exclusive: true }, () => {
+      socket.unref()
+      resolve({ close: once(() => socket.close()) })
+    })
+  })
+}
+
+function once(work: () => void): () => void {
+  let isDone = false
+  return () => {
+    if (!isDone) work()
+    isDone = true
+  }
+}
+
+/** Port 0: whether the address is one of this host. */
+export function canListen(host: string, port: number): Promise<boolean> {
+  const server = createServer()
+  return new Promise(resolve => {
+    server.once('error', () => resolve(false))
+    server.listen(port, host, () => server.close(() => resolve(true)))
+  })
+}
+
+export type Definition = Record<string, unknown>
+
+/** Reads definitions from files in the format of the agent's configuration (`service: {}` or `services: []`). `check` is called with each. */
+export async function definitionsOf(
+  files: string[],
+  context: UserStreams,
+  check?: (definition: Definition, file: string) => void,
+): Promise<Definition[]> {
+  const found: Definition[] = []
+  for (const file of files) {
+    const document = parseDocument(await readText(file, context), file)
+    const one = field(document, 'service')
+    const many = field(document, 'services')
+    // In HCL, a single block gives a map and several give a list.
+    const here = [one, many].flat().filter(each => each !== undefined)
+    if (here.length === 0 || here.some(each => typeof each !== 'object' || each === null)) {
+      throw new UserError(`${file} contains no services; put a definition under "service", or several in a list under "services"`)
+    }
+    for (const each of here as Definition[]) check?.(each, file)
+    found.push(...here.map(each => withLists(each as Definition)))
+  }
+  return found
+}
+
+/** HCL cannot tell a list with one block from a single block, so lists are restored by the schema. Invalid definitions are left for the agent to report. */
+function withLists(definition: Definition): Definition {
+  const decoded = decode(FileService, definition, { blocks: true, ignores: asksNothing })
+  return decoded.ok ? (encode(FileService, decoded.value) as Definition) : definition
+}

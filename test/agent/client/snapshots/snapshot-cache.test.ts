@@ -1,0 +1,23 @@
+// The snapshots that a client agent keeps on a disk that cannot always be written.
+import { mkdirSync, readdirSync, rmdirSync } from 'node:fs'
+import { join } from 'node:path'
+import t from 'tap'
+import { SnapshotCache } from '../../../../src/agent/client/snapshots/snapshot-cache.ts'
+import { silentLogger } from '../../../../src/lib/log.ts'
+
+t.test('a snapshot that cannot be replaced is removed, and written once that works again', async t => {
+  const options = { directory: t.testdir(), secret: 's', logger: silentLogger() }
+  const owner = { node: 'n', proxyId: 'p', token: '' }
+  const snapshot = (revision: number) => ({ resources: new Map(), revision, confirmedAtMs: Date.now() })
+  const afterRestart = async () => (await new SnapshotCache(options).read(owner))?.revision
+  const kept = new SnapshotCache(options)
+  await kept.write(owner, snapshot(1))
+  t.equal(await afterRestart(), 1)
+  const obstacle = join(options.directory, `${readdirSync(options.directory)[0]!}.new`)
+  mkdirSync(obstacle)
+  await kept.write(owner, snapshot(2))
+  t.equal(await afterRestart(), undefined)
+  rmdirSync(obstacle)
+  await kept.confirm(owner, snapshot(2))
+  t.equal(await afterRestart(), 2)
+})

@@ -2,20 +2,17 @@
  * The client of the agent's HTTP API for commands, over TCP, TLS or a unix socket. Each request has its own connection. Errors have Consul's
  * text and the next step, and never contain a token.
  */
-import { statSync } from 'node:fs'
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import type { AgentAddress } from '../lib/agent-address.ts'
-import { tlsConnectionOptions } from '../lib/client-tls.ts'
-import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { messageOf } from '../lib/errors.ts'
-import { unrefInApp } from '../lib/unref-sockets.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/user-input.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
+import { requestAgent } from './request.ts'
 import { fromEnvironment, namedPartition, targetOf, tokenOf, type HttpFlags, type Target, type Environment } from './settings.ts'
-import { readToken } from './token.ts'
+import { readToken, currentToken } from './token.ts'
 
 export interface Call {
   query?: Record<string, string | number | readonly string[] | undefined>
@@ -74,11 +71,11 @@ export class AgentClient {
   }
 
   get token(): string | undefined {
-    return this.#token
+    return currentToken(this.#presentEndpoint())
   }
 
   get hasToken(): boolean {
-    return Boolean(this.#token)
+    return Boolean(this.token)
   }
 
   /** Whether an answer said that ACLs left records out of it. */
@@ -97,7 +94,7 @@ export class AgentClient {
     const token = this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }
     // An agent without partitions would refuse a proxy that names `default`.
     const partition = this.partition === defaultPartition ? undefined : this.partition
-    return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }) }
+    return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }), ...(this.#auth && { basicAuth: this.#auth }) }
   }
 
   #aimAt(flags: HttpFlags): void {
@@ -106,16 +103,6 @@ export class AgentClient {
     this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
     this.#token = this.#tokenFile === undefined ? token : readToken(this.#tokenFile)
     if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
-  }
-
-  /** A proxy deregisters long after its start. */
-  #readTokenAgain(): void {
-    try {
-      // A pipe can be read only once.
-      if (this.#tokenFile !== undefined && statSync(this.#tokenFile).isFile()) this.#token = readToken(this.#tokenFile) || this.#token
-    } catch {
-      // The file is gone or being replaced: the last token is tried.
-    }
   }
 
   /** Ends with the first answer: a client never goes over from one agent to another. */
@@ -188,7 +175,7 @@ export class AgentClient {
   }
 
   #send(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
-    const { options, tls, shown } = this.#target
+    const { shown } = this.#target
     const query = new URLSearchParams()
     for (const [name, value] of Object.entries({ ...this.#query, ...call.query })) {
       for (const each of Array.isArray(value) ? (value as readonly string[]) : [value])
@@ -199,34 +186,26 @@ export class AgentClient {
     const headers: Record<string, string | number> = { connection: 'close' }
     if (payload) headers['content-length'] = payload.length
     if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
-    this.#readTokenAgain()
-    if (this.#token) headers['x-consul-token'] = this.#token
-    if (this.#auth) headers['authorization'] = `Basic ${Buffer.from(this.#auth).toString('base64')}`
     return new Promise((resolve, reject) => {
       const fail = (error: unknown) => {
         this.#awaitAgent()
         reject(unreachable(method, `${shown}${target}`, this.#target, error))
       }
-      const outgoing = ownRequest(
-        {
-          ...options,
-          ...(tls && tlsConnectionOptions(tls)),
-          agent: httpAgent(Boolean(tls)),
-          method,
-          path: target,
-          headers,
-          signal: call.signal,
-          timeout: this.#timeoutMs,
-        },
-        incoming => {
-          this.#hasAnswer = true
-          const status = incoming.statusCode ?? 0
-          const take = write && status < 300 ? forward(incoming, write) : collect(incoming)
-          take.then(body => resolve({ status, headers: incoming.headers, body }), fail)
-        },
-      )
+      const outgoing = requestAgent(this.#presentEndpoint(), {
+        method,
+        path: target,
+        headers,
+        signal: call.signal,
+        timeout: this.#timeoutMs,
+      })
+      outgoing.on('response', incoming => {
+        this.#hasAnswer = true
+        const status = incoming.statusCode ?? 0
+        const take = write && status < 300 ? forward(incoming, write) : collect(incoming)
+        take.then(body => resolve({ status, headers: incoming.headers, body }), fail)
+      })
       outgoing.on('timeout', () => outgoing.destroy(new Error(`no answer within ${this.#timeoutMs / 1000}s`)))
-      outgoing.on('socket', unrefInApp).on('error', fail)
+      outgoing.on('error', fail)
       outgoing.end(payload)
     })
   }

@@ -2,16 +2,14 @@
  * HTTP client for the internal API of the agent (wire/internal-api.ts), over TCP or a unix socket. Every response is limited in size and
  * time.
  */
-import { readFileSync } from 'node:fs'
-import type { Agent as HttpConnections, ClientRequest, IncomingMessage, RequestOptions } from 'node:http'
+import type { Agent as HttpConnections, ClientRequest, IncomingMessage } from 'node:http'
+import { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
-import { hostOfUrl } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
-import { tlsConnectionOptions } from '../lib/client-tls.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
-import { unrefInApp } from '../lib/unref-sockets.ts'
 import { exposesChecksHeader, proxyNode } from '../wire/internal-api.ts'
+import { requestAgent } from './request.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 
@@ -51,7 +49,7 @@ export class InternalClient {
 
   /** Requests a streamed response. The caller reads and closes it. */
   stream(path: string, onAnswer: (answer: IncomingMessage) => void, onFailure: (message: string) => void): ClientRequest {
-    const request = this.#request('GET', path, { [exposesChecksHeader]: '1' }).on('socket', unrefInApp)
+    const request = this.#request('GET', path, { [exposesChecksHeader]: '1' })
     request.on('response', onAnswer)
     request.on('error', error => onFailure(messageOf(error)))
     request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))
@@ -62,7 +60,7 @@ export class InternalClient {
   /** Sends JSON and returns the JSON of a 200 response. Throws for any other. */
   put(path: string, body: unknown, signal: AbortSignal): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const request = this.#request('PUT', path, { 'content-type': 'application/json' }, signal).on('socket', unrefInApp)
+      const request = this.#request('PUT', path, { 'content-type': 'application/json' }, signal)
       request.on('error', reject)
       request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))
       request.on('response', answer => {
@@ -83,46 +81,18 @@ export class InternalClient {
 
   #request(method: string, path: string, headers: Record<string, string>, signal?: AbortSignal): ClientRequest {
     const { url, node, partition } = this.#address
-    const token = this.#token()
-    const options: RequestOptions = {
-      method,
-      path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
-      agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'] ?? httpAgent(url.startsWith('https:')),
-      headers: {
-        host: 'localhost',
-        ...headers,
-        ...(token ? { 'x-consul-token': token } : {}),
-        ...(partition ? { 'x-consul-partition': partition } : {}),
-      },
-      ...(signal ? { signal } : {}),
-    }
-    if (this.#connect) return ownRequest({ ...options, agent: undefined, createConnection: this.#connect })
-    if (url.startsWith('unix://')) return ownRequest({ ...options, socketPath: url.slice('unix://'.length) })
-    const { protocol, port, host } = new URL(url)
-    Object.assign(options, { host: hostOfUrl(url), port })
-    options.headers = { ...(options.headers as Record<string, string>), host }
-    return protocol === 'https:' ? this.#secureRequest(options) : ownRequest(options)
-  }
-
-  /** A file that cannot be read is like no token: the agent says what it thinks of that. */
-  #token(): string | undefined {
-    const { token, tokenFile } = this.#address
-    if (tokenFile === undefined) return token
     try {
-      const text = readFileSync(tokenFile, 'utf8').trim()
-      // Other characters cannot be sent in a header.
-      return /^[\x21-\x7e]*$/.test(text) ? text : undefined
-    } catch {
-      return undefined
-    }
-  }
-
-  /** Files that cannot be used fail the request, like an agent that cannot be reached: they may be replaced at this moment. */
-  #secureRequest(options: RequestOptions): ClientRequest {
-    try {
-      return ownRequest({ ...options, ...tlsConnectionOptions(this.#address.tls ?? {}) })
+      return requestAgent(this.#address, {
+        method,
+        path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
+        agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'],
+        createConnection: this.#connect,
+        headers: { ...headers, ...(partition && { 'x-consul-partition': partition }) },
+        signal,
+      })
     } catch (error) {
-      return ownRequest(options).destroy(error as Error)
+      // A TLS file may be being replaced. That fails this request, like an agent that cannot be reached.
+      return ownRequest({ createConnection: () => new Socket() }).destroy(error as Error)
     }
   }
 }

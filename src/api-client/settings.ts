@@ -1,6 +1,4 @@
 /** Resolves the agent's address, TLS settings, token and partition from flags and the environment, in Consul's order. */
-import type { RequestOptions } from 'node:http'
-import { hostOfUrl } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import type { ClientTls } from '../lib/client-tls.ts'
 import { findOwnAgent, withCaOfUser } from '../lib/own-agents.ts'
@@ -54,7 +52,6 @@ export function flagsFor({ url, token, tokenFile, partition, tls = {} }: AgentAd
 const defaultAddress = '127.0.0.1:8500'
 
 export interface Target extends Dialled {
-  options: RequestOptions
   /** Token file of an agent that this user runs. Used if no token is given. */
   ownTokenFile: string | undefined
   /** Undefined without TLS. */
@@ -66,8 +63,7 @@ export function targetOf(flags: HttpFlags, context: Environment): Target {
   const found = findOwnAgent(context.env['HOME'], given)
   const text = given ?? defaultAddress
   if (text.startsWith('unix://')) {
-    const options = { socketPath: text.slice('unix://'.length), host: 'localhost' }
-    return { shown: text, authority: undefined, tls: undefined, ownTokenFile: undefined, options }
+    return { shown: text, authority: undefined, tls: undefined, ownTokenFile: undefined }
   }
   const scheme = (switchOf(context, 'HTTP_SSL') ?? found !== undefined) ? 'https' : 'http'
   let url: URL
@@ -90,7 +86,6 @@ export function targetOf(flags: HttpFlags, context: Environment): Target {
     shown: `${url.protocol}//${url.hostname}:${port}`,
     authority: tls?.caFile ?? tls?.caPath,
     tls,
-    options: { host: hostOfUrl(url), port },
   }
 }
 

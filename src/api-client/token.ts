@@ -1,10 +1,30 @@
-/** Reads the token of a client. */
+/** Reads the token of a client. A token file may be replaced while a proxy runs, so it is read for each request. */
+import { statSync } from 'node:fs'
+import type { AgentAddress } from '../lib/agent-address.ts'
 import { decodeText } from '../lib/text-file.ts'
 import { UserError } from '../lib/user-error.ts'
 import { readFile } from '../lib/user-input.ts'
 
+/** The last token of each file, by path. */
+const lastTokens = new Map<string, string>()
+
+/** Throws if the file cannot be read, or contains anything but a token. */
 export function readToken(file: string): string {
-  return checkToken(decodeText(readFile(file), file).trim())
+  const last = lastTokens.get(file)
+  // A pipe can be read only once.
+  if (last !== undefined && statSync(file, { throwIfNoEntry: false })?.isFile() === false) return last
+  const token = checkToken(decodeText(readFile(file), file).trim()) || (last ?? '')
+  lastTokens.set(file, token)
+  return token
+}
+
+/** While the file is missing, empty or half written, this is its last token. */
+export function currentToken({ token, tokenFile }: Pick<AgentAddress, 'token' | 'tokenFile'>): string | undefined {
+  try {
+    return tokenFile === undefined ? token : readToken(tokenFile)
+  } catch {
+    return lastTokens.get(tokenFile!)
+  }
 }
 
 export function checkToken(token: string): string {

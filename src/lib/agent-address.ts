@@ -7,6 +7,8 @@ export interface AgentAddress {
   token?: string | undefined
   /** Instead of `token`: read for each request. */
   tokenFile?: string | undefined
+  /** `user:password` for a reverse proxy in front of the agent. */
+  basicAuth?: string | undefined
   /** For an address with `https://`. */
   tls?: ClientTls | undefined
   /** For a proxy: the node that it is registered on, if that is not the agent's own. For a proxy without an agent, the id of that node. */

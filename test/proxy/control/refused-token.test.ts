@@ -24,10 +24,11 @@ t.test('a proxy without a plan says that it serves nothing, and takes the next t
   t.teardown(() => sidecar.close())
   await until(() => seen.length > 0)
   writeFileSync(tokenFile, 'two lines\nare no token')
-  await until(() => seen.includes(undefined))
+  const attempts = seen.length
+  await until(() => seen.length > attempts)
   writeFileSync(tokenFile, 'second\n')
   await until(() => seen.includes('second'))
-  t.equal(seen[0], 'first')
+  t.same([...new Set(seen)], ['first', 'second'])
   const refused = lines.filter(each => each.msg.startsWith('not following the agent'))
   t.equal(refused.length, 1)
   t.match(refused[0], { msg: /serves nothing until/, problem: /needs service:write .* lacks permission 'service:write' on "web"/ })

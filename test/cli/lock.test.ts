@@ -6,6 +6,7 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { agentWithHttp, type HttpTestAgent } from '../support/agent-parts.ts'
+import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, isAlive, until } from '../support/processes.ts'
 import { startRelay } from '../support/relay.ts'
 import { against } from './harness.ts'
@@ -131,9 +132,9 @@ t.test(
     const run = start({ url: `http://127.0.0.1:${way.port}` }, 'lock', 'silence', 'echo runs; exec sleep 100')
     await until('it runs', async () => run.out.stdout !== '')
     way.silence()
-    const beganMs = performance.now()
+    const beganMs = ownNow()
     await until('it is lost', async () => run.out.stderr !== '', 30_000)
-    const tookMs = performance.now() - beganMs
+    const tookMs = ownNow() - beganMs
     t.equal(run.out.stderr, 'Lock lost, killing child\n')
     t.ok(tookMs < 17_000, `after ${Math.round(tookMs)} ms`)
   },

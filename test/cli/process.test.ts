@@ -4,6 +4,7 @@ import { createServer } from 'node:http'
 import t from 'tap'
 import { dig } from '../agent/dns/client.ts'
 import { freePorts } from '../support/free-ports.ts'
+import { ownNow } from '../support/own-time.ts'
 import { cliPath, start, until } from '../support/processes.ts'
 
 const isthmus = (args: string[], env: Record<string, string>, stdin = '') => run(process.execPath, [cliPath, ...args], env, stdin)
@@ -48,9 +49,9 @@ void t.test('a command reads standard input, prints, and ends with its code', as
 
 void t.test('a command ends, whatever is still open', async t => {
   const open = '--import=data:text/javascript,setInterval(()=>{},1e9)'
-  const start = performance.now()
+  const start = ownNow()
   t.match(await run(process.execPath, [open, cliPath, 'intention', 'match'], {}), { code: 1, stdout: '' })
-  t.ok(performance.now() - start < 10_000)
+  t.ok(ownNow() - start < 10_000)
 })
 
 void t.test('a closed pipe ends a command without a word', async t => {

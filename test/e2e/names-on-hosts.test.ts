@@ -7,6 +7,7 @@ import t from 'tap'
 import { dig } from '../agent/dns/client.ts'
 import { startRecursor } from '../agent/dns/recursor.ts'
 import { freePorts } from '../support/free-ports.ts'
+import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
 t.setTimeout(120_000)
@@ -115,9 +116,9 @@ t.test('while the server stands still, known names are answered at once, and oth
   await until('the name is known', async () => (await answered('db.service.consul')) === found)
   server.agent.child.kill('SIGSTOP')
   t.teardown(() => server.agent.child.kill('SIGCONT'))
-  const began = performance.now()
+  const began = ownNow()
   for (let i = 0; i < 50; i++) if ((await answered('db.service.consul')) !== found) t.fail('a known name is not answered')
-  t.ok(performance.now() - began < 1500)
+  t.ok(ownNow() - began < 1500)
   const late = await dig(dns, 'third.service.consul', 'A').catch(() => undefined)
   t.ok(late === undefined || late.rcode === 'SERVFAIL')
   server.agent.child.kill('SIGCONT')

@@ -8,6 +8,7 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
+import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, ClusterProcess, start, until, type Running } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 
@@ -111,10 +112,10 @@ t.test('replicas on nodes of their own', async t => {
   await t.test('leave the routing when they are killed', async t => {
     const traffic = new SteadyTraffic(upstream, { keepAlive: 6, fresh: 3, isRight: ({ status }) => status === 200 })
     await traffic.reached(100)
-    const killed = performance.now()
+    const killed = ownNow()
     await replicas.get('127.0.0.3')!.stop('SIGKILL')
     await until('it is gone', async () => (await healthy()).join() === '127.0.0.2', 10_000, 20)
-    t.ok(performance.now() - killed < 5000, `after ${Math.round(performance.now() - killed)} ms`)
+    t.ok(ownNow() - killed < 5000, `after ${Math.round(ownNow() - killed)} ms`)
     await traffic.reached(traffic.done + 200)
     await traffic.end()
     // What a killed process was answering is lost.

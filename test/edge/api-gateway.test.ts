@@ -8,6 +8,7 @@ import t from 'tap'
 import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
+import { ownNow } from '../support/own-time.ts'
 import { call, until } from '../support/processes.ts'
 import { root } from '../support/test-tokens.ts'
 import { ask1, ask2, startScene, startSimple, upperCaseServer } from './scene.ts'
@@ -335,9 +336,9 @@ t.test('a rule has its own timeout and retries, and edits responses', async t =>
   await until('it applies', async () => (await ask1(port, 'a')).headers['strict-transport-security'] === 'max-age=1')
   t.match(await ask2(session, { ':path': '/shaky' }), { status: 200, headers: { server: undefined } })
   t.equal(calls, 3)
-  const began = performance.now()
+  const began = ownNow()
   t.equal((await ask1(port, 'a', '/slow')).status, 504)
-  t.ok(performance.now() - began < 10_000)
+  t.ok(ownNow() - began < 10_000)
   t.match((await api('GET', '/v1/config/http-route/all')).text, /"RequestTimeout": ?200000000\b/)
   const wrong = { Kind: 'http-route', Name: 'x', Rules: [to('api', { Filters: { RetryFilter: { RetryOn: ['rain'] } } })] }
   t.match((await api('PUT', '/v1/config', wrong)).text, /RetryFilter contains an invalid retry condition: "rain"/)

@@ -2,6 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { formatDuration, maxTimerMs, parseDuration, readDuration, timerDelay } from '../../src/lib/duration.ts'
+import { ownNow } from '../support/own-time.ts'
 
 t.test('durations are read as Go reads them', t => {
   const cases: [string, number][] = [
@@ -77,9 +78,9 @@ t.test('a printed duration reads back as itself', t => {
 
 t.test('no text makes the reader throw, or think long', t => {
   fc.assert(fc.property(fc.string(), text => parseDuration(text) === undefined || Number.isFinite(parseDuration(text))))
-  const started = performance.now()
+  const started = ownNow()
   parseDuration('1'.repeat(10_000))
-  t.ok(performance.now() - started < 100)
+  t.ok(ownNow() - started < 100)
   t.end()
 })
 

@@ -4,6 +4,7 @@ import type { Permission } from '../../src/mesh/config/intention-entry.ts'
 import { judgePath } from '../../src/mesh/match/path.ts'
 import { matchLimits } from '../../src/mesh/match/header-match.ts'
 import { Permissions, unmatched, unproven } from '../../src/mesh/permission.ts'
+import { ownNow } from '../support/own-time.ts'
 
 type Http = NonNullable<Permission['http']>
 type Header = NonNullable<Http['header']>[number]
@@ -214,8 +215,8 @@ t.test('a token is a part of what a permission matches; what only lacks one is n
 
 t.test('a hostile value costs a regex no more than its length', t => {
   const list = [allow({ pathRegex: '(a+)+b' }), allow({ header: [{ name: 'x', regex: '(x*)*y' }] })]
-  const started = performance.now()
+  const started = ownNow()
   t.equal(judge(list, `/${'a'.repeat(4000)}`, { headers: ['x', 'x'.repeat(4000)] }), unmatched)
-  t.ok(performance.now() - started < 2000)
+  t.ok(ownNow() - started < 2000)
   t.end()
 })

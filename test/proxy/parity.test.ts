@@ -1,5 +1,6 @@
 // Every setting for upstreams does the same for http, http2 and grpc: one table, and each row is tried over each protocol.
 import t, { type Test } from 'tap'
+import { ownNow } from '../support/own-time.ts'
 import { protocols, startProtocolScene, type Protocol, type ProtocolScene } from '../support/protocol-scene.ts'
 import { until } from '../support/proxy-scene.ts'
 
@@ -61,9 +62,9 @@ const rows: Record<string, Row> = {
       servers[0]!.stop()
       for (let i = 0; i < 12; i += 1) t.equal((await ask('/', { 'x-user': `u${i}` })).status, 200)
       for (const each of servers.slice(1)) each.stop()
-      const began = performance.now()
+      const began = ownNow()
       for (let i = 0; i < 4; i += 1) t.equal((await ask('/', { 'x-user': `u${i}` })).status, 503, protocol)
-      t.ok(performance.now() - began < 10_000, 'none waits for a server that is not there')
+      t.ok(ownNow() - began < 10_000, 'none waits for a server that is not there')
     },
   },
   'LoadBalancer.Policy: least_request': {

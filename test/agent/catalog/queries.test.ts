@@ -3,6 +3,7 @@ import t, { type Test } from 'tap'
 import { Queries } from '../../../src/agent/catalog/queries.ts'
 import { PreparedQuery } from '../../../src/mesh/prepared-query.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { ownNow } from '../../support/own-time.ts'
 
 async function scene(t: Test): Promise<CatalogScene & { queries: Queries }> {
   const made = await catalogScene()
@@ -70,9 +71,9 @@ t.test('the longest prefix of a template wins, and its texts are filled in', asy
 t.test("a regexp of an operator's takes linear time", async t => {
   const { queries } = await scene(t)
   await queries.create(template('a', { service: '${match(1)}' }, '^((a+)+)+$'))
-  const started = performance.now()
+  const started = ownNow()
   queries.resolve(`${'a'.repeat(5000)}!`)
-  t.ok(performance.now() - started < 1000)
+  t.ok(ownNow() - started < 1000)
 })
 
 t.test('health, meta and tags decide who is found; ignored checks do not', async t => {

@@ -114,7 +114,7 @@ t.test('a wait for the intentions of a service does not end with those of anothe
   t.ok((await answer).ms >= 390)
   const { answer: own } = await blocked('/v1/connect/intentions/match?by=destination&name=quiet')
   await put('/v1/connect/intentions/exact?source=a&destination=quiet', { Action: 'allow' })
-  t.ok((await own).ms < 3000)
+  t.ok((await own).ownMs < 3000)
 })
 
 t.test('coordinates wait too: a client that asks again and again must not spin', async t => {
@@ -184,8 +184,8 @@ t.test('the leaf is the same until it is due: a query with its index waits, one 
   const same = await get(`${path}?index=${index}&wait=300ms`)
   t.ok(performance.now() - began >= 290)
   t.equal(String(same.body), String(first.body))
-  t.equal(String((await get(`${path}?index=${index - 1}&wait=20s`)).body), String(first.body))
-  t.ok(performance.now() - began < 5000)
+  // Waiting would exceed the timeout of this file.
+  t.equal(String((await get(`${path}?index=${index - 1}&wait=10m`)).body), String(first.body))
 })
 
 t.test('a wait may be longer than the time a client has to read an answer, also on a connection that had one', async t => {

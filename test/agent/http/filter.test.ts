@@ -7,6 +7,7 @@ import { compileFilter } from '../../../src/agent/http/filter.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { decode } from '../../../src/lib/shape.ts'
 import { CheckServiceNode } from '../../../src/mesh/service.ts'
+import { ownNow } from '../../support/own-time.ts'
 
 interface Recorded {
   cases: { filter: string; status: number; result: string[] | string }[]
@@ -53,17 +54,17 @@ for (const { filter, status, result } of recorded.cases) {
 }
 
 t.test('parentheses nested without end are refused, and nesting within the limit is quick', async t => {
-  const started = performance.now()
+  const started = ownNow()
   t.match(outcome('('.repeat(2000)).result, /nested deeper than 32/)
   t.same(outcome(`${'('.repeat(32)}Service.Port == 8080${')'.repeat(32)}`), { status: 200, result: ['web-1'] })
   t.match(outcome(`${'('.repeat(32)}Service.Port == 8080`).result, /Unmatched parentheses/)
-  t.ok(performance.now() - started < 500, 'no exponential backtracking')
+  t.ok(ownNow() - started < 500, 'no exponential backtracking')
 })
 
 t.test('a regular expression that makes backtracking engines hang is linear here', async t => {
-  const started = performance.now()
+  const started = ownNow()
   t.same(outcome(`Service.ID matches "^(([a-z])+.)+[A-Z]([a-z])+$" or Service.Meta.ver matches "(a|aa)+$"`), { status: 200, result: [] })
-  t.ok(performance.now() - started < 500)
+  t.ok(ownNow() - started < 500)
 })
 
 t.test('a filter that is too long is refused', async t => {

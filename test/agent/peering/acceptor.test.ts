@@ -4,6 +4,7 @@ import { decodeToken } from '../../../src/mesh/peering-token.ts'
 import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, subscription, terminated, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { markOpen } from '../../../src/wire/freshness.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { Caller } from '../grpc/client.ts'
 import { Cluster, until } from './cluster.ts'
 
@@ -157,9 +158,9 @@ void t.test('a dialer that does not finish after Terminated is let go within two
   const stream = caller.stream(open(id, secret), heartbeat)
   await until(() => cluster.state('fake-dialer') === 'ACTIVE')
   await cluster.peerings.delete('fake-dialer')
-  const start = performance.now()
+  const start = ownNow()
   t.match(await stream.ended, { code: 0 })
-  t.ok(performance.now() - start < 2000)
+  t.ok(ownNow() - start < 2000)
   t.match(stream.received.at(-1), { Payload: { $case: 'terminated' } })
   await until(() => cluster.state('fake-dialer') === undefined)
 })

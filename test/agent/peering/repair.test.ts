@@ -6,6 +6,7 @@ import type { Peering } from '../../../src/mesh/peering.ts'
 import { heartbeat, subscription, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { decodeToken } from '../../../src/mesh/peering-token.ts'
 import { readHeartbeat } from '../../../src/wire/freshness.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { Caller } from '../grpc/client.ts'
 import { Cluster, peer, until } from './cluster.ts'
 
@@ -158,9 +159,9 @@ void t.test('a peer without the mark gets no field, is never FRESH by heartbeats
   t.notOk(stream.received.some(message => readHeartbeat(message) !== undefined))
   t.same([...states], ['STALE'])
   t.equal(east.state('consul'), 'ACTIVE')
-  const silent = performance.now()
+  const silent = ownNow()
   await until(() => east.state('consul') === 'FAILING')
-  t.ok((performance.now() - silent) * speed < 60_000)
+  t.ok((ownNow() - silent) * speed < 60_000)
   t.equal(stream.over, false, 'long before the stream is given up')
   const seen: Peering = east.peerings.read('consul').value!
   t.match(seen.streamStatus.freshness, { state: 'STALE', ageMs: null, evidence: null })

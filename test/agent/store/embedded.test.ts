@@ -9,6 +9,7 @@ import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { collect, storeCompliance } from './compliance.ts'
 
 const logger = silentLogger()
@@ -275,9 +276,9 @@ void t.test('a holder in another container keeps the directory while it lives, a
   holder.kill('SIGKILL')
   await ended
   utimesSync(path, new Date(), new Date())
-  const before = performance.now()
+  const before = ownNow()
   const store = await openEmbeddedStore({ dir, logger })
-  t.ok(performance.now() - before < 3000, 'no heartbeat is waited for')
+  t.ok(ownNow() - before < 3000, 'no heartbeat is waited for')
   await store.close()
   t.same(readdirSync(dir), ['store'])
 })

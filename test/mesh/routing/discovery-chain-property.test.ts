@@ -5,6 +5,7 @@ import { DiscoveryChain } from '../../../src/mesh/routing/discovery-chain.ts'
 import { compileChain, chainLimits, type ChainEntries } from '../../../src/mesh/routing/discovery-chain-compiler.ts'
 import type { RouteDestination, ServiceResolver, ServiceRouter, ServiceSplitter } from '../../../src/mesh/config/routing-entry.ts'
 import { chooseSplit, compileRouting, route } from '../../../src/mesh/routing/routing.ts'
+import { ownNow } from '../../support/own-time.ts'
 
 const name = fc.constantFrom('a', 'b', 'c', 'd', 'constructor', '__proto__')
 const subset = fc.constantFrom('', '', 'v1', 'v2')
@@ -103,7 +104,7 @@ t.test('entries that would grow without bound, or too deep, are refused and not 
     const compiled = compileChain({ service: 's0', datacenter: 'dc1', trustDomain: 'x.consul' }, entries)
     return compiled.ok ? '' : compiled.problem
   }
-  const began = performance.now()
+  const began = ownNow()
   t.match(problemOf(many(40, i => [i + 1, i + 1])), /more than 1024 splits/, 'each doubles the one before')
   t.match(problemOf(many(100_000, i => [i + 1])), new RegExp(`more than ${chainLimits.maxDepth} nested entries`))
   t.match(problemOf(many(1, () => Array.from({ length: 3000 }, (_, i) => i + 10))), /more than 2048 nodes/)
@@ -114,7 +115,7 @@ t.test('entries that would grow without bound, or too deep, are refused and not 
     return entry && { ...entry, splits: entry.splits!.map(split => ({ ...split, requestHeaders: { set: long } })) }
   }
   t.match(problemOf({ ...heavy, splitter }), /more than 2097152 characters/)
-  t.ok(performance.now() - began < 2000)
+  t.ok(ownNow() - began < 2000)
 })
 
 t.test('a chain that is not whole costs the requests that it loses, and no more', async t => {

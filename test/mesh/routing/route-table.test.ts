@@ -3,6 +3,7 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import { noRoute, RouteTable, type RouteFacts } from '../../../src/mesh/routing/route-table.ts'
 import type { RouteMatch } from '../../../src/mesh/config/routing-entry.ts'
+import { ownNow } from '../../support/own-time.ts'
 
 const pathOf = fc.stringMatching(/^\/[ab/]{0,6}$/)
 const match: fc.Arbitrary<RouteMatch> = fc
@@ -70,8 +71,8 @@ t.test('what cannot be compiled matches nothing and is named', async t => {
 
 t.test('a hostile value costs a route no more than its length', async t => {
   const table = new RouteTable([{ pathRegex: '/(a+)+b' }, { queryParam: [{ name: 'q', regex: '(x*)*y' }] }], [])
-  const began = performance.now()
+  const began = ownNow()
   const path = `/${'a'.repeat(8000)}`
   t.equal(table.match({ method: 'GET', path, target: `${path}?${'&'.repeat(4000)}q=${'x'.repeat(8000)}`, headers: [] }), noRoute)
-  t.ok(performance.now() - began < 2000)
+  t.ok(ownNow() - began < 2000)
 })

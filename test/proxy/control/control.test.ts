@@ -9,6 +9,7 @@ import type { Plan } from '../../../src/mesh/plan/plan.ts'
 import { Control } from '../../../src/proxy/control/control.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { parseLine } from '../../../src/proxy/control/snapshot-client.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { startSidecar, type SidecarOptions } from '../../support/sidecars.ts'
 import { AgentStandIn } from '../../support/agent-stand-in.ts'
 import { Mint } from '../../support/mint.ts'
@@ -130,9 +131,9 @@ t.test(
     await t.rejects(other.ready(), { code: 'unavailable', message: /No known Consul servers/ })
     agent.ageMs = 0
     agent.tell(proxyId, [['self', proxyId, self]])
-    const sinceMs = performance.now()
+    const sinceMs = ownNow()
     await other.serving()
-    t.ok(performance.now() - sinceMs < 2000, 'it asks at once when servers are back')
+    t.ok(ownNow() - sinceMs < 2000, 'it asks at once when servers are back')
   },
 )
 

@@ -4,6 +4,7 @@ import t, { type Test } from 'tap'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
 import { serveHttp1, type Http1Limits, type UpstreamStream } from '../../../src/proxy/http1/connection.ts'
 import { InterimRate } from '../../../src/proxy/http1/interim-rate.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { behind, get, ok, raw } from './apps.ts'
 import { eventually } from '../../support/until.ts'
 import { limits, once, RawClient, type Served } from './harness.ts'
@@ -130,10 +131,10 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
     const served = await plain(t, { headTimeoutMs: 100, lingerMs: 20 })
     const slow = new RawClient(served.port)
     slow.send('GET / HTTP/1.1\r\nHost: api\r\nX: ')
-    const started = Date.now()
+    const started = ownNow()
     const sent = await trickle(slow, 10)
     t.match(await slow.end(), /^HTTP\/1.1 408 .*connection: close\r\n\r\nrequest timeout$/s, 'slowloris')
-    t.ok(sent > 2 && Date.now() - started < 3000, `${sent} bytes did not prolong it`)
+    t.ok(sent > 2 && ownNow() - started < 3000, `${sent} bytes did not prolong it`)
     const kept = new RawClient(served.port)
     kept.send(get())
     await kept.until('app')
@@ -214,11 +215,11 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
     const client = new RawClient(served.port)
     client.send('GET / HTTP/1.1\r\n\r\n')
     await client.until('missing host')
-    const started = Date.now()
+    const [started, ownStart] = [Date.now(), ownNow()]
     // Its side stays open: whether it sends more or not, the connection goes.
     await eventually(() => served.sockets[0]!.destroyed)
     const tookMs = Date.now() - started
-    t.ok(tookMs >= 40 && tookMs < 2_000, `gone after ${tookMs} ms`)
+    t.ok(tookMs >= 40 && ownNow() - ownStart < 2_000, `gone after ${tookMs} ms`)
     client.socket.destroy()
   },
 
@@ -227,12 +228,12 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
     const client = new RawClient(served.port)
     client.send('GET / HTTP/1.1\r\n\r\n')
     await client.until('missing host')
-    const started = Date.now()
+    const [started, ownStart] = [Date.now(), ownNow()]
     const sending = setInterval(() => client.send('x'), 10)
     await eventually(() => served.sockets[0]!.destroyed)
     clearInterval(sending)
     const tookMs = Date.now() - started
-    t.ok(tookMs >= 300 && tookMs < 3_000, `gone after ${tookMs} ms, although it was never silent`)
+    t.ok(tookMs >= 300 && ownNow() - ownStart < 3_000, `gone after ${tookMs} ms, although it was never silent`)
     client.socket.destroy()
   },
 

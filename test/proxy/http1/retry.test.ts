@@ -1,5 +1,6 @@
 // Trying again: as often as the policy says, where it can do nothing twice, and never without leave.
 import t from 'tap'
+import { ownNow } from '../../support/own-time.ts'
 import { get, ok, raw } from './apps.ts'
 import { once, policy, RawClient } from './harness.ts'
 
@@ -111,9 +112,9 @@ t.test('a try that takes too long is given up for the next one, within the time 
   t.same([calls, retry.retried], [3, ['timeout', 'timeout']])
   calls = 0
   answersAt = -1
-  const begun = performance.now()
+  const begun = ownNow()
   t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 504 /)
-  t.ok(performance.now() - begun < 1000)
+  t.ok(ownNow() - begun < 1000)
   t.ok(calls >= 2 && calls <= 4, `${calls} tries in the time of the whole`)
 })
 

@@ -19,6 +19,7 @@ import { internalSni } from '../../../src/mesh/sni.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
 import { listening, shopId, startChainScene, subsets } from '../../support/chain-scene.ts'
+import { ownNow } from '../../support/own-time.ts'
 import {
   call,
   converse,
@@ -100,9 +101,9 @@ t.test('a route has its own tries and its own patience', async t => {
   t.equal(world.seen['v1']!.length, 3)
   t.equal((await call(world.port(), '/once')).status, 503, 'nobody asked for more tries')
   t.equal(world.seen['v1']!.length, 4)
-  const began = performance.now()
+  const began = ownNow()
   t.equal((await call(world.port(), '/slow')).status, 504)
-  t.ok(performance.now() - began < 2000)
+  t.ok(ownNow() - began < 2000)
   t.equal((await call(world.port(), '/bad')).status, 503)
   t.equal(world.seen['v1']!.filter(({ url }) => url === '/bad').length, 1 + routeLimits.mostRetries, 'whatever is asked for')
 })

@@ -11,6 +11,7 @@ import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import { listening, startChainScene, subsets, type ChainScene } from '../../support/chain-scene.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { call, endAtGateway, endpointAt, Load, metricOf, startInstance, startScene, until, webId } from '../../support/proxy-scene.ts'
 import { startRelay } from '../../support/relay.ts'
 
@@ -103,9 +104,9 @@ t.test('on to a peer and back to our own, whatever the method, through a gateway
     t.equal((await call(world.port(), '/', post(large))).body, 'v2')
     kill(world.apps['v2']!)
     await noticed()
-    const began = performance.now()
+    const began = ownNow()
     t.match(await call(world.port(), '/', post('a')), { status: 503, body: /remote connection failure/ }, 'until nobody is left')
-    t.ok(performance.now() - began < 1000)
+    t.ok(ownNow() - began < 1000)
   }
 })
 

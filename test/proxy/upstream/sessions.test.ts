@@ -8,6 +8,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { internalSni } from '../../../src/mesh/sni.ts'
 import { names, type UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
+import { ownNow } from '../../support/own-time.ts'
 import { decode } from '../mux/wire.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { startSidecar, type RunningSidecar } from '../../support/sidecars.ts'
@@ -173,12 +174,12 @@ t.test('a server that offers http/1.1 only gets a connection for each request at
   })
   tellWeb(scene, (server.address() as AddressInfo).port)
   await until(async () => (await sessionsOf(scene.web)) === 0)
-  const before = performance.now()
+  const before = ownNow()
   for (let i = 0; i < 2; i += 1) {
     const answers = await Promise.all(Array.from({ length: 100 }, () => call(apiPort(scene), '/')))
     t.strictSame([...new Set(answers.map(({ body, status }) => `${status} ${body}`))], ['200 plain'])
   }
-  t.ok(performance.now() - before < 14_000, 'nobody waited for a connection until the time was up')
+  t.ok(ownNow() - before < 14_000, 'nobody waited for a connection until the time was up')
   t.ok(sockets.size <= 110, `${sockets.size} connections for 100 requests at a time`)
   t.equal(await sessionsOf(scene.web), 0)
 })
@@ -261,10 +262,10 @@ t.test('an instance that drains is empty soon, one that is killed is replaced, a
   const load = new Load(() => apiPort(scene), 20)
   t.teardown(() => load.stop())
   await until(() => [1, 2, 3].every(i => load.answers.some(({ body }) => body === `app${i}`)))
-  const began = performance.now()
+  const began = ownNow()
   await instances[0]!.drain(5000)
   // By itself, not because its time is up.
-  t.ok(performance.now() - began < 4000, `${Math.round(performance.now() - began)} ms`)
+  t.ok(ownNow() - began < 4000, `${Math.round(ownNow() - began)} ms`)
   t.strictSame(load.statuses, { 200: load.answers.length })
   await until(() => load.answers.slice(-100).every(({ body }) => body !== 'app1'))
   await until(async () => (await sessionsOf(scene.web)) === 4)

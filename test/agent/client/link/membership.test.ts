@@ -9,6 +9,7 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/join-token.ts'
+import { ownNow } from '../../../support/own-time.ts'
 import { eventually } from '../../../support/until.ts'
 import { scratch } from '../../ca/scene.ts'
 import { joinScene, type JoinScene } from '../../members/join-scene.ts'
@@ -116,12 +117,12 @@ void t.test('an agent that is refused uses a new token at once, and its connecti
     return reply
   }
   const again = await member(t, scene, { directory, means: await meansOf(scene) })
-  const beganMs = performance.now()
+  const beganMs = ownNow()
   await eventually(async () => {
     const answer = await again.connection.call('/who', Buffer.alloc(0)).catch(() => undefined)
     return answer?.toString() === again.membership.identity.nodeId
   })
-  t.ok(performance.now() - beganMs < 5000)
+  t.ok(ownNow() - beganMs < 5000)
   t.equal(certificates, 1)
 })
 

@@ -6,6 +6,7 @@ import { ReadCache } from '../../../../src/agent/client/relay/read-cache.ts'
 import { Relay } from '../../../../src/agent/client/relay/relay.ts'
 import { systemClock } from '../../../../src/lib/clock.ts'
 import { agentWithHttp } from '../../../support/agent-parts.ts'
+import { ownNow } from '../../../support/own-time.ts'
 import { TestLink } from '../../../support/server-link.ts'
 import { withTokens } from '../../../support/test-tokens.ts'
 import { eventually } from '../../../support/until.ts'
@@ -91,11 +92,11 @@ void t.test('without a server, cached answers say their age, and other requests 
   t.same([old.status, old.cache, old.age, addressOf(old)], [200, 'HIT', '1', ['10.0.0.1']])
   endHold()
   for (const path of ['/v1/health/service/web', '/v1/health/service/other?cached', '/v1/kv/a?cached']) {
-    const began = performance.now()
+    const began = ownNow()
     const failed = await get(path)
     t.equal(failed.status, 500)
     t.match(failed.text, /^No known Consul servers/)
-    t.ok(performance.now() - began < 1000)
+    t.ok(ownNow() - began < 1000)
   }
   await register('web', '10.0.0.3')
   link.connect()

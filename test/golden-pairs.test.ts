@@ -86,6 +86,12 @@ async function configWrite(given: Record<string, unknown>, { configEntries }: Ca
   }
 }
 
+/** Consul 1.16 refuses these members of later releases as unknown keys. */
+const laterMembers: [refusal: RegExp, ours: unknown][] = [
+  [/key "RateLimits"$/, { status: 400, text: 'Request decoding failed: 1 error occurred:\n\t* RateLimits: isthmus does not support rate limits; remove it' }],
+  [/key "Sources.*\.Contains"$/, { status: 200, text: 'true' }],
+]
+
 const subjects: Record<string, (given: Record<string, unknown>, scene: CatalogScene) => unknown> = {
   chain,
   route: routeOf,
@@ -100,7 +106,8 @@ for (const [subject, run] of Object.entries(subjects)) {
       const scene = await catalogScene()
       for (const { note, given, expect } of pairs ?? [single as Pair]) {
         for (const body of before) await scene.configEntries.write(entryOf(body))
-        t.strictSame(await run({ ...base, ...given }, scene), expect, `${file}: ${note ?? JSON.stringify(given).slice(0, 200)}`)
+        const ours = laterMembers.find(([refusal]) => refusal.test((expect as { text?: string }).text ?? ''))?.[1]
+        t.strictSame(await run({ ...base, ...given }, scene), ours ?? expect, `${file}: ${note ?? JSON.stringify(given).slice(0, 200)}`)
       }
       await scene.close()
     }

@@ -145,7 +145,7 @@ t.test('settings for TLS that do not hold are named to their writer', async t =>
   t.match(await ingress({ Enabled: true, TLSMinVersion: 'TLSv1_0' }), /refuses versions before TLS 1.2/)
   t.notMatch(await ingress({ Enabled: true, TLSMinVersion: 'TLSv1_3' }), /listener/)
   const plain = { Name: 'l', Port: 9, TLS: { MinVersion: 'TLSv1_3' } }
-  t.match(await notes({ Kind: 'api-gateway', Name: 'api', Listeners: [plain] }), /has no TLS.Certificates/)
+  await t.rejects(write({ Kind: 'api-gateway', Name: 'api', Listeners: [plain] }), /serves plain text; set TLS.Certificates/)
   await write({ Kind: 'tcp-route', Name: 'db', Parents: [{ Name: 'api' }], Services: [{ Name: 'db' }] })
   t.match((await api('GET', '/v1/config/tcp-route/db')).json, { Parents: [{ Kind: 'api-gateway' }] })
 })

@@ -196,5 +196,5 @@ t.test('with source maps, a stack of the program names the lines of src', async 
   const { stderr } = await promisify(execFile)(process.execPath, ['--import', showStack, cliPath, 'version'], {
     env: { NODE_OPTIONS: '--enable-source-maps' },
   })
-  t.match(stderr, /src\/cli\/version\.ts:\d+/)
+  t.match(stderr, /src\/cli\/commands\/version\.ts:\d+/)
 })

@@ -12,7 +12,7 @@ const script = `
   import { spawnSync } from 'node:child_process'
   import { constants, readFileSync } from 'node:fs'
   import { LogOutput } from ${moduleOf('lib/log-output')}
-  import { LogWriter } from ${moduleOf('proxy/records/log-writer')}
+  import { LogWriter } from ${moduleOf('proxy/telemetry/log-writer')}
   void [process.stdout, process.stderr]
   spawnSync('true', { stdio: 'inherit' })
   const line = 'x'.repeat(999) + '\\n'

@@ -181,7 +181,7 @@ void t.test('a new check of a serving service begins with its first result', asy
 void t.test('a TTL update during a registration is accepted, whether that is written or refused', async t => {
   const { agent, store, state } = await scene(t)
   await agent.registerService(web)
-  const txn = store.txn
+  const txn = store.txn.bind(store)
   for (const status of ['warning', 'critical'] as const) {
     let update: Promise<void> | undefined
     store.txn = given => {

@@ -7,7 +7,7 @@ import { storeLimits } from '../../../../src/agent/store/store.ts'
 
 /** All keys that a peer may fill contain its name; a prefix must not end before the name. */
 const underPeer = /^(?:imported|imported-data|virtual-ip)\/([^/]+)\/|^(?:trust-bundle|peering)\/([^/]+)$/
-const ofPeerings = /^(?:peering-secret|virtual-address)\/|^(?:leadership\/server|imported-freshness)$/
+const ofPeerings = /^(?:peering-secret|virtual-address)\/|^(?:upkeep\/server|imported-freshness)$/
 
 export function guardedStore(store: Store, peers: ReadonlySet<string>, violate: (what: string) => void): Store {
   const check = (op: Op): void => {

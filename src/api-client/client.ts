@@ -183,7 +183,7 @@ export class AgentClient {
     }
     const target = query.size === 0 ? path : `${path}?${query.toString()}`
     const payload = call.body === undefined ? undefined : Buffer.isBuffer(call.body) ? call.body : Buffer.from(JSON.stringify(call.body))
-    const headers: Record<string, string | number> = { connection: 'close' }
+    const headers: Record<string, string | number> = { connection: 'close', 'user-agent': 'isthmus' }
     if (payload) headers['content-length'] = payload.length
     if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
     return new Promise((resolve, reject) => {

@@ -85,6 +85,10 @@ export class RequestCall implements Call {
 
   readonly header = (name: string): string | undefined => headerOf(this.#parts.request, name)
 
+  get rawHeaders(): readonly string[] {
+    return this.#parts.request.rawHeaders
+  }
+
   get translateWanAddrs(): boolean {
     return this.#parts.translateWanAddrs
   }

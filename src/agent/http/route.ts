@@ -26,6 +26,8 @@ export interface Call {
   readonly query: Query
   /** The value of a request header, by its lower-case name. */
   header(name: string): string | undefined
+  /** Names and values as they were sent. */
+  readonly rawHeaders: readonly string[]
   /** What `*` in the path matched, percent-decoded; may contain slashes. */
   readonly rest: string
   readonly params: Readonly<Record<string, string | undefined>>

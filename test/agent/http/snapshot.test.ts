@@ -56,6 +56,7 @@ async function cluster(t: Test, options: AgentPartsOptions) {
     fetch(`${agent.url}/v1/${path}`, { headers: { 'X-Consul-Token': token }, ...(body && { method: 'PUT', body }) })
   return {
     ask,
+    url: agent.url,
     clock,
     rootId: () => agent.parts.ca.roots().value.activeRootId,
     save: async (query = '', token = root) => buffer((await ask(`snapshot${query}`, undefined, token)).body!),
@@ -84,6 +85,16 @@ t.test('with a management token, backup and restore are complete', async t => {
   t.equal((await found.ask('acl/token/self', undefined, SecretID)).status, 200)
   t.equal((await found.ask('agent/connect/ca/leaf/web')).status, 200)
   t.equal(await found.problems(), '')
+})
+
+t.test('the command of an earlier release, which cannot ask for it, still gets a sealed archive', async t => {
+  const { url } = await cluster(t, withAcl('deny'))
+  const hasCaKey = async (headers: object) => {
+    const options = { agent: false, headers: { ...headers, 'x-consul-token': root } }
+    const archive = await new Promise<Buffer>(resolve => http.request(`${url}/v1/snapshot`, options, each => resolve(buffer(each))).end())
+    return (await readArchive(archive)).saved.some(({ value }) => value.includes('PRIVATE KEY'))
+  }
+  t.same([await hasCaKey({ connection: 'close' }), await hasCaKey({})], [false, true])
 })
 
 t.test('other callers get no secret and replace no CA, which shows as a problem', async t => {

@@ -17,9 +17,14 @@ function isManagement({ agent, caller }: Call): boolean {
   return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
 }
 
+/** The commands of releases before `?without-key` tell their user that the archive is sealed, so it has to be. Their headers identify them. */
+function isEarlierCommand({ rawHeaders }: Call): boolean {
+  return /^connection (?:x-consul-token )?(?:authorization )?Host$/.test(rawHeaders.filter((_, i) => i % 2 === 0).join(' '))
+}
+
 async function save(call: Call): Promise<Reply> {
   refusePeer(call, shared)
-  const secrets = call.query.has('without-key') ? 'sealed' : isManagement(call) ? 'opened' : 'withheld'
+  const secrets = call.query.has('without-key') ? 'sealed' : isManagement(call) && !isEarlierCommand(call) ? 'opened' : 'withheld'
   const { archive, revision } = await call.agent.backup.save(secrets)
   return {
     kind: 'stream',

@@ -39,9 +39,11 @@ t.test('restrictions that no proxy would enforce', async t => {
     { Kind: 'mesh', TransparentProxy: { MeshDestinationsOnly: true } },
     provider('http://127.0.0.1:9'),
     { Kind: 'http-route', Name: 'admin', Parents: [{ Name: 'egde' }], Rules },
-    gateway({}),
   ])
     t.equal((await put('config', entry)).status, 200, entry.Kind)
+  t.match(await put('config', gateway({})), { status: 500, text: /http-route\/admin: .*"egde" does not exist/ })
+  for (const Name of ['egde', 'edge']) await put('config', { ...gateway({}), Name })
+  await cluster.api('DELETE', '/v1/config/api-gateway/egde')
   await put('catalog/register', { Node: 'n', Address: '127.0.0.1', Service: { ...proxy, Service: 'p' } })
   const { stdout } = await cluster.cli('top')
   for (const where of ['http-route/admin', 'mesh/mesh', 'the registration of p'])

@@ -14,12 +14,13 @@ export function refuseUnenforced(next: ConfigEntry, tables: Tables): void {
   if (next.kind === 'api-gateway') refuseUnbinding(next, tables)
 }
 
-/** A route that is unbound already does not block other changes of its gateway. */
+/** A route that is unbound already does not block other changes of its gateway. Routes written before any gateway are checked with the first one. */
 function refuseUnbinding(next: ApiGateway, tables: Tables): void {
   const current = tables.configEntry('api-gateway', next.name).value
+  const isFirst = tables.configEntries('api-gateway').value.length === 0
   for (const route of tables.configEntries('http-route').value) {
-    const here = { ...route, parents: route.parents?.filter(each => isParent(each, next)) ?? [] }
-    if (here.parents.length === 0 || (current && unboundGuard(here, [current]))) continue
+    const here = isFirst ? route : { ...route, parents: route.parents?.filter(each => isParent(each, next)) ?? [] }
+    if ((!isFirst && !here.parents?.length) || (current && unboundGuard(here, [current]))) continue
     const found = unboundGuard(here, [next])
     if (found)
       throw new MeshError(

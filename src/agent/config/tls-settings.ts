@@ -59,7 +59,11 @@ export const unservedTls = {
   verifyOutgoing: noted(flag, always, true),
   verifyServerHostname: noted(flag, always, true),
   serverName: noted(text, 'an HTTPS certificate of the cluster has the name of the node'),
-  enableAgentTlsForChecks: noted(flag, 'checks use no certificate of the agent', false),
+  enableAgentTlsForChecks: noted(
+    flag,
+    'checks use no certificate of the agent; add your CA to the trust store of the host, or to SSL_CERT_FILE',
+    false,
+  ),
 }
 
 /** Keys that only one part of the `tls` stanza has. */

@@ -15,7 +15,7 @@ export function unenforcedExtension(extensions: readonly { name: unknown; requir
   return (
     guard && {
       text: `EnvoyExtensions needs ${JSON.stringify(guard.name)}, but extensions are not supported`,
-      advice: 'use intentions, or a filter in envoy_public_listener_json of an Envoy, and remove the extension',
+      advice: 'use intentions, or authorize in the app, and remove the extension',
     }
   )
 }

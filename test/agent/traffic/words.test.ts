@@ -135,3 +135,9 @@ t.test('a proxy without file descriptors does not blame what it dials', t => {
   })
   t.end()
 })
+
+t.test('a certificate that fails verification is not blamed on the network', async t => {
+  t.match(explainFailures({ reason: 'endpoint-unreachable', detail: '127.0.0.1:1: UNABLE_TO_GET_ISSUER_CERT_LOCALLY' }), {
+    advice: /CAFile/,
+  })
+})

@@ -15,3 +15,14 @@ export function compareUtf8(a: string, b: string): number {
   }
   return a.length - b.length
 }
+
+/** Binary search: the number of leading items that pass a test, which all later ones fail. */
+export function partitionPoint<T>(items: readonly T[], test: (item: T) => boolean): number {
+  let [low, high] = [0, items.length]
+  while (low < high) {
+    const middle = (low + high) >>> 1
+    if (test(items[middle]!)) low = middle + 1
+    else high = middle
+  }
+  return low
+}

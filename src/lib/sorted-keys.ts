@@ -1,5 +1,5 @@
 /** A set of keys in byte order, for prefixes and ranges. They lie in blocks, so that adding one moves few others. */
-import { compareUtf8 } from './order.ts'
+import { compareUtf8, partitionPoint } from './order.ts'
 
 const maxBlock = 1024
 
@@ -28,6 +28,17 @@ export class SortedKeys {
     const block = this.#blocks[at]!
     block.splice(positionIn(block, key), 1)
     if (block.length === 0) this.#blocks.splice(at, 1)
+  }
+
+  /** Returns the removed keys. */
+  removeUnder(prefix: string): string[] {
+    const removed = this.under(prefix)
+    for (let at = this.#blockOf(prefix), left = removed.length; left > 0; at += 1) {
+      const block = this.#blocks[at]!
+      left -= block.splice(positionIn(block, prefix), left).length
+    }
+    this.#blocks = this.#blocks.filter(block => block.length > 0)
+    return removed
   }
 
   /** The last key before this one. */
@@ -65,22 +76,10 @@ export class SortedKeys {
 
   /** The first block that ends with this key or a later one. */
   #blockOf(key: string): number {
-    let [low, high] = [0, this.#blocks.length]
-    while (low < high) {
-      const middle = (low + high) >>> 1
-      if (compareUtf8(this.#blocks[middle]!.at(-1)!, key) < 0) low = middle + 1
-      else high = middle
-    }
-    return low
+    return partitionPoint(this.#blocks, block => compareUtf8(block.at(-1)!, key) < 0)
   }
 }
 
 function positionIn(block: readonly string[], key: string): number {
-  let [low, high] = [0, block.length]
-  while (low < high) {
-    const middle = (low + high) >>> 1
-    if (compareUtf8(block[middle]!, key) < 0) low = middle + 1
-    else high = middle
-  }
-  return low
+  return partitionPoint(block, each => compareUtf8(each, key) < 0)
 }

@@ -65,6 +65,27 @@ export class KvTable {
     this.#touchPrefixes(`kv-prefix/${key}`)
   }
 
+  /** Like `apply` for the deletion of each key under a prefix, but touches only the topics that readers wait for. */
+  deleteTree(prefix: string, revision: number): void {
+    this.#topics.touch('kv', revision)
+    for (const topic of this.#topics.waited('kv')) {
+      const key = topic.slice('kv/'.length)
+      if (key.startsWith(prefix) && this.#records.has(key)) this.#topics.touch(topic, revision)
+    }
+    for (const topic of this.#topics.waited('kv-prefix')) {
+      const waited = topic.slice('kv-prefix/'.length)
+      if (prefix.startsWith(waited) || (waited.startsWith(prefix) && this.hasKeys(waited))) this.#topics.touch(topic, revision)
+    }
+    for (const held of this.#held.values()) for (const key of held) if (key.startsWith(prefix)) this.#hold(key, undefined)
+    for (const key of this.#keys.removeUnder(prefix)) this.#records.delete(key)
+    this.#listed = undefined
+  }
+
+  hasKeys(prefix: string): boolean {
+    const [first] = this.#keys.from(prefix)
+    return first?.startsWith(prefix) ?? false
+  }
+
   /** There may be ten thousand waiting prefixes, or a key with a thousand prefixes. Search the smaller set. */
   #touchPrefixes(longest: string): void {
     const waited = this.#topics.waited('kv-prefix')

@@ -4,6 +4,7 @@
  */
 import { placeOf } from '../store/partition-store.ts'
 import { baseFloor, earlyFloor, floorPrefix, type Store, type Watch, type WatchBatch, type WatchEvent } from '../store/store.ts'
+import { spanOf } from '../store/watch-hub.ts'
 import { keys } from './keys.ts'
 
 /** A server that the store has not answered for so long is cut off. Requests wait no longer for it. */
@@ -16,6 +17,8 @@ export type Source = Pick<Store, 'revision' | 'list' | 'watch'> & Partial<Pick<S
 export interface Fed<T> {
   readonly tables: T
   apply(events: readonly WatchEvent[]): void
+  /** Deletes a prefix of the key-value store. */
+  deleteTree(prefix: string, revision: number): void
   /** Ends a revision. */
   commit(revision: number): void
   clear(): void
@@ -26,6 +29,7 @@ export interface Fed<T> {
 
 const reloadDelayMs = 500
 const recordPrefix = keys.partition('')
+const kvPrefix = keys.kv('')
 const floorsOfAll: ReadonlySet<string> = new Set([baseFloor, earlyFloor].map(name => `${floorPrefix}${name}`))
 
 export class TableFeed<T> {
@@ -95,15 +99,31 @@ export class TableFeed<T> {
     })
   }
 
-  #onBatch({ events, revision }: WatchBatch): void {
+  #onBatch({ events, revision, deletedPrefixes = [] }: WatchBatch): void {
     for (const { key, value } of events) {
       const name = value === null && key.startsWith(recordPrefix) ? key.slice(recordPrefix.length) : ''
       const deleted = this.#others.get(name)
       if (deleted) this.#drop(name, deleted, revision)
     }
-    const changed = this.#apply(events)
-    this.#default.commit(revision)
-    for (const name of changed.keys()) this.#others.get(name)?.commit(revision)
+    const changed = new Set([this.#default])
+    let rest = events
+    // Shortcuts for large deletions: a dropped partition needs no events, and a tree of keys is removed as a whole.
+    for (const prefix of deletedPrefixes) {
+      const place = placeOf(prefix)
+      const [fed, key] = place ? [this.#others.get(place.partition), place.key] : [this.#default, prefix]
+      if (fed) {
+        if (!key.startsWith(kvPrefix)) continue
+        fed.deleteTree(key.slice(kvPrefix.length), revision)
+        changed.add(fed)
+      }
+      const [start, end] = spanOf(rest, prefix)
+      rest = rest.toSpliced(start, end - start)
+    }
+    for (const name of this.#apply(rest).keys()) {
+      const fed = this.#others.get(name)
+      if (fed) changed.add(fed)
+    }
+    for (const fed of changed) fed.commit(revision)
     this.#advance(revision)
   }
 

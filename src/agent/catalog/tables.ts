@@ -365,6 +365,10 @@ export class Tables {
     return this.#kv.list(prefix)
   }
 
+  kvHasKeys(prefix: string): boolean {
+    return this.#kv.hasKeys(prefix)
+  }
+
   /** True for a key that cannot be locked yet. */
   isLockDelayed(key: string): boolean {
     return this.#lockDelays.size > 0 && this.#lockDelays.has(keys.lockDelay(key).slice(lockDelays.length))
@@ -420,6 +424,7 @@ export class Tables {
     return {
       tables: this,
       apply: events => this.#apply(events),
+      deleteTree: (prefix, revision) => this.#kv.deleteTree(prefix, revision),
       commit: revision => this.#topics.commit(revision),
       clear: () => this.#clear(),
       restart: revision => this.#topics.restart(revision),

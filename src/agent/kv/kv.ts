@@ -83,7 +83,7 @@ export class KvStore {
   delete(key: string, options: { cas?: number; recurse?: boolean } = {}): Promise<boolean> {
     return commit(this.#store, this.#tables, (): Proposal<boolean> => {
       if (options.recurse) {
-        if (this.#tables.kvList(key).value.length === 0) return { result: true }
+        if (!this.#tables.kvHasKeys(key)) return { result: true }
         return { result: true, ops: [{ op: 'delete-prefix', prefix: keys.kv(key) }] }
       }
       const current = this.#tables.kv(key).value

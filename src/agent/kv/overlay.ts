@@ -15,6 +15,8 @@ export class Overlay<T extends Indexed> {
   readonly #next: number
   readonly #base = new Map<string, T | undefined>()
   readonly #changes = new Map<string, T | undefined>()
+  /** Prefixes whose stored records count as deleted. */
+  readonly #hidden: string[] = []
 
   constructor(next: number) {
     this.#next = next
@@ -23,7 +25,7 @@ export class Overlay<T extends Indexed> {
   read(key: string, stored: () => T | undefined): T | undefined {
     // Also for records deleted without being read: a later put then counts as a change of the stored record.
     if (!this.#base.has(key)) this.#base.set(key, stored())
-    return this.#changes.has(key) ? this.#changes.get(key) : this.#base.get(key)
+    return this.touched(key) ? this.#changes.get(key) : this.#base.get(key)
   }
 
   /** Puts a record whose key was read before. Returns a function that creates the final record from the revision of the write. */
@@ -41,12 +43,18 @@ export class Overlay<T extends Indexed> {
     for (const [key, value] of this.#changes) if (value !== undefined && gone(key, value)) this.#changes.set(key, undefined)
   }
 
+  /** Later reads find nothing under the prefix. The caller has to delete its stored records. */
+  hide(prefix: string): void {
+    this.deleteWhere(key => key.startsWith(prefix))
+    this.#hidden.push(prefix)
+  }
+
   get isUntouched(): boolean {
-    return this.#changes.size === 0
+    return this.#changes.size === 0 && this.#hidden.length === 0
   }
 
   touched(key: string): boolean {
-    return this.#changes.has(key)
+    return this.#changes.has(key) || this.#hidden.some(prefix => key.startsWith(prefix))
   }
 
   /** Records that were put here and not deleted. */

@@ -8,7 +8,7 @@ import { mapInSlices } from '../../lib/slices.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
 import type { NodeService } from '../../mesh/service.ts'
-import type { Compare, Op, Store } from '../store/store.ts'
+import { storeLimits, type Compare, type Op, type Store } from '../store/store.ts'
 import { checkedCheck, checkedNode, checkedService } from '../catalog/catalog.ts'
 import { commitAt, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
@@ -140,10 +140,28 @@ class Attempt {
     // Delete a prefix in one operation if nothing below it is written.
     const trees = this.#trees.filter(tree => !puts.some(key => key.startsWith(tree)))
     const covered = (key: string) => trees.some(tree => key.startsWith(tree))
+    for (const tree of this.#trees) {
+      if (tree.startsWith(keys.kv('')) && !covered(tree))
+        this.#deleteEach(tree.slice(keys.kv('').length), key => covered(key) || puts.includes(key))
+    }
     const parts = overlays.map(overlay => overlay.writes(covered))
     return {
       ops: [...trees.map((prefix): Op => ({ op: 'delete-prefix', prefix })), ...parts.flatMap(part => part.ops), ...this.#claims.ops],
       compare: [...parts.flatMap(part => part.compare), ...this.#conditions.values(), ...this.#claims.compare],
+    }
+  }
+
+  /** For a tree that the transaction also writes to: the store refuses a put under a deleted prefix. */
+  #deleteEach(prefix: string, isHandled: (key: string) => boolean): void {
+    let count = 0
+    for (const record of this.#tables.kvList(prefix).value) {
+      const key = keys.kv(record.key)
+      if (isHandled(key)) continue
+      if (++count > storeLimits.maxOps) {
+        const text = `a transaction cannot write under ${quote(prefix)} and delete more than ${storeLimits.maxOps} keys there`
+        throw new MeshError('too-large', `${text}; delete the tree in a separate transaction`)
+      }
+      this.#kv.delete(key)
     }
   }
 
@@ -175,7 +193,7 @@ class Attempt {
         this.#kv.delete(keys.kv(key))
         return []
       case 'delete-tree':
-        for (const record of this.#under(key)) this.#kv.delete(keys.kv(record.key))
+        this.#kv.hide(keys.kv(key))
         this.#trees.push(keys.kv(key))
         return []
       case 'get':

@@ -7,6 +7,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import os from 'node:os'
 import { join } from 'node:path'
+import { isGeneratorObject } from 'node:util/types'
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -17,7 +18,7 @@ import { lockDataDir, type DataDirLock } from './data-dir-lock.ts'
 import { EarlyWrites, type Snapshot } from './early-writes.ts'
 import { Floors } from './floors.ts'
 import { LeaseTable } from './lease-table.ts'
-import { failureOf, keysUnder, openEnvironment, type Environment } from './lmdb-environment.ts'
+import { continueInSlices, failureOf, keysUnder, openEnvironment, type Environment } from './lmdb-environment.ts'
 import { migrate } from './migrate.ts'
 import type { Migration } from './migration.ts'
 import { decodeRecord, encodeRecord, entryOf, rangeOf, type StoredRecord } from './record.ts'
@@ -84,7 +85,7 @@ export async function openEmbeddedStore(options: EmbeddedStoreOptions): Promise<
   }
 }
 
-/** Runs within a group's transaction. It must refuse before it changes anything. */
+/** Runs within a group's transaction. It must refuse before it changes anything. A long one returns a generator, which yields where it may be paused. */
 interface Job {
   run(group: Group): unknown
   early?: { shown: boolean }
@@ -104,8 +105,16 @@ export interface Group {
 
 type Outcome = { value: unknown } | { error: unknown }
 
+interface Written {
+  group: Group
+  outcomes: Outcome[]
+  mayShow: number
+}
+
 /** Transactions in one group. Limits the memory of a commit, not the write rate. */
 const maxGroup = 1024
+/** Keys of a prefix that are deleted without a pause. */
+const keysPerStep = 256
 const revisionKey = Buffer.from('revision')
 /** Key of the highest revision that readers may have seen without it being on disk. */
 const shownKey = Buffer.from('shown')
@@ -134,6 +143,8 @@ class EmbeddedStore implements Store {
   #ordinary = 0
   #queue: Job[] = []
   #draining: Promise<void> | undefined
+  /** Set while a transaction runs in slices. Reads wait for it: lmdb-js would answer them from its uncommitted state. */
+  #sliced: Promise<unknown> | undefined
   /** LMDB failed to write. Its environment may then refuse every write, or abort the process when closed later, so it is reopened. */
   #failed = false
   #reopening: Promise<void> | undefined
@@ -157,7 +168,8 @@ class EmbeddedStore implements Store {
       submit: (run, committed) => this.#submit(run, { committed }),
       deleteAll: (keys, group) => {
         const ops = keys.map((key): Op => ({ op: 'delete', key: key.toString() }))
-        this.#apply({ ops }, group)
+        // Without a prefix, there is only one step.
+        this.#apply({ ops }, group).next()
       },
     })
   }
@@ -167,7 +179,7 @@ class EmbeddedStore implements Store {
   }
 
   async get(key: string): Promise<Entry | undefined> {
-    if (!this.#isOpen) await this.#opened()
+    while (this.#sliced || !this.#isOpen) await (this.#sliced ?? this.#opened())
     this.#checkOpen()
     const bytes = Buffer.from(key)
     if (bytes.length === 0 || bytes.length > storeLimits.maxKeyBytes) return undefined
@@ -176,7 +188,7 @@ class EmbeddedStore implements Store {
   }
 
   async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
-    if (!this.#isOpen) await this.#opened()
+    while (this.#sliced || !this.#isOpen) await (this.#sliced ?? this.#opened())
     this.#checkOpen()
     // The cursor opens in this turn and keeps its LMDB snapshot, so both reads use the same one. It may be newer than what watches have seen.
     const stored = this.#storedRevision()
@@ -246,7 +258,10 @@ class EmbeddedStore implements Store {
     }
   }
 
-  #submit<T>(run: (group: Group) => T, more: { committed?: (value: T) => void; early?: Job['early'] } = {}): Promise<T> {
+  #submit<T>(
+    run: (group: Group) => Generator<void, T> | T,
+    more: { committed?: (value: T) => void; early?: Job['early'] } = {},
+  ): Promise<T> {
     this.#checkOpen()
     return new Promise<T>((resolve, reject) => {
       if (!more.early?.shown) this.#ordinary += 1
@@ -287,35 +302,23 @@ class EmbeddedStore implements Store {
   }
 
   async #commit(jobs: Job[]): Promise<void> {
-    let group: Group | undefined
-    let outcomes: Outcome[] = []
-    let mayShow = this.#mayShow
     const owed = this.#owedFloor
+    let written: Written
     try {
       if (this.#failed) await this.#reopen()
-      // Only a child transaction is rolled back as a whole when something in it throws.
-      await this.#environment.root.childTransaction(() => {
-        const making: Group = { revision: Math.max(this.#storedRevision(), this.#revision), batches: [], changed: owed !== undefined }
-        if (owed) this.#put(owed.key, floorValue, '', owed.modRevision)
-        outcomes = jobs.map(job => runJob(job, making))
-        if (making.changed) this.#environment.meta.putSync(revisionKey, Buffer.from(String(making.revision)))
-        if (jobs.some(job => job.early) && making.revision + allowance / 2 > mayShow) {
-          mayShow = making.revision + allowance
-          this.#environment.meta.putSync(shownKey, Buffer.from(String(mayShow)))
-        }
-        group = making
-      })
+      written = await this.#transact(this.#write(jobs, owed))
     } catch (error) {
       await this.#refuse(jobs, error)
       return
     }
+    const { group, outcomes, mayShow } = written
     this.#mayShow = mayShow
     if (owed) {
       this.#early.drop([owed])
       this.#owedFloor = undefined
     }
-    this.#revision = Math.max(this.#revision, group!.revision)
-    for (const batch of group!.batches) this.#hub.publish(batch)
+    this.#revision = Math.max(this.#revision, group.revision)
+    for (const batch of group.batches) this.#hub.publish(batch)
     jobs.forEach((job, index) => {
       const outcome = outcomes[index]!
       if (!job.early?.shown) this.#ordinary -= 1
@@ -323,6 +326,36 @@ class EmbeddedStore implements Store {
       job.committed?.(outcome.value)
       job.resolve(outcome.value)
     })
+  }
+
+  /** Runs all steps in one LMDB transaction. Only a child transaction is rolled back as a whole when something in it throws. */
+  async #transact<T>(steps: Generator<void, T>): Promise<T> {
+    let release: (() => void) | undefined
+    try {
+      return await this.#environment.root.childTransaction(() => {
+        const first = steps.next()
+        if (first.done) return first.value
+        this.#sliced = new Promise<void>(resolve => (release = resolve))
+        return continueInSlices(this.#environment, steps)
+      })
+    } finally {
+      this.#sliced = undefined
+      release?.()
+    }
+  }
+
+  *#write(jobs: Job[], owed: WatchEvent | undefined): Generator<void, Written> {
+    const group: Group = { revision: Math.max(this.#storedRevision(), this.#revision), batches: [], changed: owed !== undefined }
+    if (owed) this.#put(owed.key, floorValue, '', owed.modRevision)
+    const outcomes: Outcome[] = []
+    for (const job of jobs) outcomes.push(yield* runJob(job, group))
+    if (group.changed) this.#environment.meta.putSync(revisionKey, Buffer.from(String(group.revision)))
+    let mayShow = this.#mayShow
+    if (jobs.some(job => job.early) && group.revision + allowance / 2 > mayShow) {
+      mayShow = group.revision + allowance
+      this.#environment.meta.putSync(shownKey, Buffer.from(String(mayShow)))
+    }
+    return { group, outcomes, mayShow }
   }
 
   /** Reopens LMDB. Reads wait for it, usually a few ms. If it fails, the next read or write tries again. */
@@ -388,7 +421,7 @@ class EmbeddedStore implements Store {
     this.#early.add(this.#owedFloor)
   }
 
-  #apply(txn: Txn, group: Group): TxnResult {
+  *#apply(txn: Txn, group: Group): Generator<void, TxnResult> {
     for (const each of txn.compare ?? []) {
       const holds = 'from' in each ? this.#isUntouched(each, group) : this.#isUnchanged(each)
       if (!holds) return { ok: false, revision: group.revision }
@@ -398,6 +431,7 @@ class EmbeddedStore implements Store {
     }
     const revision = Math.max(group.revision, txn.after ?? 0) + 1
     const events: WatchEvent[] = []
+    const deletedPrefixes: string[] = []
     const floors = new Floors(this.#floorRule, key => this.#record(Buffer.from(key))?.value)
     const remove = (key: Buffer): void => {
       const event = this.#delete(key, revision, floors)
@@ -407,15 +441,21 @@ class EmbeddedStore implements Store {
       if (op.op === 'put') events.push(this.#put(op.key, op.value, op.lease ?? '', revision, floors))
       else if (op.op === 'delete') remove(Buffer.from(op.key))
       else {
-        const prefix = Buffer.from(op.prefix)
-        floors.within(op.prefix, () => keysUnder(this.#environment.entries, prefix).forEach(remove))
+        const [prefix, before] = [Buffer.from(op.prefix), events.length]
+        for (let hasMore = true; hasMore;) {
+          const keys = keysUnder(this.#environment.entries, prefix, keysPerStep)
+          floors.within(op.prefix, () => keys.forEach(remove))
+          hasMore = keys.length === keysPerStep
+          if (events.length >= keysPerStep) yield
+        }
+        if (events.length - before >= keysPerStep) deletedPrefixes.push(prefix.toString())
       }
     }
     for (const key of floors.raised(txn.ops)) events.push(this.#put(key, floorValue, '', revision))
     if (events.length > 0) {
       group.revision = revision
       group.changed = true
-      group.batches.push({ revision, events: inKeyOrder(events) })
+      group.batches.push({ revision, events: inKeyOrder(events), ...(deletedPrefixes.length > 0 && { deletedPrefixes }) })
     }
     return { ok: true, revision: group.revision }
   }
@@ -436,6 +476,7 @@ class EmbeddedStore implements Store {
     }
     for (const { events } of [...recent, ...group.batches]) {
       for (const each of events) {
+        if (each.value === null) continue
         const key = Buffer.from(each.key)
         const isWithin = Buffer.compare(first, key) <= 0 && Buffer.compare(key, last) <= 0
         if (isWithin && (this.#record(key)?.modRevision ?? 0) > notAfter) return false
@@ -496,9 +537,10 @@ function revisionOf(environment: Environment): number {
 }
 
 /** A MeshError refuses this job only. Any other error comes from LMDB and rolls back the whole group. */
-function runJob(job: Job, group: Group): Outcome {
+function* runJob(job: Job, group: Group): Generator<void, Outcome> {
   try {
-    return { value: job.run(group) }
+    const value = job.run(group)
+    return { value: isGeneratorObject(value) ? yield* value as Generator<void, unknown> : value }
   } catch (error) {
     if (error instanceof MeshError) return { error }
     throw error

@@ -6,6 +6,7 @@ import { chmodSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Database, RootDatabase } from 'lmdb'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { runInSlices } from '../../lib/slices.ts'
 import { rangeOf } from './record.ts'
 import { checkStoreFile } from './store-file.ts'
 
@@ -49,8 +50,22 @@ export async function openEnvironment(path: string, temporary: boolean): Promise
 }
 
 /** Collect the keys before deleting any: a cursor must not read pages that change. */
-export function keysUnder(table: Table, prefix: Buffer): Buffer[] {
-  return [...table.getKeys(rangeOf(prefix))].map(key => Buffer.from(key))
+export function keysUnder(table: Table, prefix: Buffer, limit?: number): Buffer[] {
+  return [...table.getKeys({ ...rangeOf(prefix), limit })].map(key => Buffer.from(key))
+}
+
+/**
+ * Runs the rest of an open child transaction. LMDB's writer thread waits for it, and an exiting process waits for that thread,
+ * so an exit has to roll it back. lmdb-js has no public method that does so synchronously.
+ */
+export function continueInSlices<T>({ root }: Environment, steps: Generator<void, T>): Promise<T> {
+  const { env } = root as unknown as { env: { abortTxn(): void; resumeWriting(): void } }
+  const rollBack = () => {
+    env.abortTxn()
+    env.resumeWriting()
+  }
+  process.once('exit', rollBack)
+  return runInSlices(steps).finally(() => process.off('exit', rollBack))
 }
 
 /** lmdb-js rejects a failed commit at once and gives the reason in a second promise, which must be handled, too. */

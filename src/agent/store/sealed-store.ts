@@ -120,7 +120,7 @@ export class SealedStore extends StoreLayer {
   }
 
   #openedBatch(batch: WatchBatch): WatchBatch {
-    if (!batch.events.some(({ key }) => this.secretsOf(key) !== undefined)) return batch
+    if (!batch.events.some(({ key, value }) => value !== null && this.secretsOf(key) !== undefined)) return batch
     const events = batch.events.map(event => {
       if (event.value === null) return event
       // A record that does not open counts as deleted, as in `get` and `list`.

@@ -96,6 +96,8 @@ export interface WatchBatch {
   /** All events of this revision that the watch covers, in key order. */
   revision: number
   events: WatchEvent[]
+  /** A hint that engines and layers may omit: prefixes whose many keys were all deleted. `events` has each of those deletions, too. */
+  deletedPrefixes?: readonly string[]
 }
 
 export interface WatchHandler {

@@ -4,7 +4,7 @@
  */
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
-import { compareUtf8 } from '../../lib/order.ts'
+import { compareUtf8, partitionPoint } from '../../lib/order.ts'
 import type { Watch, WatchBatch, WatchHandler } from './store.ts'
 
 export interface HistoryLimits {
@@ -101,8 +101,8 @@ export class WatchHub {
   #deliver(watcher: Watcher, batch: WatchBatch): void {
     if (batch.revision <= watcher.seen || !this.#watchers.has(watcher)) return
     watcher.seen = batch.revision
-    const events = batch.events.filter(event => event.key.startsWith(watcher.prefix))
-    if (events.length > 0) this.#call(() => watcher.handler.onBatch({ revision: batch.revision, events }))
+    const events = batch.events.slice(...spanOf(batch.events, watcher.prefix))
+    if (events.length > 0) this.#call(() => watcher.handler.onBatch({ ...batch, events }))
   }
 
   /** An exception in a watcher must not prevent acknowledging a write or calling other watchers. */
@@ -134,4 +134,10 @@ export class WatchHub {
 export function inKeyOrder<T extends { key: string }>(all: T[]): T[] {
   if (all.length < 2) return all
   return all.toSorted((a, b) => compareUtf8(a.key, b.key))
+}
+
+/** Where the keys with a prefix are in a list that is in key order. */
+export function spanOf(all: readonly { key: string }[], prefix: string): [start: number, end: number] {
+  const isBefore = ({ key }: { key: string }) => compareUtf8(key, prefix) < 0
+  return [partitionPoint(all, isBefore), partitionPoint(all, each => isBefore(each) || each.key.startsWith(prefix))]
 }

@@ -1,5 +1,6 @@
 /** Views of services, instances and nodes. A sidecar is shown as part of the instance that it serves. */
 import { hostPort } from '../../../lib/address.ts'
+import { forEachInSlices, nextSlice } from '../../../lib/slices.ts'
 import { aggregateStatus, type HealthCheck } from '../../../mesh/check.ts'
 import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { isExportedToPartition } from '../../../mesh/routing/exported.ts'
@@ -7,6 +8,7 @@ import { nameKey } from '../../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
 import type { CheckRow, HealthView, InstanceRow, NodeRow, NodeView, ServiceRow } from '../../../wire/ui-views.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
+import type { Tables } from '../../catalog/tables.ts'
 import { mayReadImported } from '../../catalog/visible-tables.ts'
 import { isDown } from '../../snapshots/endpoints.ts'
 import { peersOf } from '../endpoints/ui-summary.ts'
@@ -15,6 +17,8 @@ import { readRegistrations } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 
 const maxFailing = 20
+/** The rows of fewer instances are computed in one turn. */
+const manyInstances = 2000
 
 type Instances = readonly CheckServiceNode[]
 const none: Instances = []
@@ -23,6 +27,26 @@ const isSidecar = ({ service }: CheckServiceNode) => service.kind === 'connect-p
 /** The tables give out the same list until one of its instances changes. */
 const knownRows = new WeakMap<Instances, { proxies: Instances; row: ServiceRow }>()
 const localRows = new WeakMap<ViewCall['identity'], { registrations: object; byName: Map<string, ServiceRow> }>()
+
+/** The value is undefined once the caches are filled. */
+const warming = new WeakMap<Tables, Promise<void> | undefined>()
+
+export function warmServiceRows(tables: Tables): Promise<void> | undefined {
+  if (warming.has(tables)) return warming.get(tables)
+  const { services, byNode } = readRegistrations(tables).value
+  if ([...byNode.values()].reduce((sum, names) => sum + names.length, 0) < manyInstances) return undefined
+  const fill = async () => {
+    await nextSlice()
+    await forEachInSlices(services.values(), ({ name, isInMesh }) => {
+      const instances = tables.instances(name).value
+      if (instances.length > 0) serviceRow(instances, isInMesh ? tables.connectInstances(name).value : none)
+    })
+    await nextSlice()
+  }
+  // `serviceRows` would meet the same error, and report it.
+  const markWarm = () => void warming.set(tables, undefined)
+  return warming.set(tables, fill().then(markWarm, markWarm)).get(tables)
+}
 
 export function serviceRows(call: ViewCall, reads: ReadSet): ServiceRow[] {
   const {

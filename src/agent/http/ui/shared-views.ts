@@ -42,6 +42,12 @@ export class SharedViews {
     const id = `${call.caller.authorizer.id} ${holder} ${call.agent.resolver.mode} ${key}`
     const before = this.#views.get(id)
     if (before?.isCurrent) return before
+    const warming = before ? undefined : view.warmUp?.(call.unfiltered)
+    if (warming) {
+      const waiting = new Set<() => void>()
+      void warming.then(() => waiting.forEach(wake => wake()))
+      return { state: new ValueState(), isCurrent: false, waiting }
+    }
     if (!before) this.#makeRoom()
     const tookMs = stopwatch()
     const state: ViewState = before?.state ?? (view.hasRows ? new RowsState() : new ValueState())

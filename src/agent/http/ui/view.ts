@@ -17,6 +17,8 @@ export interface View<Value> {
   needs?: (query: Query, agent: Call['agent']) => Permission[]
   /** Callers with the same authorizer share the result, so it must depend on nothing else about the caller, unless `readsToken` is set. */
   read: (call: ViewCall, reads: ReadSet) => Value | Promise<Value>
+  /** Fills caches in slices if the first `read` would take long. Returns undefined when the view can be read. */
+  warmUp?: (tables: Call['unfiltered']) => Promise<void> | undefined
   /** The value is a list of rows with ids, and only rows that changed are sent. */
   hasRows?: true
   /** The value changes without a write, as ages and rates do. */

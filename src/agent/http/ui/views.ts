@@ -16,7 +16,7 @@ import { encodeConfigEntry } from '../endpoints/config-entry-json.ts'
 import { everythingRead, whyReport } from '../endpoints/why.ts'
 import { badRequest } from '../errors.ts'
 import type { Query } from '../request.ts'
-import { healthView, instanceRows, nodeRows, nodeView, serviceRows } from './catalog-views.ts'
+import { healthView, instanceRows, nodeRows, nodeView, serviceRows, warmServiceRows } from './catalog-views.ts'
 import { gatewayRows, gatewayView } from './gateway-views.ts'
 import { topologyView } from './topology-view.ts'
 import type { View, ViewCall } from './view.ts'
@@ -55,7 +55,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       return { ...(JSON.parse(text) as Views['traffic']), Time: undefined, Proxies: undefined }
     },
   },
-  services: { hasRows: true, read: serviceRows },
+  services: { hasRows: true, read: serviceRows, warmUp: warmServiceRows },
   instances: { hasRows: true, read: instanceRows },
   topology: { needs: readsService, read: topologyView },
   gateways: { hasRows: true, read: gatewayRows },

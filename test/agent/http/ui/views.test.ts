@@ -133,3 +133,21 @@ t.test('with ?cas=, a token or policy that has changed is not overwritten', asyn
     t.match(await api('GET', path), { Description: 'first' })
   }
 })
+
+t.test('other views do not wait for the first list of a large catalog', async t => {
+  await api('PUT', '/v1/catalog/register', { Node: 'large', Address: '127.0.0.1' })
+  for (let from = 0; from < 2000; from += 100) {
+    const services = Array.from({ length: 100 }, (_, i) => ({ ID: `large-${from + i}`, Service: `large-${i}` }))
+    await api(
+      'PUT',
+      '/v1/txn',
+      services.map(Service => ({ Service: { Verb: 'set', Node: 'large', Service } })),
+    )
+  }
+  // A key that no earlier test has read.
+  const key = 'services?large'
+  const { views } = await api<ViewsAnswer>('GET', `${viewsPath}?view=:cluster&view=${encodeURIComponent(`:${key}`)}`)
+  t.same(Object.keys(views), ['cluster'])
+  const rows = (await view(key)).value as ServiceRow[]
+  t.equal(rows.filter(row => row.service.startsWith('large-') && row.instances === 20).length, 100)
+})

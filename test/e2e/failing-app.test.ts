@@ -23,7 +23,7 @@ t.test('callers use the healthy instance, and return when the others recover', a
     retry_join: [`127.0.0.1:${west.ports.server}`],
   })
   t.teardown(() => host.stop())
-  const [localPort, sidecarPort] = (await freePorts(2)) as [number, number]
+  const [localPort, sidecarPort, workersPort] = (await freePorts(3)) as [number, number, number]
   let isSick = false
   async function instance(ID: string, SidecarService = {}) {
     const app = createServer((_, response) => response.writeHead(isSick && ID !== 'healthy' ? 500 : 200, { connection: 'close' }).end(ID))
@@ -36,6 +36,8 @@ t.test('callers use the healthy instance, and return when the others recover', a
   await host.api('PUT', '/v1/agent/service/register', await instance('hosted'))
   const file = join(west.directory, 'api.json')
   await writeFile(file, JSON.stringify({ service: await instance('agentless', { Port: sidecarPort }) }))
+  const workersFile = join(west.directory, 'workers.json')
+  await writeFile(workersFile, JSON.stringify({ service: await instance('workers', { Port: workersPort }) }))
   await scene.export(['api'])
   await scene.intentions('api', [{ Name: 'web', Peer: eastName, Action: 'allow' }])
   await registerWeb(west, [{ DestinationName: 'api', LocalBindPort: localPort }])
@@ -45,6 +47,7 @@ t.test('callers use the healthy instance, and return when the others recover', a
     west.proxy('healthy', 'sidecar', '--for', 'healthy'),
     host.proxy('hosted', 'sidecar', '--for', 'hosted'),
     west.proxy('agentless', 'sidecar', '--service', file, '--node', 'own'),
+    west.proxy('workers', 'sidecar', '--service', workersFile, '--node', 'large', '--workers', '2'),
     ...[east, west].map(each => each.proxy('web', 'sidecar', '--for', 'web')),
   ])
   async function reached(port: number): Promise<string> {
@@ -59,7 +62,7 @@ t.test('callers use the healthy instance, and return when the others recover', a
     return [...new Set(answers)].sort().join()
   }
   const reaches = (port: number, ids: string) => until(`calls reach ${ids}`, async () => (await reached(port)) === ids, 40_000, 200)
-  for (const port of [localPort, peerPort]) await reaches(port, 'agentless,healthy,hosted')
+  for (const port of [localPort, peerPort]) await reaches(port, 'agentless,healthy,hosted,workers')
 
   await west.killAgent()
   isSick = true
@@ -68,5 +71,5 @@ t.test('callers use the healthy instance, and return when the others recover', a
     t.equal(await reached(port), 'healthy')
   }
   isSick = false
-  t.ok(await reaches(localPort, 'agentless,healthy,hosted'))
+  t.ok(await reaches(localPort, 'agentless,healthy,hosted,workers'))
 })

@@ -35,12 +35,11 @@ export function registerSidecar(program: Command, context: CliContext): void {
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,
       registration,
-      async start(sockets, admin, logger) {
+      async start(sockets, admin, logger, refusesCallers) {
         // Loaded only here, so that other commands start faster.
         const { startSidecar } = await import('../../proxy/sidecar.ts')
         const agent = registration?.agent ?? client.endpoint
         const onUnknown = registration && (() => registration.again())
-        const refusesCallers = registration?.isAppDownUnreported
         return startSidecar({ proxyId, agent, admin, cacheDir, sockets, logger, report: registration?.report, onUnknown, refusesCallers })
       },
     })

@@ -44,7 +44,7 @@ export interface ProxyJob {
   registration?: Registration | undefined
   /** Called before the first process registers it. `inherited`: names of sockets that it was given. */
   begin?(inherited: ReadonlySet<string>): Promise<void>
-  start(sockets: SocketSource, admin: HostPort | undefined, logger: Logger): Promise<RunningProxy>
+  start(sockets: SocketSource, admin: HostPort | undefined, logger: Logger, refusesCallers?: () => boolean): Promise<RunningProxy>
 }
 
 const maxWorkers = 128
@@ -81,7 +81,8 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
   if (role === 'orphan') throw new UserError('this process is a worker whose supervisor has ended')
   leaveStreamsNonBlocking()
   const logger = createLogger({ level: flags.logLevel })
-  if (role === 'worker') return runWorker(sockets => job.start(sockets, undefined, logger), flags.drainTime, flags.restartDrainTime)
+  if (role === 'worker')
+    return runWorker((sockets, refuses) => job.start(sockets, undefined, logger, refuses), flags.drainTime, flags.restartDrainTime)
   const isSuccessor = role === 'successor'
   if (isSuccessor) reportStarted()
   const inherited = takeInherited(process.env, process.pid, isSuccessor)
@@ -104,10 +105,11 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         await withStartingAgent(() => registration.begin(logger), { cacheDir: flags.cacheDir, say: text => logger.warn(text) })
     } else await registration?.takeOver?.(logger)
     const sockets = new InheritedSockets(inherited, isSuccessor)
+    const { report, isAppDownUnreported: refusesCallers } = registration ?? {}
     const proxy =
       flags.workers > 1
-        ? await Supervisor.start({ count: flags.workers, inherited, sockets, admin: flags.admin, report: registration?.report, logger })
-        : await job.start(sockets, flags.admin, logger)
+        ? await Supervisor.start({ count: flags.workers, inherited, sockets, admin: flags.admin, report, refusesCallers, logger })
+        : await job.start(sockets, flags.admin, logger, refusesCallers)
     let ending = false
     // A successor that is stopped before it serves leaves the registration to its predecessor.
     let ownsRegistration = !isSuccessor

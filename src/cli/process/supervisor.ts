@@ -22,6 +22,7 @@ export const supervisorLimits = {
   /** A worker that ran longer than this is restarted without a growing delay. */
   longMs: 30_000,
   answerMs: 1000,
+  healthWatchMs: 250,
 } as const
 
 /** A libuv handle, which Node can send to another process. */
@@ -49,6 +50,8 @@ export interface SupervisorOptions {
   sockets: SocketSource
   admin: HostPort | undefined
   report?: AdminSource['report']
+  /** Relayed to the workers, because only this process runs the checks of the app. */
+  refusesCallers?: (() => boolean) | undefined
   logger: Logger
 }
 
@@ -70,6 +73,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   #ending: 'drain' | 'handOver' | undefined
   #isReady = false
   #lastId = 0
+  #refusesCallers = false
+  #healthWatch: NodeJS.Timeout | undefined
   readonly #ready: Promise<void>
   #settle!: { resolve: () => void; reject: (error: unknown) => void }
   #onExit: () => void = () => {}
@@ -78,6 +83,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     const supervisor = new Supervisor(options)
     if (!options.sockets.succeeds) await supervisor.#openAdmin()
     for (let index = 1; index <= options.count; index += 1) supervisor.#spawn(index)
+    supervisor.#watchHealth()
     return supervisor
   }
 
@@ -126,6 +132,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
 
   async close(): Promise<void> {
     this.#ending ??= 'drain'
+    clearInterval(this.#healthWatch)
     this.#settle.reject(new MeshError('unavailable', 'the proxy was closed'))
     for (const { child } of this.#workers.values()) child.kill('SIGKILL')
     for (const name of this.#handles.keys()) this.#drop(name)
@@ -141,6 +148,17 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
         this.#onExit = resolve
       })
     }
+  }
+
+  #watchHealth(): void {
+    const { refusesCallers } = this.#options
+    if (!refusesCallers) return
+    const relay = () => {
+      if (refusesCallers() === this.#refusesCallers) return
+      this.#refusesCallers = !this.#refusesCallers
+      for (const worker of this.#workers.values()) send(worker, { refusesCallers: this.#refusesCallers })
+    }
+    this.#healthWatch = setInterval(relay, supervisorLimits.healthWatchMs).unref()
   }
 
   #spawn(index: number): void {
@@ -215,6 +233,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
 
   /** Passes the socket to the worker. If it is not bound yet, one worker at a time binds it. */
   #claimed(worker: Worker, name: string): void {
+    // A restarted worker must know this before it accepts a connection.
+    if (this.#refusesCallers) send(worker, { refusesCallers: true })
     const handle = this.#handles.get(name)
     const binding = this.#binding.get(name)
     if (handle) send(worker, { granted: name }, handle)

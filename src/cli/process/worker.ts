@@ -21,15 +21,20 @@ export type FromWorker =
   | { ready: true }
   | { answers: number; value: unknown }
 /** Messages to a worker. `granted` comes with a handle; without one, the worker must bind the socket. */
-export type ToWorker = { granted: string } | { question: Question; id: number } | { end: 'drain' | 'handOver' }
+export type ToWorker =
+  | { granted: string }
+  | { question: Question; id: number }
+  | { refusesCallers: boolean }
+  | { end: 'drain' | 'handOver' }
 
 export async function runWorker(
-  start: (sockets: SocketSource) => Promise<RunningProxy>,
+  start: (sockets: SocketSource, refusesCallers: () => boolean) => Promise<RunningProxy>,
   drainMs: number,
   handOverMs: number,
 ): Promise<void> {
   const sockets = new SupervisedSockets()
   let proxy: RunningProxy | undefined
+  let refusesCallers = false
   // Signals to the whole process group are meant for the supervisor, which then decides.
   for (const signal of ['SIGINT', 'SIGQUIT', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) process.on(signal, () => undefined)
   const leave = new Promise<() => Promise<void> | undefined>(resolve => {
@@ -40,11 +45,12 @@ export async function runWorker(
     process.on('message', (message: ToWorker, handle: unknown) => {
       if ('granted' in message) sockets.granted(message.granted, handle)
       else if ('question' in message) void answer(proxy, message)
+      else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if (message.end === 'drain') drain()
       else resolve(() => proxy?.handOver(handOverMs))
     })
   })
-  proxy = await start(sockets)
+  proxy = await start(sockets, () => refusesCallers)
   proxy.serving().then(
     () => send({ ready: true }),
     // Closed before it was ready.

@@ -26,6 +26,7 @@ t.test('restrictions that no proxy would enforce', async t => {
     [{ Kind: 'mesh', TLS: { Incoming: { CipherSuites: ['TLS_AES_256_GCM_SHA384'] } } }, /no supported suite/],
     [provider('http://127.0.0.1:9', { TrustedCA: { Filename: 'ca.pem' } }), /not https/],
     [provider('https://127.0.0.1:9', { CaCertificateProviderInstance: { InstanceName: 'ca' } }), /TrustedCA/],
+    [{ Kind: 'terminating-gateway', Name: 'exit', Services: [{ Name: 'db', SNI: 'db.test' }] }, /SNI but no CAFile/],
     [gateway({ MinVersion: 'TLSv1_3' }), /plain text/],
     [gateway({ Certificates }, { Certificates, MinVersion: 'TLSv1_3' }), /"l1" restricts TLS more than "l0"/],
   ] as const)

@@ -18,7 +18,7 @@ import { telemetryWarnings } from './telemetry-keys.ts'
 import type { UnservedConfig } from './unserved.ts'
 
 type TcpAddress = { host: string; port: number }
-export type HttpAddress = TcpAddress | { socketPath: string }
+export type HttpAddress = TcpAddress | { socketPath: string; access?: UnservedConfig['unixSockets'] }
 
 /** The effective configuration of an agent. */
 export interface AgentConfig extends Omit<
@@ -135,7 +135,9 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
   if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })
   const httpAddress = (port: number) => (each: string | undefined) =>
-    each?.startsWith('unix://') ? { socketPath: each.slice('unix://'.length) } : tcpAddress(each, port)
+    each?.startsWith('unix://')
+      ? { socketPath: each.slice('unix://'.length), ...(unserved.unixSockets && { access: unserved.unixSockets }) }
+      : tcpAddress(each, port)
   const [http, ...moreHttp] = hosts.http.map(httpAddress(ports.http))
   const [https, ...moreHttps] = ports.https >= 0 ? hosts.https.map(httpAddress(ports.https)) : []
   const [dns, ...moreDns] = hosts.dns.map(each => tcpAddress(each, ports.dns))

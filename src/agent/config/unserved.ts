@@ -302,7 +302,8 @@ export const UnservedConfig = z.object({
   enableDebug: noted(flag, 'there are no debug endpoints', false),
   experiments: noted(texts, 'there are no experiments to choose'),
   rpc: noted(block({ enableStreaming: flag }), 'there is no RPC between servers'),
-  unixSockets: noted(block({ group: text, mode: text, user: text }), 'the socket belongs to the user who runs the agent'),
+  // It takes effect. It is listed here so that a malformed value, which earlier releases ignored, does not stop an agent with data.
+  unixSockets: block({ group: text, mode: z.string().regex(/^0*[0-7]{0,4}$/, 'must be octal, such as "0660"'), user: text }).optional(),
   useStreamingBackend: noted(flag, 'reads are always streamed from memory', true),
   xds: noted(block({ updateMaxPerSecond: z.number() }), 'proxies receive each change at once'),
 })

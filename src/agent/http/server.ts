@@ -26,6 +26,7 @@ import { apiMetrics, type CountAnswer } from './metrics.ts'
 import { demandNeeds } from './needs.ts'
 import { fromHeader, notLeading } from './other-servers.ts'
 import type { AgentParts } from './parts.ts'
+import { listenWithAccess, type SocketAccess } from './socket-access.ts'
 import { PendingResponses } from './pending-responses.ts'
 import {
   askedDatacenter,
@@ -53,7 +54,7 @@ import { ExportedTables } from '../catalog/exported-tables.ts'
 import { choosePartition, hasJsonBody, mayMove, namedInBody, namedInUrl, type Asking } from './partition-choice.ts'
 import { withPartition } from './partition-members.ts'
 
-export type HttpAddress = { host: string; port: number } | { socketPath: string }
+export type HttpAddress = { host: string; port: number } | { socketPath: string; access?: SocketAccess | undefined }
 
 export interface HttpConfig {
   allowedHosts?: readonly string[]
@@ -234,10 +235,13 @@ class ApiServer {
       if (!continuesUpload(error, socket, this.#limits.requestTimeoutMs)) refuseMalformed(error, socket as Socket)
     })
     if ('socketPath' in address) await prepareSocketPath(address.socketPath)
-    await new Promise<void>((resolve, reject) => {
-      server.once('error', error => reject(cannotListen(address, error)))
-      server.listen('socketPath' in address ? { path: address.socketPath } : { host: address.host, port: address.port }, resolve)
-    })
+    const listen = () =>
+      new Promise<void>((resolve, reject) => {
+        server.once('error', error => reject(cannotListen(address, error)))
+        server.listen('socketPath' in address ? { path: address.socketPath } : { host: address.host, port: address.port }, resolve)
+      })
+    if ('socketPath' in address && address.access) await listenWithAccess(address.socketPath, address.access, listen, this.#logger)
+    else await listen()
     this.#servers.push(server)
     return 'port' in address ? (server.address() as AddressInfo).port : 0
   }

@@ -39,13 +39,11 @@ export function* terminatingProblems({ services }: TerminatingGateway): Iterable
 const maxNotes = 5
 
 export function terminatingNotes({ services }: TerminatingGateway): string[] {
-  const notes = (services ?? []).flatMap(({ name, caFile, sni }) => {
-    const link = `Services[${JSON.stringify(name)}]`
-    if (caFile)
-      return sni
-        ? []
-        : [`${link} has no SNI, so any certificate that CAFile has signed is accepted: set SNI to the name in the certificate`]
-    return sni ? [`${link}.SNI changes nothing without CAFile: the gateway connects without TLS; set CAFile`] : []
-  })
-  return notes.slice(0, maxNotes)
+  return (services ?? [])
+    .filter(({ caFile, sni }) => caFile && !sni)
+    .slice(0, maxNotes)
+    .map(
+      ({ name }) =>
+        `Services[${JSON.stringify(name)}] has no SNI, so any certificate that CAFile has signed is accepted: set SNI to the name in the certificate`,
+    )
 }

@@ -11,6 +11,7 @@ import { RouteTable } from '../routing/route-table.ts'
 import type { ConfigEntry, Mesh } from './config-entry.ts'
 import type { ApiGateway, HttpRoute } from './gateway-entry.ts'
 import { ignoredTrust } from './key-source.ts'
+import type { TerminatingGateway } from './terminating-entry.ts'
 import { unenforcedExtension, type Unenforced } from './unenforced-extension.ts'
 
 /** The first such setting of an entry, without regard to other entries. */
@@ -18,6 +19,7 @@ export function unenforcedSetting(entry: ConfigEntry): Unenforced | undefined {
   if (entry.kind === 'service-defaults' || entry.kind === 'proxy-defaults') return unenforcedExtension(entry.envoyExtensions)
   if (entry.kind === 'http-route') return ofRoute(entry)
   if (entry.kind === 'api-gateway') return ofListeners(entry)
+  if (entry.kind === 'terminating-gateway') return ofLinks(entry)
   if (entry.kind === 'mesh') return ofCiphers(entry)
   if (entry.kind === 'jwt-provider') return ignoredTrust(entry.jsonWebKeySet?.remote ?? {})
   return undefined
@@ -74,6 +76,15 @@ function ofListeners({ listeners }: ApiGateway): Unenforced | undefined {
       }
   }
   return undefined
+}
+
+function ofLinks({ services }: TerminatingGateway): Unenforced | undefined {
+  const link = services?.find(({ sni, caFile }) => sni && !caFile)
+  if (link === undefined) return undefined
+  return {
+    text: `Services[${JSON.stringify(link.name)}] has SNI but no CAFile, so the gateway connects without TLS`,
+    advice: 'set CAFile, or remove SNI',
+  }
 }
 
 function ofCiphers({ tls }: Mesh): Unenforced | undefined {

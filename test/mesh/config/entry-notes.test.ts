@@ -41,9 +41,9 @@ t.test('settings that change nothing are named with what is so instead', t => {
       {
         Kind: 'terminating-gateway',
         Name: 'a',
-        Services: [{ Name: 'b', SNI: 'b' }, { Name: 'c', CAFile: '/c' }, { Name: 'd', CAFile: '/d', SNI: 'd' }, { Name: '*' }],
+        Services: [{ Name: 'c', CAFile: '/c' }, { Name: 'd', CAFile: '/d', SNI: 'd' }, { Name: '*' }],
       },
-      [/^Services\["b"\]\.SNI changes nothing without CAFile/, /^Services\["c"\] has no SNI, so any certificate/],
+      [/^Services\["c"\] has no SNI, so any certificate/],
     ],
     [{ Kind: 'service-intentions', Name: 'a@west', Sources: [{ Name: 'b', Peer: 'east', Action: 'deny' }] }, [/^"a@west" is taken as/]],
     [{ Kind: 'ingress-gateway', Name: 'a' }, []],

@@ -39,6 +39,8 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
     until(`calls get ${start}`, async () =>
       (await Promise.all(Array.from({ length: 12 }, () => text(port)))).every(each => each.startsWith(start)),
     )
+  const callerHas = (name: string) =>
+    until(`the caller has ${name}`, async () => (await call(east.adminPort('web'), '/plan')).text.includes('"http"') === (name === 'http'))
   await protocol('http')
   await west.api('DELETE', '/v1/config/service-defaults/api')
   await east.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: 'api', RequestTimeout: '1h' })
@@ -50,10 +52,11 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   await west.proxy('v2', 'sidecar', '--for', 'v2')
 
   /** Restores the set-up and starts a POST and an event stream. */
-  async function begin(): Promise<{ results: Promise<string[]> }> {
+  async function begin(Protocol = 'http'): Promise<{ results: Promise<string[]> }> {
     held.length = 0
-    await Promise.all([protocol('http'), upstreamAt(apiPort), scene.export(['api']), scene.allow('web', 'v2')])
+    await Promise.all([protocol(Protocol), upstreamAt(apiPort), scene.export(['api']), scene.allow('web', 'v2')])
     await write('service-resolver', 'api', { Redirect: { Service: 'v2' } })
+    await callerHas(Protocol)
     await leadsTo('v2')
     const results = ['/order', '/events'].map(path =>
       ask1(apiPort, 'api', path, {}, 'POST')
@@ -79,7 +82,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
     'the last upstream of the peer is removed': () => registerWeb(east, []).then(() => leadsTo('closed')),
     async 'the protocol changes'() {
       await protocol('tcp')
-      await until('the caller has it', async () => !(await call(east.adminPort('web'), '/plan')).text.includes('"http"'))
+      await callerHas('tcp')
     },
   }
   for (const [name, change] of Object.entries(changes)) {
@@ -89,6 +92,14 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
     for (const response of held) response.end('done')
     t.same(await results, ['done', 'event done'], name)
   }
+
+  const overTcp = await begin('tcp')
+  await changes['the redirect is deleted, and then an unrelated intention is added']()
+  await delay(holdMs)
+  held.find(each => !each.headersSent)!.end('done')
+  await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
+  await scene.export(['db'])
+  t.same(await overTcp.results, ['done', 'cut'], 'TCP connections outlast a deleted redirect, but not a removed export')
 
   const deny = () => scene.intentions('v2', [{ Name: 'web', Peer: eastName, Action: 'deny' }])
   const whileDraining = (revoke: () => Promise<unknown>) => () =>

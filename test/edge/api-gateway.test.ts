@@ -5,6 +5,7 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
+import { retireLimits } from '../../src/proxy/io/retire.ts'
 import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
@@ -195,6 +196,9 @@ t.test('TLS by name, with certificates from entries and from files that change',
   const keyOf = async (proxy: string, Name: string) => (await scene.api('PUT', `/v1/internal/isthmus/edge-key/${proxy}`, { Name })).status
   t.same([await keyOf('edge', 'shop'), await keyOf('edge', 'unused'), await keyOf('api-sidecar-proxy', 'shop')], [200, 404, 404])
 
+  const limits = { ...retireLimits }
+  t.teardown(() => void Object.assign(retireLimits, limits))
+  retireLimits.requestsMs = 100
   await scene.api('DELETE', '/v1/config/tcp-route/db')
   await until('the tunnel of a deleted route ends', async () => tunnel.on('error', () => {}).resume().destroyed)
 })

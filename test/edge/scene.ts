@@ -101,6 +101,8 @@ function answerOf(status: number, headers: IncomingHttpHeaders, body: Buffer): A
 /** The path is sent as it is. */
 export async function ask1(port: number, host: string, path = '/', headers: object = {}, method = 'GET'): Promise<Answer> {
   const sent = request({ host: '127.0.0.1', port, path, method, headers: { host, ...headers }, agent: false }).end()
+  // A reset during the body fails the response, too.
+  sent.on('error', () => {})
   const [response] = (await once(sent, 'response')) as [IncomingMessage]
   return answerOf(response.statusCode!, response.headers, await buffer(response))
 }

@@ -181,9 +181,11 @@ t.test('calls', async t => {
     t.equal((await converse(port, 'new')).heard, 'hello from db\nnew')
     const other = await open(port)
     await hears(other, 'hello from db\n')
-    const closed = new Promise(resolve => other.once('close', resolve))
     scene.east.tell('web-sidecar-proxy', [['upstream', 'more', null]])
-    await closed
+    await until(() => scene.web.port('more') === undefined)
+    other.write('draining')
+    await hears(other, 'draining')
+    other.destroy()
     t.equal((await converse(port, 'gone')).error, 'ECONNREFUSED')
     socket.write('still here')
     await hears(socket, 'still here')

@@ -90,7 +90,7 @@ export class OpenPort implements EdgePort {
       if (problems.length > 0) this.logger.warn({ port: plan.port, problems }, 'ignored invalid parts of a listener')
     }
     this.updateCertificates(JSON.stringify(plan.tls) !== JSON.stringify(before?.tls) || plan.protocol !== before?.protocol)
-    if (before && kindOf(before) !== kindOf(plan)) this.#end(before)
+    if (before && kindOf(before) !== kindOf(plan)) this.#end()
     this.reauthorize()
   }
 
@@ -114,15 +114,15 @@ export class OpenPort implements EdgePort {
   close(): void {
     this.listener.close()
     this.routes = new EdgeRoutes({ hosts: [] }, [])
-    this.#end(this.#plan!)
+    this.#end()
   }
 
   get hasConnections(): boolean {
     return this.#connections.size > 0
   }
 
-  #end({ protocol }: EdgeListener): void {
-    for (const [socket, served] of this.#connections) retire(socket, served, isHttpLike(protocol))
+  #end(): void {
+    for (const [socket, served] of this.#connections) retire(socket, served)
   }
 
   #accept(raw: Socket): void {
@@ -204,8 +204,7 @@ export class OpenPort implements EdgePort {
     const unreachable = () => this.failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
     const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, metrics.unanswered(name))
     const reauthorize = () => {
-      served.reauthorize()
-      if (tcpServiceOf(this.#plan!) !== name) retire(socket, served, false)
+      if (tcpServiceOf(this.#plan!) !== name) retire(socket, served)
     }
     return { drain: () => {}, reauthorize }
   }

@@ -37,9 +37,9 @@ export interface GatewayLimits {
   maxConnections: number
   /** A tunnel to a server that has left the plan is closed once it was idle for this time. */
   drainQuietMs: number
-  /** A tunnel whose endpoint has left the plan is closed after this time. Not before: one that waits for an answer looks idle. */
+  /** At the latest after this time. So is a TCP tunnel whose export may have been removed. */
   drainLimitMs: number
-  /** The same for a tunnel with requests, whose ends close it themselves. */
+  /** Any other tunnel whose endpoint has left the plan is closed after this time. Not before: one that awaits a response looks idle. */
   requestsLimitMs: number
 }
 export const gatewayLimits: GatewayLimits = {
@@ -357,10 +357,12 @@ export class Gateway {
     setTimeout(() => this.#drainConnection(connection), this.#limits.drainQuietMs).unref()
   }
 
-  #drainConnection({ tunnel, hasRequests, scope }: ForwardedConnection): void {
+  #drainConnection({ tunnel, hasRequests, scope, lookUp, sni }: ForwardedConnection): void {
     const { drainQuietMs, drainLimitMs, requestsLimitMs } = this.#limits
     const isToServer = scope === 'server' || scope === 'peer-server'
-    tunnel.drain(isToServer ? drainQuietMs : Infinity, hasRequests ? requestsLimitMs : drainLimitMs)
+    // A name disappears with its last instance, and a later removal of its export does not show. An Envoy sidecar would not enforce that.
+    const mayBeRevoked = scope === 'exported' && !hasRequests && !lookUp(sni)
+    tunnel.drain(isToServer ? drainQuietMs : Infinity, isToServer || mayBeRevoked ? drainLimitMs : requestsLimitMs)
   }
 }
 

@@ -8,6 +8,8 @@ export interface Http2PathOptions {
   /** URL of the app. */
   target: string
   isExposed: (url: string | undefined) => boolean
+  /** Gets the function that drains the session on this socket. */
+  onSession: (socket: Socket, drain: () => void) => void
   serveHttp1: (socket: Socket) => void
   /** For a request, and for an idle connection. */
   timeoutMs: number
@@ -31,6 +33,7 @@ export function withHttp2(options: Http2PathOptions): (socket: Socket) => void {
       socket.off('readable', choose).unshift(first)
       if (first.toString('latin1') !== prefaceStart) return options.serveHttp1(socket)
       socket.allowHalfOpen = false
+      server.once('session', session => options.onSession(socket, () => session.close()))
       server.emit('connection', socket)
     }
     socket.on('readable', choose)

@@ -49,7 +49,7 @@ export class Expose {
   readonly #limits: Limits
   readonly #entries = new Map<string, Entry>()
   /** Open connections with their path, also those of closed listeners. */
-  readonly #connections = new Map<Duplex, string>()
+  readonly #connections = new Map<Socket, string>()
 
   constructor(logger: Logger, sockets = new ListeningSockets(), limits: Partial<Limits> = {}) {
     this.#logger = logger
@@ -73,7 +73,8 @@ export class Expose {
       this.#entries.delete(key)
       entry.close()
     }
-    for (const [socket, path] of this.#connections) if (!all.some(each => each.path === path)) socket.destroy()
+    for (const [socket, path] of this.#connections)
+      if (![...wanted.values()].some(each => each.path === path && isFrom(each.sources, socket))) socket.destroy()
     const tried: Promise<void>[] = []
     for (const [key, exposed] of wanted) {
       if (this.#entries.has(key)) continue
@@ -150,7 +151,11 @@ export class Expose {
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)
-    const accept = isHttp2 ? withHttp2({ target, isExposed: url => isPath(path, url), serveHttp1, timeoutMs: requestTimeout }) : serveHttp1
+    const drains = new WeakMap<Socket, () => void>()
+    const onSession = (socket: Socket, drain: () => void) => void drains.set(socket, drain)
+    const accept = isHttp2
+      ? withHttp2({ target, isExposed: url => isPath(path, url), onSession, serveHttp1, timeoutMs: requestTimeout })
+      : serveHttp1
     let open = 0
     const sockets = new Set<Socket>()
     const listener = new Listener({
@@ -160,7 +165,7 @@ export class Expose {
       sockets: this.#sockets,
       onConnection: socket => {
         socket.on('error', () => {})
-        if (open >= maxConnections || (sources && !sources.includes(plainAddress(socket.remoteAddress ?? '')))) return void socket.destroy()
+        if (open >= maxConnections || !isFrom(sources, socket)) return void socket.destroy()
         open += 1
         sockets.add(socket)
         this.#connections.set(socket, path)
@@ -176,8 +181,8 @@ export class Expose {
       listener.close()
       server.close()
       proxy.close()
-      const served = { reauthorize() {}, drain() {}, closeWhenIdle: () => server.closeIdleConnections() }
-      for (const socket of sockets) retire(socket, served, true)
+      const served = { reauthorize() {}, closeWhenIdle: () => server.closeIdleConnections() }
+      for (const socket of sockets) retire(socket, { ...served, drain: () => drains.get(socket)?.() })
     }
     return { listener, server, close }
   }
@@ -201,6 +206,10 @@ function closeIfCut(answer: IncomingMessage, client: { destroy(): void }): void 
   answer.once('close', () => {
     if (!answer.complete) client.destroy()
   })
+}
+
+function isFrom(sources: Exposed['sources'], socket: Socket): boolean {
+  return sources === undefined || sources.includes(plainAddress(socket.remoteAddress ?? ''))
 }
 
 function isPath(path: string, url: string | undefined): boolean {

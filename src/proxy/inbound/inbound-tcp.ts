@@ -23,7 +23,8 @@ export interface InboundTcpOptions {
   outside?: OutsideService | undefined
   callerUri: string
   connection: RecordedConnection
-  authorize: () => Decision
+  /** `isOpen`: the connection was allowed before. */
+  authorize: (isOpen: boolean) => Decision
   countDecision: (decision: Decision) => void
   allowed: Tally
 }
@@ -31,7 +32,7 @@ export interface InboundTcpOptions {
 export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundTcpOptions): ServedConnection {
   const { binding, dialer, outside, callerUri } = options
   const record = options.connection.recordAtClose(socket)
-  const authorize = () => (record.decision = options.authorize())
+  const authorize = (isOpen: boolean) => (record.decision = options.authorize(isOpen))
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
     const dialed = await dialer.dial(binding()!.plan.self, callerUri)
@@ -43,14 +44,14 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     options.allowed.count += 1
     socket.pause()
     const stream = await (outside ? outside.dial(record) : dialApp())
-    if (!stream || !binding() || socket.destroyed || !authorize().allow) {
+    if (!stream || !binding() || socket.destroyed || !authorize(true).allow) {
       stream?.destroy()
       socket.destroy()
       return
     }
     tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
   }
-  const decision = authorize()
+  const decision = authorize(false)
   if (decision.allow) void connect()
   else {
     options.countDecision(decision)
@@ -60,7 +61,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   }
   return {
     reauthorize: () => {
-      if (tunnel && !authorize().allow) tunnel.destroy()
+      if (tunnel && !authorize(true).allow) tunnel.destroy()
     },
     drain: () => {},
   }

@@ -237,7 +237,7 @@ export class Inbound {
       dialer: this.#appDialer,
       callerUri: tlsPeer.uri,
       connection,
-      authorize: () => this.#authorizeTcp(tlsPeer),
+      authorize: isOpen => this.#authorizeTcp(tlsPeer, isOpen),
       countDecision: decision => this.#countDecision(decision, tlsPeer),
       allowed: this.#decisions.allow,
     })
@@ -304,9 +304,9 @@ export class Inbound {
   }
 
   /** Authorizes a TCP connection, which has no requests. */
-  #authorizeTcp(tlsPeer: PeerIdentity): Decision {
+  #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean): Decision {
     if (Date.now() >= tlsPeer.validUntilMs) return expiredCaller
-    const former = this.#former.ofOpen
+    const former = isOpen ? this.#former.ofOpen : this.#former.ofNew
     const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
     const decision = principal ? authorizer.authorize(principal, undefined) : unknownCaller
@@ -375,7 +375,7 @@ export class Inbound {
       }
       served.reauthorize()
       if (caller.protocol !== protocol || (isFormer && !isForeignCaller(ofNew, tlsPeer.uri))) {
-        retire(socket, served, isHttpLike(caller.protocol))
+        retire(socket, served)
         served.closeWhenIdle?.()
       } else if (draining || caller.outside !== this.#outsideOf(socket)) served.drain()
     }

@@ -27,7 +27,6 @@ export function serveOutboundTcp(
   unreachable: (record: RequestRecord) => void,
   unanswered: Tally,
 ): ServedConnection {
-  let reauthorize: (() => void) | undefined
   socket.pause()
   void dialFirstTarget(socket, router, record).then(found => {
     if (found === undefined) {
@@ -42,14 +41,13 @@ export function serveOutboundTcp(
     if (socket.destroyed) return void stream.destroy()
     countIfUnanswered(socket, stream, unanswered)
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
-    reauthorize = () => {
-      const verdict = upstream.verdict(stream, dialled.endpoint)
+    upstream.watchTunnel(dialled, verdict => {
       if (verdict === 'close') tunnel.destroy()
       // Not when it is quiet: a tunnel that waits for the result of a query looks idle.
-      else if (verdict === 'drain') tunnel.drain(Infinity, retireLimits.connectionMs)
-    }
+      else if (verdict === 'drain') tunnel.drain(Infinity, retireLimits.requestsMs)
+    })
   })
-  return { drain: () => {}, reauthorize: () => reauthorize?.() }
+  return { drain: () => {}, reauthorize: () => {} }
 }
 
 /** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */

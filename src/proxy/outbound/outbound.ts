@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
-import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
+import { isHttp2 } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { ChainResource } from '../../mesh/plan/snapshot.ts'
@@ -263,7 +263,7 @@ function drainListener(open: OpenListener, next: ListenerPlan | undefined): void
   if (next?.protocol === open.protocol) open.router = next.router
   for (const [socket, served] of open.connections) {
     served.reauthorize()
-    retire(socket, served, isHttpLike(open.protocol))
+    retire(socket, served)
     if (next && next.protocol !== open.protocol) served.closeWhenIdle?.()
   }
 }

@@ -38,6 +38,11 @@ export interface UpstreamParts extends DialerParts {
   outageToleranceMs?: () => number | undefined
 }
 
+interface TunnelEnd {
+  readonly stream: ByteStream
+  readonly endpoint: Endpoint
+}
+
 /** The second time is for connections that were being opened at the first. */
 const leaveAfterMs = [500, 3000]
 /** The nearest gateway gets all requests, so its connections are checked more often than others. */
@@ -54,6 +59,8 @@ export class Upstream {
   readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
+  /** Open TCP tunnels. The pool does not know those that have a connection of their own. */
+  readonly #tunnels = new Map<TunnelEnd, (verdict: Verdict) => void>()
   #plan: UpstreamPlan
   /** Of the plan's endpoints; built on demand. */
   #addresses: ReadonlySet<string> | undefined
@@ -129,6 +136,7 @@ export class Upstream {
     this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
     this.#redeal.update(plan.instances)
     this.#pool.update((socket, endpoint) => this.verdict(socket, endpoint))
+    for (const [{ stream, endpoint }, apply] of this.#tunnels) apply(this.verdict(stream, endpoint))
     // The limits may be higher now.
     this.#pool.dialForWaiting()
   }
@@ -148,8 +156,15 @@ export class Upstream {
     return this.#addresses.has(addressOf(endpoint)) ? 'keep' : 'drain'
   }
 
+  /** Calls `apply` with the verdict of each new plan, until the stream closes. */
+  watchTunnel(end: TunnelEnd, apply: (verdict: Verdict) => void): void {
+    if (end.stream.destroyed) return
+    this.#tunnels.set(end, apply)
+    end.stream.once('close', () => this.#tunnels.delete(end))
+  }
+
   get hasRequests(): boolean {
-    return this.#pool.busyCount > 0
+    return this.#pool.busyCount > 0 || this.#tunnels.size > 0
   }
 
   /** Accepts no more requests. Those in flight continue while `rootPems` verify their servers. */
@@ -197,6 +212,7 @@ export class Upstream {
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */
   close({ hasSuccessor = false } = {}): void {
     this.#probes.close()
+    for (const apply of this.#tunnels.values()) apply('close')
     this.#pool.close()
     if (!hasSuccessor) this.#releaseGauges()
   }

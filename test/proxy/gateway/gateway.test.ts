@@ -262,7 +262,7 @@ t.test('more connections than the limit are reset', async t => {
 })
 
 t.test('a tunnel to an endpoint that is gone may be silent until the limit; one whose name alone is gone is closed at once', async t => {
-  const { route, dial } = await start(t, { drainQuietMs: 20, drainLimitMs: 600 })
+  const { route, dial } = await start(t, { drainQuietMs: 20, drainLimitMs: 50, requestsLimitMs: 600 })
   const [one, two] = [await endpoint(t), await endpoint(t)]
   await route({ [apiSni]: [endpointAt(one.port)], [dbSni]: [endpointAt(two.port)] })
   const [api, db] = [await dial(), await dial()]
@@ -277,6 +277,17 @@ t.test('a tunnel to an endpoint that is gone may be silent until the limit; one 
   const next = await dial()
   next.socket.write(await helloFor(apiSni))
   await until(() => two.sockets.length === 2)
+})
+
+t.test('a TCP tunnel whose export may have been removed gets the short limit', async t => {
+  const { route, dial } = await start(t, { drainLimitMs: 50 })
+  const one = await endpoint(t)
+  await route({ [apiSni]: [endpointAt(one.port)] })
+  const api = await dial()
+  api.socket.write(await helloFor(apiSni))
+  await until(() => one.heard().length > 0)
+  await route({})
+  t.equal(await api.end, 'ECONNRESET')
 })
 
 t.test('a tunnel with requests may be silent after its endpoint has left, until a limit of its own', async t => {

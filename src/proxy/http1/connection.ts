@@ -341,6 +341,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (this.phase !== exchanging && this.heldData === undefined) return this.linger()
     this.halfClosed = this.hasMoved = true
     if (this.isAbandoned) this.stream.destroy()
+    else if (this.phase === exchanging && this.exchange.hasWaited) this.exchange.probeClient()
   }
 
   /** For a half-closed client: it is known to be gone, or its request can never be completed. */

@@ -51,6 +51,7 @@ export interface ExchangeOwner {
 
 const nothing = Buffer.alloc(0)
 const closeLine = 'connection: close\r\n'
+const probeAtOnceMs = 20
 
 export class Exchange implements UpstreamOwner, ResponseReceiver {
   readonly request: RequestHead
@@ -176,6 +177,11 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   get hasWholeRequest(): boolean {
     return this.requestBody.done
+  }
+
+  /** A client that ends its half this late has probably given up. That decides only how soon it is probed, never whether it gets its response. */
+  get hasWaited(): boolean {
+    return this.owner.nowMs() - this.startedAt > probeAtOnceMs
   }
 
   /** Makes the stream of a half-closed client fail if that client is gone. Nothing reads it any more, so only a write reveals a reset. */

@@ -25,7 +25,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   })
   await once(app.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => app.close().closeAllConnections())
-  const [otherPort] = (await freePorts(1)) as [number]
+  const [otherPort, sidecarPort] = (await freePorts(2)) as [number, number]
   const write = (Kind: string, Name: string, members: object) => west.api('PUT', '/v1/config', { Kind, Name, ...members })
   const protocol = (Protocol: string) => write('proxy-defaults', 'global', { Config: { protocol: Protocol, local_request_timeout_ms: 0 } })
   const upstreamAt = (LocalBindPort: number) => registerWeb(east, [{ DestinationName: 'api', DestinationPeer: westName, LocalBindPort }])
@@ -44,11 +44,8 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   await protocol('http')
   await west.api('DELETE', '/v1/config/service-defaults/api')
   await east.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: 'api', RequestTimeout: '1h' })
-  await west.api('PUT', '/v1/agent/service/register', {
-    Name: 'v2',
-    Port: (app.address() as AddressInfo).port,
-    Connect: { SidecarService: {} },
-  })
+  const v2 = { Name: 'v2', Port: (app.address() as AddressInfo).port, Connect: { SidecarService: { Port: sidecarPort } } }
+  await west.api('PUT', '/v1/agent/service/register', v2)
   await west.proxy('v2', 'sidecar', '--for', 'v2')
 
   /** Restores the set-up and starts a POST and an event stream. */
@@ -100,6 +97,16 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
   await scene.export(['db'])
   t.same(await overTcp.results, ['done', 'cut'], 'TCP connections outlast a deleted redirect, but not a removed export')
+
+  const withoutInstance = await begin('tcp')
+  await west.api('PUT', '/v1/agent/service/deregister/v2')
+  // Longer than the time that a gateway gives a connection whose export may be gone.
+  await delay(11_000)
+  held.find(each => !each.headersSent)!.end('done')
+  await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
+  await scene.export(['db'])
+  t.same(await withoutInstance.results, ['done', 'cut'], 'they outlast the deregistration of the last instance, too')
+  await west.api('PUT', '/v1/agent/service/register', v2)
 
   const deny = () => scene.intentions('v2', [{ Name: 'web', Peer: eastName, Action: 'deny' }])
   const whileDraining = (revoke: () => Promise<unknown>) => () =>

@@ -80,6 +80,19 @@ export function exportVersionsOf(service: string, builder: SnapshotBuilder, { ta
   return versions.length > 0 ? Object.fromEntries(versions) : undefined
 }
 
+/** `Self.exportVersions` of a mesh gateway. */
+export function gatewayExportVersions(builder: SnapshotBuilder, { tables }: SnapshotContext): Self['exportVersions'] {
+  const byConsumer = new Map<string, string[]>()
+  for (const { name, consumers } of builder.read(tables.configEntry('exported-services', tables.partitionName))?.services ?? []) {
+    for (const { peer = '', partition = '' } of consumers) {
+      if (!byConsumer.has(peer)) byConsumer.set(peer, [])
+      byConsumer.get(peer)!.push(`${partition}/${name}`)
+    }
+  }
+  const live = [...byConsumer].filter(([peer]) => peer === '' || isLive(builder.read(tables.peering(peer))))
+  return live.length > 0 ? Object.fromEntries(live.map(([peer, exported]) => [peer, versionOf(exported.sort())])) : undefined
+}
+
 /** False for peerings that are being deleted or that the peer has terminated. */
 function isLive(peering: { state: string } | undefined): boolean {
   return peering !== undefined && !hasEnded(peering)

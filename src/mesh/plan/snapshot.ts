@@ -68,6 +68,7 @@ export const Self = z.object({
   /**
    * For each peer and partition that has an intention but no export of this service itself: a digest of its exports and roots. If it loses its
    * access while this stays the same, only a route has changed. Keyed like `peer` in the sources of intentions.
+   * A mesh gateway has a digest of the exports to each peer, and under the empty name one for all partitions.
    */
   exportVersions: z.record(z.string(), z.string()).optional(),
   /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */

@@ -81,6 +81,8 @@ interface ForwardedConnection {
   tunnel: Tunnel
   /** The name has left the plan, and the connection will be drained. */
   isEnding: boolean
+  /** The name has left the plan while the exports stayed the same: it has lost its last instance, or a route. */
+  isStillExported?: boolean
 }
 
 export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers' | 'reportWay'>> {
@@ -153,6 +155,7 @@ export class Gateway {
    * is bound.
    */
   async update(plan: GatewayPlan, onListening: () => void, identity?: ProxyIdentity): Promise<void> {
+    const [before, now] = [this.#plan?.self.exportVersions, plan.self.exportVersions]
     this.#plan = plan
     this.#terminator.update(plan, identity)
     this.#reverse.update(plan, identity)
@@ -165,7 +168,12 @@ export class Gateway {
     else this.#stop('wan')
     for (const connection of this.#forwarded) {
       const route = connection.lookUp(connection.sni)
-      if (!route && connection.scope === 'server') this.#drainLater(connection)
+      const { scope, peer, hasRequests, isStillExported: was } = connection
+      const isOrphan = !route && scope === 'exported' && !hasRequests
+      connection.isStillExported = isOrphan && now?.[peer] !== undefined && now[peer] === before?.[peer]
+      if (connection.isStillExported) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
+      else if (isOrphan && was) connection.tunnel.destroy()
+      else if (!route && scope === 'server') this.#drainLater(connection)
       else if (!route && isWithdrawn(connection, plan)) connection.tunnel.destroy()
       else if (!route) this.#drainConnection(connection)
       else if (route.upstream !== undefined) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
@@ -360,7 +368,7 @@ export class Gateway {
   #drainConnection({ tunnel, hasRequests, scope, lookUp, sni }: ForwardedConnection): void {
     const { drainQuietMs, drainLimitMs, requestsLimitMs } = this.#limits
     const isToServer = scope === 'server' || scope === 'peer-server'
-    // A name disappears with its last instance, and a later removal of its export does not show. An Envoy sidecar would not enforce that.
+    // The exports have changed too, or the agent is too old to say. An Envoy sidecar would not enforce a removed export.
     const mayBeRevoked = scope === 'exported' && !hasRequests && !lookUp(sni)
     tunnel.drain(isToServer ? drainQuietMs : Infinity, isToServer || mayBeRevoked ? drainLimitMs : requestsLimitMs)
   }

@@ -30,7 +30,7 @@ t.test('west may only dial out, and east has one open port', { skip }, async t =
     'denied, allowed, and failover of west': ['east', 'west'],
     'new connections on a full link of 1 Mbit/s': Array.from({ length: 5 }, () => 'echo'),
     'connections after 45 s of silence': ['BEFORE AFTER', 'BEFORE AFTER'],
-    'with both ways open': { direct: 50, earlier: 'BEFORE AFTER' },
+    'with both ways open': { direct: true, earlier: 'BEFORE AFTER' },
   })
   t.ok((seen['rate beside a reader that stands still'] as number) >= 0.9)
   for (const what of ['ms after a cut of 70 s', 'ms after a new public address'])

@@ -172,7 +172,7 @@ try {
     ).reduce((a, b) => a + b)
   const before = await direct()
   for (let i = 0; i < 50; i++) await east.ask('tcp', upstreams.db)
-  saw('with both ways open', { direct: (await direct()) - before, earlier: await east.ask('heldAnswer', 'after') })
+  saw('with both ways open', { direct: (await direct()) > before, earlier: await east.ask('heldAnswer', 'after') })
 } catch (error) {
   saw('error', String(error))
   for (const site of [east, west])

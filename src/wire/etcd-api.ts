@@ -1,4 +1,5 @@
 /** The calls of etcd that the store uses, in the form that grpc-js takes. The messages are in `gen`. */
+import { BinaryReader } from '@bufbuild/protobuf/wire'
 import type { MethodDefinition } from '@grpc/grpc-js'
 import {
   AlarmRequest,
@@ -7,6 +8,7 @@ import {
   AuthenticateResponse,
   CompactionRequest,
   CompactionResponse,
+  Event,
   LeaseGrantRequest,
   LeaseGrantResponse,
   LeaseKeepAliveRequest,
@@ -39,11 +41,14 @@ function method<Req, Res>(path: string, request: MessageFns<Req>, response: Mess
   }
 }
 
+const unchanged = (bytes: Buffer): Buffer => bytes
+
 export const etcdApi = {
   range: method('KV/Range', RangeRequest, RangeResponse),
   txn: method('KV/Txn', TxnRequest, TxnResponse),
   compact: method('KV/Compact', CompactionRequest, CompactionResponse),
-  watch: method('Watch/Watch', WatchRequest, WatchResponse, true),
+  /** Responses stay encoded, for `decodeWatchResponse`. */
+  watch: { ...method('Watch/Watch', WatchRequest, WatchResponse, true), responseSerialize: unchanged, responseDeserialize: unchanged },
   leaseGrant: method('Lease/LeaseGrant', LeaseGrantRequest, LeaseGrantResponse),
   leaseRevoke: method('Lease/LeaseRevoke', LeaseRevokeRequest, LeaseRevokeResponse),
   leaseKeepAlive: method('Lease/LeaseKeepAlive', LeaseKeepAliveRequest, LeaseKeepAliveResponse, true),
@@ -51,3 +56,24 @@ export const etcdApi = {
   alarms: method('Maintenance/Alarm', AlarmRequest, AlarmResponse),
   authenticate: method('Auth/Authenticate', AuthenticateRequest, AuthenticateResponse),
 } as const
+
+const eventsField = 11
+
+/** Yields after each event: a response has one for every key of a deleted range. */
+export function* decodeWatchResponse(bytes: Buffer): Generator<void, WatchResponse> {
+  const reader = new BinaryReader(bytes)
+  const events: Event[] = []
+  const otherFields: Buffer[] = []
+  while (reader.pos < reader.len) {
+    const start = reader.pos
+    const [field, type] = reader.tag()
+    if (field === eventsField) {
+      events.push(Event.decode(reader, reader.uint32()))
+      yield
+    } else {
+      reader.skip(type)
+      otherFields.push(bytes.subarray(start, reader.pos))
+    }
+  }
+  return { ...WatchResponse.decode(Buffer.concat(otherFields)), events }
+}

@@ -5,6 +5,7 @@
 import { filterInSlices } from '../../lib/slices.ts'
 import { StoreLayer } from './store-layer.ts'
 import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, WatchEvent, WatchHandler } from './store.ts'
+import { spanOf } from './watch-hub.ts'
 
 const ownKeys = 'local'
 const everyServer = 'own/'
@@ -54,18 +55,22 @@ export class OwnRecords extends StoreLayer {
   override watch(prefix: string, afterRevision: number, handler: WatchHandler): Watch {
     if (prefix !== '' && !prefix.startsWith(ownKeys)) return this.engine.watch(prefix, afterRevision, handler)
     return this.engine.watch(this.#stored(prefix), afterRevision, {
-      onBatch: ({ revision, events }) => {
+      onBatch: ({ revision, events, deletedPrefixes }) => {
+        const shared = deletedPrefixes?.filter(each => ![everyServer, ownKeys].some(own => each.startsWith(own) || own.startsWith(each)))
         // Without events, too: a reader may wait for this revision.
-        handler.onBatch({ revision, events: events.some(({ key }) => key.startsWith(everyServer)) ? this.#seenEvents(events) : events })
+        handler.onBatch({ revision, events: this.#seenEvents(events), ...(shared && { deletedPrefixes: shared }) })
       },
       onCompacted: revision => handler.onCompacted(revision),
     })
   }
 
-  #seenEvents(events: readonly WatchEvent[]): WatchEvent[] {
-    return events.flatMap(event =>
-      event.key.startsWith(this.#prefix) ? [this.#seen(event)] : event.key.startsWith(everyServer) ? [] : [event],
-    )
+  /** Keeps the key order. */
+  #seenEvents(events: WatchEvent[]): WatchEvent[] {
+    const [start, end] = spanOf(events, everyServer)
+    if (start === end) return events
+    const own = events.slice(...spanOf(events, this.#prefix)).map(event => this.#seen(event))
+    const [, at] = spanOf(events, ownKeys)
+    return events.slice(0, at).concat(own, events.slice(at, start), events.slice(end))
   }
 
   #stored(key: string): string {

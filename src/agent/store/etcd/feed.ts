@@ -10,16 +10,18 @@ import { Backoff } from '../../../lib/backoff.ts'
 import { ChangeSignal } from '../../../lib/change-signal.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
-import { etcdApi } from '../../../wire/etcd-api.ts'
-import { Event_EventType, type Event, type KeyValue, type WatchRequest, type WatchResponse } from '../../../wire/gen/etcd.ts'
+import { runInSlices } from '../../../lib/slices.ts'
+import { decodeWatchResponse, etcdApi } from '../../../wire/etcd-api.ts'
+import { Event_EventType, type Event, type KeyValue, type WatchRequest } from '../../../wire/gen/etcd.ts'
 import { baseFloor, floorPrefix, floorValue, type Entry, type WatchBatch, type WatchEvent } from '../store.ts'
-import { inKeyOrder, WatchHub, type HistoryLimits } from '../watch-hub.ts'
+import { inKeyOrder, spanOf, WatchHub, type HistoryLimits } from '../watch-hub.ts'
 import { chooseCluster, type ChoiceOptions } from './cluster-choice.ts'
 import { entryOf, onlyAdds, readContents, type Contents } from './contents.ts'
+import { findDeletedPrefixes } from './deleted-prefixes.ts'
 import { reasonOf } from './errors.ts'
 import { headIn, judgeHistory, type Head, type Verdict } from './history.ts'
 import type { KeyRange } from './key-space.ts'
-import { Mirror } from './mirror.ts'
+import { Mirror, type MirroredEntry } from './mirror.ts'
 import { hasRevision, put, readValue } from './requests.ts'
 import { Revisions } from './revisions.ts'
 
@@ -64,7 +66,9 @@ export class Feed {
   failure: unknown
   #cluster: bigint | undefined
   #awaited: { etcd: number; resolve: () => void }[] = []
-  #stream: ClientDuplexStream<WatchRequest, WatchResponse> | undefined
+  #stream: ClientDuplexStream<WatchRequest, Buffer> | undefined
+  /** Resolves when the current response of the watch has been applied. */
+  #applying = Promise.resolve()
   /** The member at which the watch runs, once its history is known to be that of the mirror. */
   #followed: object | undefined
   /** Not `same` until everything was read again. */
@@ -253,17 +257,36 @@ export class Feed {
       this.#followed = undefined
       this.#audit?.cancel()
       stream.removeAllListeners('data').resume().cancel()
+      // The next watch compares its history with the mirror, which must be at rest by then. Dropping the response instead could starve a busy
+      // server: a watch that is behind is reopened.
+      await this.#applying
     }
   }
 
-  #receive(stream: ClientDuplexStream<WatchRequest, WatchResponse>): void {
-    stream.on('data', (response: WatchResponse) => {
+  /** One response at a time. */
+  #receive(stream: ClientDuplexStream<WatchRequest, Buffer>): void {
+    stream.on('data', (bytes: Buffer) => {
       if (this.#verdict !== 'same') return
-      if (response.compactRevision > 0) return this.#leave('compacted')
-      if (response.canceled) return stream.cancel()
-      this.#backoff.reset()
-      if (!this.#apply(response.events)) this.#leave('replaced')
+      stream.pause()
+      this.#applying = runInSlices(this.#handle(bytes))
+      void this.#applying.then(() => stream.resume())
     })
+  }
+
+  *#handle(bytes: Buffer): Generator<void, void> {
+    let response
+    try {
+      response = yield* decodeWatchResponse(bytes)
+    } catch (error) {
+      this.#options.logger.warn({ error: reasonOf(error) }, 'cannot decode a watch response of etcd; reopening the watch')
+      // Buffered responses would skip its revisions.
+      this.#stream?.removeAllListeners('data')
+      return this.reopen()
+    }
+    if (response.compactRevision > 0) return this.#leave('compacted')
+    if (response.canceled) return this.reopen()
+    this.#backoff.reset()
+    if (!(yield* this.#apply(response.events))) this.#leave('replaced')
   }
 
   #leave(verdict: Verdict): void {
@@ -287,27 +310,29 @@ export class Feed {
   }
 
   /** Applies each revision. False if the revisions of the store do not grow. */
-  #apply(events: Event[]): boolean {
+  *#apply(events: Event[]): Generator<void, boolean> {
     let start = 0
-    while (start < events.length) {
+    while (start < events.length && !this.#closed) {
       const { modRevision } = events[start]!.kv!
       let end = start + 1
       while (end < events.length && events[end]!.kv!.modRevision === modRevision) end += 1
       const all = start === 0 && end === events.length ? events : events.slice(start, end)
-      if (modRevision > this.seen && !this.#applyRevision(modRevision, all)) return false
+      if (modRevision > this.seen && !(yield* this.#applyRevision(modRevision, all))) return false
       start = end
     }
     return true
   }
 
-  #applyRevision(etcd: number, events: Event[]): boolean {
+  /** Prepares the revision in slices, then applies and publishes it in one step. */
+  *#applyRevision(etcd: number, events: Event[]): Generator<void, boolean> {
     const { keys } = this.#options
-    for (const { kv } of events) this.bytes += kv!.key.length + kv!.value.length
     let head: Head | undefined
     let { revisions } = this
     const records: { name: string; event: Event }[] = []
     for (const event of events) {
+      yield
       const kv = event.kv!
+      this.bytes += kv.key.length + kv.value.length
       const name = keys.nameOf(kv.key)
       if (name !== undefined) records.push({ name, event })
       else if (kv.key.equals(keys.head)) head = headIn(kv)
@@ -319,18 +344,35 @@ export class Feed {
     }
     const revision = revisions.toStore(etcd)
     if (revision <= this.revision) return false
+    const expired: Entry[] = []
+    const written = new Map<string, MirroredEntry>()
+    const unsorted: WatchEvent[] = []
+    for (const { name, event } of records) {
+      const before = head === undefined && this.mirror.get(name)
+      if (before) expired.push(before)
+      const entry = event.type === Event_EventType.DELETE ? undefined : entryOf(name, event.kv!, revisions)
+      if (entry) written.set(name, entry)
+      unsorted.push({ key: name, value: entry?.value ?? null, createRevision: entry?.createRevision ?? 0, modRevision: revision })
+      yield
+    }
+    const changes = inKeyOrder(unsorted)
+    const deletedPrefixes = yield* findDeletedPrefixes(changes, this.mirror)
+    let rest = changes
+    for (const prefix of deletedPrefixes) {
+      const [start, end] = spanOf(rest, prefix)
+      rest = rest.toSpliced(start, end - start)
+      yield
+    }
+    if (this.#closed) return true
+
+    // No yield until the revision is published.
     this.revisions = revisions
-    const expired = head === undefined ? records.flatMap(({ name }) => this.mirror.get(name) ?? []) : []
-    const changes = records.map(({ name, event }): WatchEvent => {
-      if (event.type === Event_EventType.DELETE) {
-        this.mirror.delete(name)
-        return { key: name, value: null, createRevision: 0, modRevision: revision }
-      }
-      const entry = entryOf(name, event.kv!, this.revisions)
-      this.mirror.put(entry)
-      return { key: name, value: entry.value, createRevision: entry.createRevision, modRevision: revision }
-    })
-    const batch = changes.length > 0 ? { revision, events: inKeyOrder(changes) } : undefined
+    for (const prefix of deletedPrefixes) this.mirror.deletePrefix(prefix)
+    for (const { key, value } of rest) {
+      if (value === null) this.mirror.delete(key)
+      else this.mirror.put(written.get(key)!)
+    }
+    const batch = changes.length > 0 ? { revision, events: changes, ...(deletedPrefixes.length > 0 && { deletedPrefixes }) } : undefined
     if (batch) {
       this.revision = revision
       this.hub.publish(batch)
@@ -338,12 +380,14 @@ export class Feed {
     if (head) this.head = head
     this.#advance(etcd)
     this.#options.onRevision({ head: head?.id, expired, batch, revision: this.revision, etcd })
+    yield* this.mirror.sweep()
     return true
   }
 
   #advance(etcd: number): void {
     this.seen = etcd
-    if (this.#awaited.length === 0) return
+    // Without a watch, an awaited revision may belong to another history.
+    if (this.#awaited.length === 0 || !this.#followed) return
     const due = this.#awaited.filter(each => each.etcd <= etcd)
     this.#awaited = this.#awaited.filter(each => each.etcd > etcd)
     for (const { resolve } of due) resolve()

@@ -16,13 +16,15 @@ export class Mirror {
   readonly #keys = new SortedKeys()
   /** Keys with a lease. There are few. */
   readonly #leased = new Map<string, bigint>()
+  /** Deleted prefixes, with their keys that are still in `#entries`. */
+  #unswept: { prefix: string; keys: string[] }[] = []
 
   get size(): number {
-    return this.#entries.size
+    return this.#unswept.reduce((size, { keys }) => size - keys.length, this.#entries.size)
   }
 
   get(key: string): MirroredEntry | undefined {
-    return this.#entries.get(key)
+    return this.#unswept.some(({ prefix }) => key.startsWith(prefix)) ? undefined : this.#entries.get(key)
   }
 
   put(entry: MirroredEntry): void {
@@ -35,6 +37,23 @@ export class Mirror {
   delete(key: string): void {
     if (this.#entries.delete(key)) this.#keys.remove(key)
     this.#leased.delete(key)
+  }
+
+  /** Takes effect at once. Nothing under the prefix may be put or deleted until `sweep` has finished. */
+  deletePrefix(prefix: string): void {
+    this.#unswept.push({ prefix, keys: this.#keys.removeUnder(prefix) })
+    for (const key of this.#leased.keys()) if (key.startsWith(prefix)) this.#leased.delete(key)
+  }
+
+  /** Frees the records of deleted prefixes. */
+  *sweep(): Generator<void, void> {
+    for (const { keys } of this.#unswept) {
+      while (keys.length > 0) {
+        yield
+        this.#entries.delete(keys.pop()!)
+      }
+    }
+    this.#unswept = []
   }
 
   leasedKeys(): string[] {

@@ -47,16 +47,20 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
   const changes: Change[] = []
   /** Values that the transaction has changed so far. */
   const changed = new Map<string, Uint8Array | undefined>()
+  /** Deleted prefixes whose keys are not listed in `changed`. */
+  const cleared: string[] = []
+  const isChanged = (key: string): boolean =>
+    changed.has(key) || (cleared.some(prefix => key.startsWith(prefix)) && mirror.get(key) !== undefined)
   const guard = (key: string): void => {
     if (!guards.has(key)) guards.set(key, mirror.get(key)?.modRevision ?? 0)
   }
   const floors = new Floors(rule, key => {
-    if (changed.has(key)) return changed.get(key)
+    if (isChanged(key)) return changed.get(key)
     guard(key)
     return mirror.get(key)?.value
   })
   const remove = (key: string, before: Uint8Array): void => {
-    if (changed.has(key)) return
+    if (isChanged(key)) return
     floors.note(key, before, undefined)
     changed.set(key, undefined)
   }
@@ -74,20 +78,28 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
       remove(op.key, before.value)
       changes.push({ kind: 'delete', key: op.key })
     } else {
-      const before = [...mirror.under(op.prefix)]
+      const [first] = mirror.under(op.prefix)
       footprint.writeSpan({ from: op.prefix })
-      if (before.length === 0) {
+      if (!first) {
         prefixGuards.push({ prefix: op.prefix, notAfter: 0 })
         return
       }
-      if (rule) {
+      if (rule?.raisedByPrefix(op.prefix)) {
         // Floors of the whole prefix do not depend on its keys, as long as there are any.
-        const isOne = rule.raisedByPrefix(op.prefix) !== undefined
-        if (!isOne) prefixGuards.push({ prefix: op.prefix, notAfter: revision })
+        guard(first.key)
+        for (const { key, value } of mirror.under(op.prefix)) {
+          if (isChanged(key)) continue
+          floors.within(op.prefix, () => remove(key, value))
+          break
+        }
+        cleared.push(op.prefix)
+      } else if (rule) {
+        const before = [...mirror.under(op.prefix)]
+        prefixGuards.push({ prefix: op.prefix, notAfter: revision })
         // Comparing a range does not see deletions. With many keys, a floor may be raised for one that has just gone, which does no harm.
-        for (const { key } of before.slice(0, isOne ? 1 : maxKeyGuards)) guard(key)
+        for (const { key } of before.slice(0, maxKeyGuards)) guard(key)
+        for (const { key, value } of before) remove(key, value)
       }
-      floors.within(op.prefix, () => before.forEach(({ key, value }) => remove(key, value)))
       changes.push({ kind: 'delete-prefix', prefix: op.prefix })
     }
   }

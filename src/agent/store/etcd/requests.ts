@@ -196,7 +196,7 @@ function inRanges(guards: readonly Guard[], count: number): [from: string, to: s
   return [0, ...gaps].map((start, i) => [keys[start]!, keys[(gaps[i] ?? keys.length) - 1]!])
 }
 
-function sharedLength(a: string, b: string): number {
+export function sharedLength(a: string, b: string): number {
   let length = 0
   while (length < a.length && a[length] === b[length]) length += 1
   return length

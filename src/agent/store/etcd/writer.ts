@@ -11,6 +11,7 @@ import { etcdApi } from '../../../wire/etcd-api.ts'
 import type { TxnResponse } from '../../../wire/gen/etcd.ts'
 import type { FloorRule, Txn, TxnResult } from '../store.ts'
 import { leaseEnded } from '../txn-limits.ts'
+import { spanOf } from '../watch-hub.ts'
 import type { Connection } from './connection.ts'
 import { failure, mayBeDone, reasonOf, Refusal } from './errors.ts'
 import type { Feed, SeenRevision } from './feed.ts'
@@ -200,7 +201,7 @@ export class Writer {
     try {
       const outcome = await this.#outcomeOf(batch)
       if (!outcome) return this.#again(batch)
-      await this.#within(batch, feed.reached(outcome.reach), 'no write was made')
+      await this.#within(batch, feed.reached(outcome.reach), outcome.seen ? 'the write was made' : 'no write was made')
       const refused = batch.filter((member, at) => {
         if (!outcome.written[at]) return true
         member.waiting.resolve({ ok: true, revision: outcome.seen?.revision ?? feed.revision })
@@ -323,8 +324,11 @@ function headOf({ responses }: TxnResponse): number {
 
 /** True if a revision has a change of this transaction. Nothing else in that revision touched its keys. */
 function isIn({ changes }: Plan, { batch }: SeenRevision): boolean {
-  const keys = new Set(batch?.events.map(event => event.key))
-  return changes.some(each => (each.kind === 'delete-prefix' ? [...keys].some(key => key.startsWith(each.prefix)) : keys.has(each.key)))
+  const events = batch?.events ?? []
+  return changes.some(each => {
+    const [start, end] = spanOf(events, each.kind === 'delete-prefix' ? each.prefix : each.key)
+    return start < end && (each.kind === 'delete-prefix' || events[start]!.key === each.key)
+  })
 }
 
 function sizeOf({ changes }: Plan): number {

@@ -39,6 +39,15 @@ async function errors() {
   )
 }
 
+/** `cells` returns undefined for a reason that is not in this table. */
+async function reasons(head, cells) {
+  const { failureReasons } = await load('mesh/failure-reasons.js')
+  return table(
+    head,
+    [...failureReasons].flatMap(([name, row]) => (cells(row) ? [[code(name), ...cells(row)]] : [])),
+  )
+}
+
 /** The command line program with all commands. */
 async function program() {
   const { commands } = await load('cli/commands.js')
@@ -199,6 +208,8 @@ const parts = {
   routes,
   errors,
   commands,
+  'codes of why': () => reasons(['code', 'meaning'], ({ why }) => why && [why]),
+  'failure reasons': () => reasons(['reason', "Envoy's flag", 'meaning'], ({ call }) => call && [call.flag, call.cause]),
   'flags of every call': commandFlags,
   'metrics of an agent': () => metrics('agent'),
   'metrics of a proxy': () => metrics('proxy'),

@@ -1,13 +1,13 @@
 /** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
 import { shellWord } from '../../lib/shell-word.ts'
-import type { Explained } from '../../mesh/failure-words.ts'
+import type { Explained, FailureReason } from '../../mesh/failure-reasons.ts'
 import type { Target } from '../../wire/traffic-report.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ClosedUpstream } from './closed-upstreams.ts'
 
-const unreached = new Set(['no-endpoint', 'no-healthy-endpoint', 'no-gateway', 'endpoint-unreachable'])
+const unreached: ReadonlySet<string> = new Set<FailureReason>(['no-endpoint', 'no-healthy-endpoint', 'no-gateway', 'endpoint-unreachable'])
 
 /** For a target in another partition. Its name comes from a proxy, so nothing but the exports is read unless they open it to this partition. */
 export function explainUnreached(reason: string, target: Target, tables: Tables, datacenter: string): Explained | undefined {

@@ -1,7 +1,8 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { detailMarks, faultShares, explainFailures, ownerName, type Explained } from '../../mesh/failure-words.ts'
+import { detailMarks, faultShares, explainFailures, ownerName } from '../../mesh/explain-failures.ts'
+import { failureReasons, type Explained } from '../../mesh/failure-reasons.ts'
 import { shown } from '../../mesh/service-name.ts'
 import {
   problemKinds,
@@ -41,11 +42,6 @@ export interface ClusterFacts {
 export type Found = Partial<Problem> & Pick<Problem, 'text' | 'advice'> & { kind: ProblemKind }
 
 const maxNamed = 3
-const denialWords = new Map([
-  ['denied', 'by an intention'],
-  ['denied-permission', 'by a permission of an intention'],
-  ['token-needed', 'for lack of a valid JWT'],
-])
 
 export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
   const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
@@ -170,7 +166,7 @@ function* ofDenials({ traffic: { service: destination, deniedCallers }, withPerm
     const calls = { source, destination, peer, advice: seeWhy(source || 'CALLER', destination) }
     const denied = `Calls from ${source || 'other services'} to ${destination} are denied`
     if (reason !== 'denied-by-default')
-      yield { ...calls, kind: 'calls-denied', text: `${denied} ${denialWords.get(reason) ?? `(${reason})`}.` }
+      yield { ...calls, kind: 'calls-denied', text: `${denied} ${failureReasons.get(reason)?.denial ?? `(${reason})`}.` }
     else if (withPermissions.has(source))
       yield { ...calls, kind: 'calls-denied', text: `${denied}: no permission of their intention matches them.` }
     else yield { ...calls, kind: 'intention-missing', severity: 'critical', text: `${denied}: no intention allows them.` }

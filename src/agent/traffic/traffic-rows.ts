@@ -1,7 +1,8 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
-import { publicDetail, type Explained } from '../../mesh/failure-words.ts'
+import { publicDetail } from '../../mesh/explain-failures.ts'
+import type { Explained } from '../../mesh/failure-reasons.ts'
 import { otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'

@@ -1,9 +1,17 @@
 /** Names a decision in the words of `why`. Metrics, logs, traces and `tap` use the same words. */
 import type { Decision } from '../authorize.ts'
-import type { WhyCode } from './why-report.ts'
+import type { FailureReason, WhyCode } from '../failure-reasons.ts'
 
 /** Undefined if the call is allowed and not audited. */
-export function decisionCode({ allow, audited, malformed, unproven, expired, reason, permission }: Decision): WhyCode | undefined {
+export function decisionCode({
+  allow,
+  audited,
+  malformed,
+  unproven,
+  expired,
+  reason,
+  permission,
+}: Decision): (WhyCode & FailureReason) | undefined {
   if (audited) return 'audited'
   if (allow) return undefined
   if (malformed) return 'malformed-path'

@@ -4,6 +4,7 @@
  * names.
  */
 import * as z from 'zod'
+import { failureReasons, whyCodes } from '../failure-reasons.ts'
 
 export const whySteps = [
   'source',
@@ -27,47 +28,6 @@ export const whySteps = [
   'intentions',
 ] as const
 export type WhyStepName = (typeof whySteps)[number]
-
-/** All problems that a step can report. */
-export const whyCodes = [
-  'unknown-source',
-  'sidecar-down',
-  'no-listener',
-  'certificate-missing',
-  'certificate-mismatch',
-  'redirected',
-  'upstream-missing',
-  'unknown-peer',
-  'peering-down',
-  'peering-stale',
-  'not-exported',
-  'chain-invalid',
-  'no-route',
-  'unreachable-target',
-  'failed-over',
-  'no-gateway',
-  'gateway-unreachable',
-  'endpoint-unreachable',
-  'app-unreachable',
-  'gateway-route-missing',
-  'no-endpoint',
-  'no-healthy-endpoint',
-  'protocol-mismatch',
-  'no-trust-bundle',
-  'wrong-identity',
-  'wrong-sni',
-  'certificate-expired',
-  'certificate-not-yet-valid',
-  'unknown-identity',
-  'denied',
-  'denied-by-default',
-  'denied-permission',
-  'token-needed',
-  'malformed-path',
-  'audited',
-  'exporter-decides',
-] as const
-export type WhyCode = (typeof whyCodes)[number]
 
 /** A config entry, registration or peering, with the relevant place in it and the index of its last change. */
 export const Provenance = z.object({ entry: z.string(), index: z.number().default(0) })
@@ -203,11 +163,9 @@ export function parseServiceName(text: string): ServiceName | undefined {
   return { service, peer: peer.toLowerCase() }
 }
 
-const denials = new Set<WhyCode>(['denied', 'denied-by-default', 'denied-permission', 'token-needed', 'malformed-path', 'unknown-identity'])
-
 function verdictOf(steps: readonly WhyStep[]): { verdict: Verdict; decisive: WhyStep | undefined } {
   const failed = steps.find(({ state }) => state === 'failed')
-  if (failed !== undefined) return { verdict: denials.has(failed.code!) ? 'deny' : 'unreachable', decisive: failed }
+  if (failed !== undefined) return { verdict: failureReasons.get(failed.code!)?.denial ? 'deny' : 'unreachable', decisive: failed }
   const unknown = steps.find(({ state }) => state === 'unknown')
   // A fault that is known here comes before what only the other side knows.
   const down = steps.find(

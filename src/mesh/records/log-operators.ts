@@ -1,7 +1,8 @@
 /** The operators of access log formats: Envoy's, and `ISTHMUS_...` for what only this mesh knows. Undefined or empty means no value. */
-import { addressParts, type CallFacts, type Reason, type RequestFacts } from './request-facts.ts'
+import { addressParts, type CallFacts, type RequestFacts } from './request-facts.ts'
 import { hidden, holdsUrl, withoutUrlSecrets, type Secrets } from './secrets.ts'
 import { defaultTimeFormat, timeFormatter } from './time-format.ts'
+import { failureReasons, type ResponseFlag } from '../failure-reasons.ts'
 import { defaultPartition } from '../partition-name.ts'
 
 export type Value = string | number | undefined
@@ -14,31 +15,10 @@ export interface OperatorContext {
   hostname: string
 }
 
-const flags: Partial<Record<Reason, string>> = {
-  'no-route': 'NR',
-  'gateway-route-missing': 'NR',
-  'no-endpoint': 'UH',
-  'no-healthy-endpoint': 'UH',
-  'no-gateway': 'UH',
-  'no-trust-bundle': 'UH',
-  'wrong-sni': 'UH',
-  'unreachable-target': 'UH',
-  'app-unreachable': 'UF',
-  'endpoint-unreachable': 'UF',
-  'gateway-unreachable': 'UF',
-  'wrong-identity': 'UF',
-  'certificate-expired': 'UF',
-  'certificate-not-yet-valid': 'UF',
-  timeout: 'UT',
-  overflow: 'UO',
-  'upstream-reset': 'UC',
-  'client-abort': 'DC',
-  'malformed-request': 'DPE',
-  'malformed-response': 'UPE',
-}
+const flagOf = (reason: string): ResponseFlag => failureReasons.get(reason)?.call?.flag ?? '-'
 
 /** Envoy's details, by its flag. */
-const details: Readonly<Record<string, string>> = {
+const details: Partial<Record<ResponseFlag, string>> = {
   NR: 'route_not_found',
   UH: 'no_healthy_upstream',
   UF: 'upstream_reset_before_response_started{connection_failure}',
@@ -53,7 +33,7 @@ const grpcNames = `OK Canceled Unknown InvalidArgument DeadlineExceeded NotFound
 function detailsOf({ isForwarded, decision, intention, reason }: CallFacts): string {
   if (isForwarded) return 'via_upstream'
   if (decision === 'deny') return `rbac_access_denied_matched_policy[${intention.replaceAll(' ', '_') || 'none'}]`
-  return details[flags[reason] ?? ''] ?? reason.replaceAll('-', '_')
+  return details[flagOf(reason)] ?? reason.replaceAll('-', '_')
 }
 
 function grpcStatusAs({ grpcStatus }: CallFacts, form: string): Value {
@@ -70,7 +50,7 @@ function grpcStatusAs({ grpcStatus }: CallFacts, form: string): Value {
 const ofCall: Readonly<Record<string, (call: CallFacts, argument: string) => Value>> = {
   PROTOCOL: call => call.protocol,
   RESPONSE_CODE: call => call.status,
-  RESPONSE_FLAGS: call => (call.decision === 'deny' ? '-' : (flags[call.reason] ?? '-')),
+  RESPONSE_FLAGS: call => (call.decision === 'deny' ? '-' : flagOf(call.reason)),
   RESPONSE_CODE_DETAILS: call => call.protocol && detailsOf(call),
   CONNECTION_TERMINATION_DETAILS: call => (call.protocol === '' && call.reason !== '' ? detailsOf(call) : undefined),
   GRPC_STATUS: grpcStatusAs,
@@ -81,7 +61,7 @@ const ofCall: Readonly<Record<string, (call: CallFacts, argument: string) => Val
   UPSTREAM_CLUSTER: call => call.cluster,
   // Part of the usual formats. Requests share their connections to the upstream, so it would identify none of them.
   UPSTREAM_LOCAL_ADDRESS: () => undefined,
-  UPSTREAM_TRANSPORT_FAILURE_REASON: call => (flags[call.reason] === 'UF' && call.decision !== 'deny' ? call.detail : undefined),
+  UPSTREAM_TRANSPORT_FAILURE_REASON: call => (flagOf(call.reason) === 'UF' && call.decision !== 'deny' ? call.detail : undefined),
   DOWNSTREAM_LOCAL_ADDRESS: call => call.localAddress,
   DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT: call => addressParts(call.localAddress)[0],
   DOWNSTREAM_LOCAL_PORT: call => addressParts(call.localAddress)[1],

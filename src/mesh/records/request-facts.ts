@@ -2,22 +2,10 @@
  * What is known about one finished request or TCP connection. Access logs, spans, `tap` and the proxy's own log are all made from it.
  * Methods, paths and header values have one character for each byte, and contain no secrets (secrets.ts).
  */
-import type { WhyCode } from '../explain/why-report.ts'
+import type { FailureReason } from '../failure-reasons.ts'
 
-/** The codes of `why`, and those that only a real call can show. Empty if the app has answered an allowed call. */
-export type Reason =
-  | WhyCode
-  | ''
-  | 'timeout'
-  | 'overflow'
-  | 'upstream-reset'
-  | 'client-abort'
-  | 'malformed-request'
-  | 'malformed-response'
-  | 'unsupported-upgrade'
-  | 'connection-refused'
-  | 'proxy-closed'
-  | 'internal-error'
+/** Empty if the app has answered an allowed call. */
+export type Reason = FailureReason | ''
 
 export type Door = 'inbound' | 'outbound' | 'gateway'
 

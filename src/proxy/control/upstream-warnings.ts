@@ -5,7 +5,7 @@
 import { visible } from '../../lib/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { faultShares, explainFailures, ownerName } from '../../mesh/failure-words.ts'
+import { faultShares, explainFailures, ownerName } from '../../mesh/explain-failures.ts'
 import { shown } from '../../mesh/service-name.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'

@@ -5,6 +5,7 @@
  */
 import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { FailureReason } from '../../mesh/failure-reasons.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
 
@@ -48,8 +49,8 @@ export interface Refused {
   status: number
   /** Sent as text/plain. */
   body: string
-  /** Reason for the outcome. A constant. */
-  reason: string
+  /** Reason for the outcome; `ok` for a redirect. */
+  reason: FailureReason | 'ok' | typeof noWebSocketsText
   /** Further response fields: names and values in turn. */
   headers?: string[]
 }

@@ -4,7 +4,8 @@ import type { Decision } from '../../mesh/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import { shown } from '../../mesh/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import type { CallFacts, Reason } from '../../mesh/records/request-facts.ts'
+import { isFailureReason, type FailureReason } from '../../mesh/failure-reasons.ts'
+import type { CallFacts } from '../../mesh/records/request-facts.ts'
 import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
 import { denied, noWebSockets } from '../http1/request-handler.ts'
@@ -139,31 +140,23 @@ export function subsetOf({ resource: { peer, sni, service } }: UpstreamPlan): st
   return peer === '' ? sni.slice(0, Math.max(0, sni.indexOf(`.${service}.default.`))) : ''
 }
 
-/** By the reason of an outcome. */
-const reasons: Readonly<Record<string, Reason>> = {
-  denied: 'denied',
-  'malformed-request': 'malformed-request',
-  'no-route': 'no-route',
-  'token-needed': 'token-needed',
-  timeout: 'timeout',
-  'request-timeout': 'timeout',
-  'head timeout': 'timeout',
-  overflow: 'overflow',
-  'upstream-reset': 'upstream-reset',
-  'connection termination': 'upstream-reset',
-  'client-abort': 'client-abort',
-  [noWebSockets.reason]: 'unsupported-upgrade',
-  closed: 'proxy-closed',
-  'internal-error': 'internal-error',
-  'internal error': 'internal-error',
-}
+/** Outcomes for which the codecs have a text of their own. */
+const synonyms = new Map<string, FailureReason>([
+  ['request-timeout', 'timeout'],
+  ['head timeout', 'timeout'],
+  ['connection termination', 'upstream-reset'],
+  [noWebSockets.reason, 'unsupported-upgrade'],
+  ['closed', 'proxy-closed'],
+  ['internal error', 'internal-error'],
+])
 
 function causeOf({ outcome: { source, reason }, cause, connection }: RequestRecord, decision: Decision | undefined): Cause {
   const code = decision && decisionCode(decision)
   if (decision?.allow === false) return { reason: code!, detail: '' }
   if (cause !== undefined) return cause
   if (reason === 'ok') return { reason: code ?? '', detail: '' }
-  if (Object.hasOwn(reasons, reason)) return { reason: reasons[reason]!, detail: '' }
+  const known = isFailureReason(reason) ? reason : synonyms.get(reason)
+  if (known !== undefined) return { reason: known, detail: '' }
   if (isUnreached(reason)) return { reason: connection.door === 'inbound' ? 'app-unreachable' : 'unreachable-target', detail: reason }
   return { reason: source === 'downstream' ? 'malformed-request' : 'malformed-response', detail: reason }
 }

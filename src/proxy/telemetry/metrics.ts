@@ -5,7 +5,7 @@
 import { Counter, createRegistry, Gauge, type Registry } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
-import type { WhyCode } from '../../mesh/explain/why-report.ts'
+import type { WhyCode } from '../../mesh/failure-reasons.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from '../http1/request-handler.ts'

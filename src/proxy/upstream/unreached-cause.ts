@@ -1,6 +1,6 @@
 /** Says in the words of `why` why an upstream gives no connection. */
 import { hostPort } from '../../lib/address.ts'
-import { detailMarks } from '../../mesh/failure-words.ts'
+import { detailMarks } from '../../mesh/explain-failures.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
 import { subsetOf } from '../telemetry/call-facts.ts'

@@ -20,7 +20,7 @@ export const minGatewayConnections = 4
 /** A circuit limit was exceeded. Envoy has the same name for it (response flag UO). */
 export const overflow: ConnectFailure = { reset: 'overflow' }
 /** The same for a request that exceeds the limit on requests. */
-export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: overflow.reset }
+export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: 'overflow' }
 
 const ejectionWords: Readonly<Record<EjectionCause, string>> = {
   unreachable: 'no connection can be opened',

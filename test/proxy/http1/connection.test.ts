@@ -216,7 +216,7 @@ t.test('a door may edit answers and add fields to a refusal', async t => {
   const handler: RequestHandler = {
     open: head =>
       head.path === '/no'
-        ? { ok: false, status: 429, body: 'later', reason: 'limited', headers: ['retry-after', '1'] }
+        ? { ok: false, status: 429, body: 'later', reason: 'overflow', headers: ['retry-after', '1'] }
         : {
             ok: true,
             attempts: new RequestAttempts(),

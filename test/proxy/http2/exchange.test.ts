@@ -14,7 +14,7 @@ import { endHeaders, endStream, frame, frames, request } from './frames.ts'
 
 const refusing: Http2RequestHandler = {
   open: () => ({
-    refused: { ok: false, status: 404, body: 'nowhere', reason: 'nowhere' },
+    refused: { ok: false, status: 404, body: 'nowhere', reason: 'no-route' },
     attempts: new RequestAttempts(),
     connect: () => ({ reset: 'remote connection failure' }),
     stillAllowed: () => true,

@@ -1,20 +1,12 @@
-/** Says in plain words why calls fail, and what to do. The reasons are those of the access log; a proxy of a later release may send others. */
+/** Explains why calls fail and what to do: refines the default of failure-reasons.ts by the detail and the owner of the service. */
+import { checkNetwork, failureReasons, type Explained, type FailureReason } from './failure-reasons.ts'
 
-export interface Explained {
-  /** The end of a sentence. */
-  cause: string
-  /** Undefined where `why` says more. */
-  advice?: string
-}
-
-const checkNetwork = 'Check that it runs, and that the network lets the caller reach this address.'
 /** Whatever the proxy was dialing, the fault is then its own. */
 export const noDescriptors = {
   codes: /\bE[MN]FILE\b/,
   cause: 'the proxy has no file descriptor left',
   advice: 'Raise its limit (LimitNOFILE of systemd, ulimit -n), or look for a client that keeps opening connections.',
 } as const
-const checkCertificates = 'Check the token and the clock of both proxies.'
 
 /** The first words of details that change what a reason means. */
 export const detailMarks = { ownGateway: 'own gateway', subset: 'subset' } as const
@@ -26,7 +18,7 @@ export function publicDetail({ reason, detail }: { reason: string; detail: strin
 }
 
 /** For an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
-const ownGatewayCauses = new Map<string, Explained>([
+const ownGatewayCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
   ['no-gateway', { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway' }],
   ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
   [
@@ -38,43 +30,12 @@ const ownGatewayCauses = new Map<string, Explained>([
   ],
 ])
 
-const subsetCauses = new Map<string, Explained>([
+const subsetCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
   [
     'no-endpoint',
     { cause: 'no instance in the mesh matches the subset', advice: 'Compare its Filter in the service-resolver with the sidecars.' },
   ],
   ['no-healthy-endpoint', { cause: 'no instance of the subset is healthy, or no gateway before it' }],
-])
-
-const causes = new Map<string, Explained>([
-  ['gateway-unreachable', { cause: 'the mesh gateway cannot be reached', advice: checkNetwork }],
-  ['endpoint-unreachable', { cause: 'no sidecar of the service can be reached', advice: checkNetwork }],
-  [
-    'app-unreachable',
-    { cause: 'its sidecar cannot connect to the app', advice: 'Start the app, or correct the port of its registration.' },
-  ],
-  ['no-endpoint', { cause: 'the service has no instance in the mesh' }],
-  ['no-gateway', { cause: 'a partition on the way has no mesh gateway' }],
-  ['no-healthy-endpoint', { cause: 'no instance or gateway is healthy' }],
-  ['certificate-expired', { cause: 'a certificate has expired', advice: checkCertificates }],
-  ['certificate-not-yet-valid', { cause: 'a certificate is not valid yet', advice: checkCertificates }],
-  ['wrong-identity', { cause: 'the certificate of the other end is not accepted' }],
-  [
-    'protocol-mismatch',
-    {
-      cause: 'the caller does not speak the protocol that is configured for the service',
-      advice: 'If the service is not HTTP, set Protocol = "tcp" in its service-defaults, which wins over proxy-defaults.',
-    },
-  ],
-  ['no-route', { cause: 'no route matches' }],
-  ['token-needed', { cause: 'they lack the token that a rule of the gateway asks for' }],
-  ['timeout', { cause: 'a time limit is reached', advice: 'Look at the called app, or raise the timeout.' }],
-  [
-    'overflow',
-    { cause: 'a limit of the circuit breaker is reached', advice: 'Look at the called app, or raise the limits of the upstream.' },
-  ],
-  ['upstream-reset', { cause: 'the other end breaks off' }],
-  ['client-abort', { cause: 'the caller gives up before the response' }],
 ])
 
 /** The peer, or the other partition, that has the called service. */
@@ -115,8 +76,8 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
     const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways. If they are well, the network to the gateway may drop large packets (MTU).`
     return { cause: `the mesh gateway accepts connections, but no sidecar of the service answers through it ${code}`, advice }
   }
-  const { cause = 'the proxy fails them', ...rest } = causes.get(reason) ?? {}
-  return { ...rest, cause: `${cause} ${code}` }
+  const { cause = 'the proxy fails them', advice } = failureReasons.get(reason)?.call ?? {}
+  return { ...(advice && { advice }), cause: `${cause} ${code}` }
 }
 
 /** Above these shares of its calls, an upstream is a problem in the traffic summary, and a warning in the log of its proxy. */

@@ -20,8 +20,7 @@ import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
-import { InboundHttp1 } from './inbound-http1.ts'
-import { InboundHttp2 } from './inbound-http2.ts'
+import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
 import { callerOf, expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
 import type { OutsideService } from './outside-service.ts'
@@ -279,7 +278,7 @@ export class Inbound {
     const isIsthmusClient = socket.alpnProtocol === isthmusHttp2
     return serveHttp2(
       socket,
-      new InboundHttp2({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appHttp2Pool, isIsthmusClient, flooded }),
+      inboundHttp2({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appHttp2Pool, isIsthmusClient, flooded }),
       this.#http2Limits,
     )
   }

@@ -1,0 +1,60 @@
+/** Adapts `InboundRequest` to the handler interfaces of the two codecs, and to their pools. An app of HTTP/2 speaks it without TLS. */
+import type { RequestHead } from '../http1/head.ts'
+import type { Opened, Refused, RequestHandler } from '../http1/request-handler.ts'
+import type { RequestFields } from '../http2/fields.ts'
+import type { HandledRequest, Http2RequestHandler } from '../http2/request-handler.ts'
+import type { AppHttp2Pool, AppPool } from './app-pools.ts'
+import { InboundRequest, type InboundRequestOptions } from './inbound-request.ts'
+
+export class InboundHttp1 extends InboundRequest<AppPool> implements RequestHandler {
+  readonly #opened: Opened
+
+  constructor(options: InboundRequestOptions<AppPool>) {
+    super(options)
+    const { pool, outside } = options
+    const { attempts } = this
+    this.#opened = {
+      ok: true,
+      connect: outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => pool.acquire(attempts, fresh),
+      resume: stream => (outside ? outside.upstream.resume(stream, attempts) : pool.resume(stream.connection, attempts)),
+      attempts,
+      reportUnreached: options.isIsthmusClient,
+    }
+  }
+
+  open(head: RequestHead, startedMs: number): Opened | Refused {
+    return this.admit(head, startedMs) ?? this.#opened
+  }
+
+  malformed(status: number, reason: string): void {
+    this.options.connection.malformed(status, reason)
+  }
+
+  internalError(error: unknown): void {
+    this.options.internalError(error)
+  }
+}
+
+export function inboundHttp2(options: InboundRequestOptions<AppHttp2Pool> & { flooded: () => void }): Http2RequestHandler {
+  return {
+    reportUnreached: options.isIsthmusClient,
+    open: (fields, startedMs) => new InboundStream(fields, startedMs, options),
+    malformed: (status, reason) => options.connection.malformed(status, reason),
+    flooded: options.flooded,
+    internalError: options.internalError,
+  }
+}
+
+class InboundStream extends InboundRequest<AppHttp2Pool> implements HandledRequest {
+  readonly refused: Refused | undefined
+
+  constructor(fields: RequestFields, startedMs: number, options: InboundRequestOptions<AppHttp2Pool>) {
+    super(options)
+    this.refused = this.admit(fields, startedMs)
+  }
+
+  connect(fresh: boolean): ReturnType<HandledRequest['connect']> {
+    const { pool, outside } = this.options
+    return outside === undefined ? pool.acquire(this.attempts) : outside.upstream.connectHttp2(fresh, this.attempts)
+  }
+}

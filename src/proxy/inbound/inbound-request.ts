@@ -1,0 +1,92 @@
+/**
+ * One inbound request, of either HTTP version: authorizes it (inbound-authorizer.ts), sets its timeouts and records its outcome. An HTTP/1.1
+ * connection reuses one object for all its requests, and HTTP/2 has one for each.
+ */
+import type { HttpFacts } from '../../mesh/authorize.ts'
+import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { Carried } from '../../wire/jwt-verifier.ts'
+import type { SidecarBinding } from '../control/binding.ts'
+import type { RequestHead } from '../http1/head.ts'
+import type { Outcome, Refused } from '../http1/request-handler.ts'
+import type { RequestFields } from '../http2/fields.ts'
+import type { FailureLog } from '../telemetry/failure-log.ts'
+import { recordRequest, type DecisionLabel, type RequestTallies } from '../telemetry/metrics.ts'
+import { RequestRecord, type ReadableHead, type RecordedConnection } from '../telemetry/request-record.ts'
+import { reportUnanswered } from './app-dialer.ts'
+import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
+import { asSent, type OutsideService } from './outside-service.ts'
+
+export interface InboundRequestOptions<Pool> {
+  authorizer: InboundAuthorizer
+  binding: () => SidecarBinding
+  /** Connections to the app. */
+  pool: Pool
+  /** Takes the place of the app. */
+  outside?: OutsideService | undefined
+  /** The client is an isthmus proxy. */
+  isIsthmusClient: boolean
+  /** By decision; `none` for requests without one. */
+  requests: Readonly<Record<DecisionLabel | 'none', RequestTallies>>
+  failures: FailureLog
+  connection: RecordedConnection
+  internalError: (error: unknown) => void
+}
+
+const noHead: HttpFacts = { method: '', path: '', headers: [] }
+
+export class InboundRequest<Pool> implements RequestAuthorization {
+  readonly attempts = new RequestAttempts()
+  readonly record: RequestRecord
+  /** Valid until `finished`. */
+  head = noHead
+  xfcc: string | undefined
+  tokens: Carried | undefined
+  decision: DecisionLabel | 'none' = 'none'
+  protected readonly options: InboundRequestOptions<Pool>
+
+  constructor(options: InboundRequestOptions<Pool>) {
+    this.options = options
+    this.record = new RequestRecord(options.connection)
+  }
+
+  protected admit(head: RequestHead | RequestFields, startedMs: number): Refused | undefined {
+    const { attempts, record } = this
+    const { authorizer, binding, outside } = this.options
+    record.begin(head, startedMs)
+    const denied = authorizer.authorize(head, this)
+    record.trace()
+    const { self } = binding().plan
+    attempts.begin()
+    attempts.timeoutMs = self.localRequestTimeoutMs
+    attempts.idleTimeoutMs = self.localIdleTimeoutMs
+    if (denied !== undefined || outside === undefined) return denied
+    const refused = outside.enter(attempts, head, record)
+    if (outside.host === undefined) return refused
+    this.head = asSent(this.head)
+    if ('authority' in head) head.authority = outside.host
+    else head.set('host', outside.host)
+    return refused
+  }
+
+  editResponse(head: ReadableHead): void {
+    this.record.responded(head)
+  }
+
+  stillAllowed(): boolean {
+    return this.options.authorizer.stillAllows(this)
+  }
+
+  allowedUntilMs(): number {
+    return this.options.authorizer.allowedUntilMs(this)
+  }
+
+  finished(outcome: Outcome): void {
+    const { binding, failures, outside, requests } = this.options
+    if (outside === undefined) this.record.end(outcome)
+    else outside.leave(this.attempts, this.record, outcome)
+    if (outcome.source === 'upstream') reportUnanswered(binding().plan.self, this.record, this.attempts, failures)
+    this.attempts.end(outcome)
+    recordRequest(requests[this.decision], outcome)
+    this.decision = 'none'
+  }
+}

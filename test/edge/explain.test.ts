@@ -34,10 +34,13 @@ const shop = {
     rule('/web', 'web', {}, { Method: 'POST', Headers: [{ Name: 'x-beta', Match: 'present' }] }),
     rule('/plain', 'web', {}, { Headers: [{ Name: 'x-forwarded-proto', Match: 'exact', Value: 'http' }] }),
     rule('/db', 'db'),
+    rule('/rpc', 'rpc'),
     { ...rule('/both', ''), Services: [{ Name: 'api', Weight: 3, ...rewrite('/admin') }, { Name: 'web' }] },
   ],
 }
 const Permissions = [
+  // The sidecar adds this header before it applies intentions.
+  { Action: 'deny', HTTP: { PathPrefix: '/traced', Header: [{ Name: 'x-request-id', Present: true }] } },
   { Action: 'deny', HTTP: { PathPrefix: '/admin' } },
   { Action: 'allow', HTTP: { PathPrefix: '/' } },
 ]
@@ -61,6 +64,7 @@ const Listeners = [
 const edge = { Kind: 'api-gateway', Name: 'edge', Listeners }
 await Promise.all([scene.app('api'), scene.app('web')])
 for (const entry of [
+  { Kind: 'service-defaults', Name: 'rpc', Protocol: 'http2' },
   site,
   edge,
   shop,
@@ -103,6 +107,7 @@ t.test('why predicts the status, the service and the path of each request', asyn
     ...['shop.test', 'SHOP.test.', 'a.test', 'other.example'].flatMap(host =>
       paths.map(path => ({ host, path, method: 'GET', headers: {} })),
     ),
+    { host: 'shop.test', path: '/api/traced', method: 'GET', headers: {} },
     { host: 'shop.test', path: '/web', method: 'POST', headers: { 'x-beta': '1' } },
     { host: 'shop.test', path: '/plain', method: 'GET', headers: { 'x-forwarded-proto': 'https' } },
   ]
@@ -117,6 +122,8 @@ t.test('why predicts the status, the service and the path of each request', asyn
     got.push(`${host}${path} ${status === 200 ? `${seen.app} ${seen.url.split('?')[0]}` : status}`)
   }
   t.same(said, got)
+  t.equal((await ask1(port, 'shop.test', '/rpc', { connection: 'upgrade', upgrade: 'websocket' })).status, 501)
+  t.match(await why('http://shop.test/rpc', '--header', 'Upgrade: websocket'), { Verdict: 'unreachable', Text: /501$/ })
 })
 
 t.test('why names the listener, the certificate, and what keeps a rule from matching', async t => {

@@ -5,7 +5,6 @@ import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
 import type { CertificateFit, EdgeFacts } from '../../mesh/explain/why-edge.ts'
 import type { WhyCertificate } from '../../mesh/explain/why-report.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import { Head } from '../../mesh/routing/forwarded.ts'
 import { JwtVerifier } from '../../wire/jwt-verifier.ts'
 import { edgeSources } from '../catalog/edge-sources.ts'
 import { ReadSet } from '../catalog/read-set.ts'
@@ -31,15 +30,13 @@ export function edgeFacts({ self, listeners, jwtProviders }: SidecarPlan, { tabl
     missingCertificates: port => [...new Set(self.kind === 'api-gateway' ? ofApi(port) : ofIngress(port))],
     inspect: (certificate, host) => inspect(certificate, host, self.dnsNames ?? []),
     tokens: request => tokens.explain(request),
-    passTokens(request, areRead) {
-      const head = new Head(request.headers)
+    passTokens(head, areRead) {
       if (areRead)
         tokens.pass(
-          tokens.read(request, () => tokens),
+          tokens.read(head, () => tokens),
           head,
         )
       else tokens.removeClaims(head)
-      return { ...request, headers: head.headers }
     },
   }
 }

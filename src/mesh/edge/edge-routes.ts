@@ -19,6 +19,7 @@ export interface TargetPlan {
 }
 
 export interface RulePlan {
+  source: EdgeRule
   targets: readonly TargetPlan[]
   weight: number
   jwt: readonly JwtRequirement[]
@@ -27,6 +28,7 @@ export interface RulePlan {
 }
 
 interface HostPlan {
+  source: EdgeHost
   table: RouteTable
   rules: readonly RulePlan[]
 }
@@ -51,6 +53,10 @@ export class EdgeRoutes {
     }
     this.#wildcards.sort((a, b) => Number(b.isSuffix) - Number(a.isSuffix) || b.text.length - a.text.length)
     if (any) this.#wildcards.push({ text: '', isSuffix: true, host: any })
+  }
+
+  host(authority: string): EdgeHost | undefined {
+    return this.#host(authority.toLowerCase())?.source
   }
 
   rule(authority: string, facts: RouteFacts): RulePlan | undefined {
@@ -107,11 +113,12 @@ export function withoutDotSegments(path: string): string | undefined {
   return judgePath(path)?.normalised
 }
 
-function compileHost({ name, rules }: EdgeHost, problems: string[]): HostPlan {
+function compileHost(source: EdgeHost, problems: string[]): HostPlan {
+  const { name, rules } = source
   const found: string[] = []
   const matches = rules.map(({ match }) => routeMatchOf(match))
   const isGuarded = rules.some(({ jwt }) => jwt !== undefined)
-  const host = { table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, isGuarded, found)) }
+  const host = { source, table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, isGuarded, found)) }
   for (const problem of found) problems.push(`host ${name}: ${problem}`)
   return host
 }
@@ -122,9 +129,12 @@ export function routeMatchOf({ path, method, headers, query }: EdgeMatch): Route
   return { [key]: path.value, methods: method === '' ? [] : [method], header: headers.map(condition), queryParam: query.map(condition) }
 }
 
-function compileRule({ entry, match: { path }, targets, jwt = [] }: EdgeRule, isGuarded: boolean, problems: string[]): RulePlan {
+function compileRule(source: EdgeRule, isGuarded: boolean, problems: string[]): RulePlan {
+  const { entry, match, targets, jwt = [] } = source
+  const { path } = match
   const length = path.match === 'prefix' ? pathText(byteString(path.value)).length : Infinity
   return {
+    source,
     jwt,
     isGuarded,
     weight: targets.reduce((sum, { weight }) => sum + weight, 0),

@@ -1,9 +1,9 @@
-/** Replays what a listener of an ingress or API gateway does with a request, in the order of proxy/edge/edge-call.ts and with the same `EdgeRoutes`. */
+/** Runs the admission of an ingress or API gateway (edge/admission.ts) on a simulated request to a URL, for every target of its rule. */
 import type { JwtRequirement } from '../config/intention-entry.ts'
-import { EdgeRoutes, hasDotSegment, withoutDotSegments, type TargetPlan } from '../edge/edge-routes.ts'
+import { admitAtEdge, applyTarget, type EdgeClient, type TargetRefusal } from '../edge/admission.ts'
+import { EdgeRoutes } from '../edge/edge-routes.ts'
 import type { EdgeHost, EdgeListener, EdgeRule } from '../edge/listener.ts'
-import { anyRequest } from '../edge/sources.ts'
-import { edited } from '../routing/forwarded.ts'
+import { SimulatedRequest } from '../routing/forwarded.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
 
 /** How a client dials a gateway. */
@@ -46,8 +46,9 @@ export function speaks(listener: EdgeListener, scheme: Origin['scheme']): boolea
 export interface AdmittedTarget {
   service: string
   percent: number
-  /** As it leaves the rule. Undefined if the rewritten path has a dot segment, which is answered with 400. */
-  request: RouteFacts | undefined
+  /** As it leaves the rule. */
+  request: RouteFacts
+  refusal?: TargetRefusal | undefined
 }
 
 /** `request` is the one that the rules have seen. The targets get it only if it has the tokens that are `needed`. */
@@ -59,54 +60,42 @@ export type Admission =
   | { result: 'routed'; host: EdgeHost; rule: EdgeRule; request: RouteFacts; needed: readonly JwtRequirement[]; targets: AdmittedTarget[] }
 
 /** Edits the headers with tokens and claims as the gateway does. `areRead` is false if no token is needed. */
-export type PassTokens = (request: RouteFacts, areRead: boolean) => RouteFacts
+export type PassTokens = (head: SimulatedRequest, areRead: boolean) => void
 
 /** Stands for the address of the client (RFC 5737). */
 const someClient = '192.0.2.1'
-const notFromClients = ['x-forwarded-for', 'x-forwarded-proto', 'x-envoy-internal', 'x-envoy-original-path', 'x-envoy-external-address']
 
 export class EdgeAdmission {
   readonly listener: EdgeListener
   readonly #routes: EdgeRoutes
-  /** The same matches, but each leads to its own position, and a last rule of each host matches everything. */
-  readonly #positions: EdgeRoutes
 
   constructor(listener: EdgeListener) {
     this.listener = listener
     this.#routes = new EdgeRoutes(listener, [])
-    const hosts = listener.hosts.map(({ name, rules }, host) => ({
-      name,
-      rules: [...rules.map(({ match }) => match), anyRequest].map((match, rule) => ({
-        entry: '',
-        match,
-        targets: [{ service: `${host} ${rule}`, weight: 1, requestHeaders: [], responseHeaders: [] }],
-      })),
-    }))
-    this.#positions = new EdgeRoutes({ hosts }, [])
   }
 
   /** A Host header of the request goes before the host of `origin`. */
-  admit(origin: Origin, sent: RouteFacts, passTokens?: PassTokens): Admission {
+  admit(origin: Origin, sent: RouteFacts, protocolOf: (service: string) => string | undefined, passTokens?: PassTokens): Admission {
     const { protocol, hosts, redirectPort } = this.listener
     if (protocol === 'tcp') return connected(hosts[0], sent)
-    if (redirectPort !== undefined) return { result: 'redirect' }
-    const path = hasDotSegment(sent.path) ? withoutDotSegments(sent.path) : sent.path
-    if (path === undefined) return { result: 'bad-path' }
-    const valuesOf = (name: string) => sent.headers.filter((_, i) => i % 2 === 1 && sent.headers[i - 1] === name)
-    const authority = valuesOf('host')[0] ?? authorityOf(origin)
-    const clients = [...valuesOf('x-forwarded-for'), someClient].join(', ')
-    const append = ['host', authority, 'x-forwarded-for', clients, 'x-forwarded-proto', origin.scheme]
-    const request = edited(sent, { length: Infinity, to: path }, [{ remove: ['host', ...notFromClients], append }])
-    const [hostAt, ruleAt] = this.#positions.rule(authority, request)?.targets[0]!.service.split(' ').map(Number) ?? []
-    const host = hosts[hostAt ?? -1]
+    const request = new SimulatedRequest(sent)
+    const authority = request.get('host') ?? authorityOf(origin)
+    request.remove('host')
+    request.append('host', authority)
+    const client = { address: someClient, scheme: origin.scheme as EdgeClient['scheme'] }
+    const decision = admitAtEdge({ routes: this.#routes, redirectPort }, authority, request, client)
+    if (decision.result === 'redirect' || decision.result === 'bad-path') return { result: decision.result }
+    const host = this.#routes.host(authority)
     if (host === undefined) return { result: 'no-host', authority }
-    const plan = this.#routes.rule(authority, request)
-    if (plan === undefined) return { result: 'no-rule', host, request }
-    const needed = plan.targets.length === 0 ? [] : this.#routes.requirements(plan, authority, request)
-    if (needed === undefined) return { result: 'bad-path' }
-    const passed = passTokens?.(request, needed.length > 0) ?? request
-    const targets = plan.targets.map(each => admitted(each, plan.weight, passed))
-    return { result: 'routed', host, rule: host.rules[ruleAt!]!, request, needed, targets }
+    if (decision.result !== 'routed') return { result: 'no-rule', host, request }
+    const { rule, needed } = decision
+    const targets = rule.targets.map(target => {
+      const head = new SimulatedRequest(request)
+      passTokens?.(head, needed.length > 0)
+      const refusal = applyTarget(target, protocolOf(target.service) ?? '', head, client)
+      return { service: target.service, percent: (100 * target.weight) / rule.weight, request: head, refusal }
+    })
+    return { result: 'routed', host, rule: rule.source, request, needed, targets }
   }
 }
 
@@ -114,9 +103,4 @@ function connected(host: EdgeHost | undefined, request: RouteFacts): Admission {
   const rule = host?.rules[0]
   if (host === undefined || rule === undefined) return { result: 'no-host', authority: '' }
   return { result: 'routed', host, rule, request, needed: [], targets: [{ service: rule.targets[0]!.service, percent: 100, request }] }
-}
-
-function admitted({ service, weight, rewrite, requestHeaders }: TargetPlan, total: number, before: RouteFacts): AdmittedTarget {
-  const request = edited(before, rewrite, requestHeaders)
-  return { service, percent: (100 * weight) / total, request: rewrite !== undefined && hasDotSegment(request.path) ? undefined : request }
 }

@@ -9,7 +9,7 @@ import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from './entry-set.ts'
 import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
-import { forwarded } from '../routing/forwarded.ts'
+import { afterNormalization, forwarded } from '../routing/forwarded.ts'
 import { compileSources } from '../intention-sources.ts'
 import type { TokenReader } from '../jwt.ts'
 import { compileRouting, route, type SplitPlan, type ResolverPlan, type RoutingPlan } from '../routing/routing.ts'
@@ -20,7 +20,6 @@ import { targetName } from './why-route.ts'
 import { relativeTo } from '../config/entry-partition.ts'
 import { otherPartition } from '../partition-name.ts'
 import { shown } from '../service-name.ts'
-import { afterNormalization } from '../match/normalization.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {

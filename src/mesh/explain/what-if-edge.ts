@@ -38,7 +38,7 @@ export class EdgeOutcomes {
     const { listener } = admission
     if (!speaks(listener, origin.scheme)) return unreachable(`${listenerText(listener)} does not speak ${origin.scheme}`)
     if (listener.tls?.certificates.length === 0) return unreachable(`${listenerText(listener)} has no certificate`)
-    const admitted = admission.admit(origin, call.request)
+    const admitted = admission.admit(origin, call.request, service => this.#protocolOf(service))
     if (admitted.result === 'redirect') return unreachable('the listener redirects to HTTPS')
     if (admitted.result === 'bad-path') return unreachable('the path is malformed')
     if (admitted.result !== 'routed' || admitted.targets.length === 0) return unreachable('no rule of the gateway leads it to a service')
@@ -61,12 +61,16 @@ export class EdgeOutcomes {
     return { claims: name => (isRemoved(name) ? undefined : tokens?.claims(name)) }
   }
 
-  #targets({ service, request }: AdmittedTarget, listener: EdgeListener, call: OutcomeCall): TargetOutcome[] {
+  #protocolOf(service: string): string {
+    return chainProtocol(this.entries.serviceDefaults(service), this.entries.proxyDefaults())
+  }
+
+  #targets({ service, request, refusal }: AdmittedTarget, listener: EdgeListener, call: OutcomeCall): TargetOutcome[] {
     const fails = (text: string): TargetOutcome[] => [{ target: service, verdict: 'unreachable', rule: '', text }]
-    if (request === undefined) return fails('the rewritten path is malformed')
+    if (refusal) return fails(refusal === 'bad-path' ? 'the rewritten path is malformed' : 'it accepts no WebSockets')
     const { name, partition } = backendNamed(service)
     if (partition) return this.#outcomes.of({ ...call, destination: { service: name, peer: '', partition }, request }).targets
-    const protocol = chainProtocol(this.entries.serviceDefaults(service), this.entries.proxyDefaults())
+    const protocol = this.#protocolOf(service)
     if (isHttpLike(protocol) !== (listener.protocol === 'http')) return fails(`its protocol ${protocol} does not fit the listener`)
     const { targets, text } = this.#outcomes.of({ ...call, destination: { service, peer: '' }, request })
     return targets.length > 0 ? targets : fails(text)

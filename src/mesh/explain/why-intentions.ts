@@ -15,7 +15,7 @@ import { shown } from '../service-name.ts'
 import { decisionCode } from './decision-facts.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { partitionOf } from '../partition-name.ts'
-import { afterNormalization } from '../match/normalization.ts'
+import { afterNormalization } from '../routing/forwarded.ts'
 
 /** The sidecar of the called service. */
 export interface CalledSidecar {

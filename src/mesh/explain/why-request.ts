@@ -38,7 +38,7 @@ const maxShown = 10
 export function explainRequest(edge: EdgeFacts, asked: EdgeRequest): { steps: WhyStep[]; services: string[] } {
   const { listener, step } = chooseListener(edge, asked)
   if (listener === undefined) return { steps: [step], services: [] }
-  const admission = new EdgeAdmission(listener).admit(asked.origin, asked.request, edge.passTokens)
+  const admission = new EdgeAdmission(listener).admit(asked.origin, asked.request, asked.protocolOf, edge.passTokens)
   const steps = [step, ...(listener.tls ? [certificateStep(listener, edge, asked)] : []), ruleStep(admission, listener, edge, asked)]
   const targets = admission.result === 'routed' ? admission.targets : []
   if (admission.result === 'routed' && admission.needed.length > 0) steps.push(tokenStep(admission.needed, edge.tokens(admission.request)))
@@ -189,10 +189,16 @@ function misfit({ path, method, headers, query }: EdgeMatch, request: RouteFacts
   return `${fails.map(([name]) => name).join(' and ')} ${fails.length === 1 ? 'does' : 'do'} not match`
 }
 
-function targetSteps({ service, percent, request }: AdmittedTarget, listener: EdgeListener, asked: EdgeRequest): WhyStep[] {
+function targetSteps({ service, percent, request, refusal }: AdmittedTarget, listener: EdgeListener, asked: EdgeRequest): WhyStep[] {
   const isTcp = listener.protocol === 'tcp'
   const goes = percent === 100 ? `the ${isTcp ? 'connection' : 'request'} goes` : `${Number(percent.toFixed(2))}% of requests go`
-  if (request === undefined) {
+  if (refusal === 'unsupported-upgrade') {
+    const text = `${goes} to ${service}, which speaks HTTP/2 and accepts no WebSockets: the answer is 501`
+    return [
+      { step: 'upstream', state: 'failed', code: 'protocol-mismatch', text, next: `set Protocol = "http" in service-defaults/${service}` },
+    ]
+  }
+  if (refusal === 'bad-path') {
     const text = `${goes} to ${service}, but the rewritten path has a dot segment: the answer is 400`
     return [{ step: 'upstream', state: 'failed', code: 'malformed-path', text }]
   }

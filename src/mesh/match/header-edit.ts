@@ -3,6 +3,7 @@
  * values that would break a header line are ignored; both are reported.
  */
 import type { HeaderModifiers } from '../config/entry-members.ts'
+import type { RouteFacts } from '../routing/route-table.ts'
 import { byteString } from './path.ts'
 
 /** The head of a message whose headers can be changed. */
@@ -10,6 +11,13 @@ export interface EditableHead {
   /** Removes all fields of this lower-case name. */
   remove(name: string): void
   append(name: string, value: string): void
+}
+
+export interface EditableRequest extends EditableHead, RouteFacts {
+  /** HTTP/1.1 only. */
+  readonly upgrade?: string | undefined
+  get(name: string): string | undefined
+  retarget(target: string): void
 }
 
 export interface HeaderEdit {

@@ -1,5 +1,6 @@
 /** `RequestNormalization` of the mesh entry: how a sidecar changes or rejects a request before it applies the intentions. The steps are Envoy's, in its order. */
 import * as z from 'zod'
+import type { EditableRequest } from './header-edit.ts'
 
 export const RequestNormalization = z.object({
   insecureDisablePathNormalization: z.boolean().optional(),
@@ -59,12 +60,28 @@ export function normalize(settings: RequestNormalization, { path: sent, headers 
   return { path: path.replace(/^[/\\]+/, '/'), dropped, refusal: { status: 307, text } }
 }
 
-/** For diagnostics: the request as intentions see it, or why it does not get that far. */
-export function afterNormalization<R extends Request>(settings: RequestNormalization | undefined, request: R): R | string {
-  if (settings === undefined) return request
-  const { path, dropped, refusal } = normalize(settings, request)
-  if (refusal) return `${refusal.text}: RequestNormalization of the mesh entry responds with ${refusal.status}`
-  return { ...request, path, headers: request.headers.filter((_, i, all) => !dropped.includes(all[i - (i % 2)]!)) }
+/** Edits an inbound request into the one that intentions see. Returns the refusal, if any, with the normalized target. */
+export function normalizeInbound(
+  settings: RequestNormalization | undefined,
+  head: EditableRequest,
+  newRequestId: () => string,
+): Refusal | undefined {
+  const refusal = settings && applyNormalization(settings, head)
+  // Before the decision, so that an open tunnel is authorized again by the same headers.
+  if (head.get('x-request-id') === undefined) head.append('x-request-id', newRequestId())
+  if (head.get('x-forwarded-proto') === undefined) head.append('x-forwarded-proto', 'http')
+  return refusal
+}
+
+type Refusal = NonNullable<Normalized['refusal']> & { target: string }
+
+function applyNormalization(settings: RequestNormalization, head: EditableRequest): Refusal | undefined {
+  const { path, dropped, refusal } = normalize(settings, head)
+  const target = path + head.target.slice(head.path.length)
+  if (refusal) return { ...refusal, target }
+  for (const name of dropped) head.remove(name)
+  if (path !== head.path) head.retarget(target)
+  return undefined
 }
 
 /** RFC 3986, 6.2.2.2 and 6.2.2.3, with backslashes as slashes. A path with a malformed escape stays as it is: decoding could make a new escape of it. */

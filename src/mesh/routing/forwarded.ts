@@ -1,13 +1,34 @@
-/** The request after the proxy has applied rewrites and header changes of its route and split, in the proxy's order. */
-import { applyHeaderEdit, type EditableHead, type HeaderEdit } from '../match/header-edit.ts'
-import { rewritten, type Rewrite, type SplitPlan, type RoutePlan } from './routing.ts'
+/** For diagnostics: a request as it is after the rewrites and header changes of the proxies on its way. */
+import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
+import { normalizeInbound, type RequestNormalization } from '../match/normalization.ts'
+import { rewritten, type SplitPlan, type RoutePlan } from './routing.ts'
 import type { RouteFacts } from './route-table.ts'
 
-export class Head implements EditableHead {
+/** A copy of a request, on which diagnostics run the code that edits real requests. */
+export class SimulatedRequest implements EditableRequest {
+  readonly method: string
+  target: string
+  path: string
   headers: string[]
 
-  constructor(headers: readonly string[]) {
+  constructor({ method, target, path, headers }: RouteFacts) {
+    this.method = method
+    this.target = target
+    this.path = path
     this.headers = [...headers]
+  }
+
+  get upgrade(): string | undefined {
+    return this.get('upgrade')
+  }
+
+  get(name: string): string | undefined {
+    return this.headers.find((_, i) => i % 2 === 1 && this.headers[i - 1] === name)
+  }
+
+  retarget(target: string): void {
+    this.target = target
+    this.path = target.split('?', 1)[0]!
   }
 
   remove(name: string): void {
@@ -21,14 +42,17 @@ export class Head implements EditableHead {
 
 export function forwarded(request: RouteFacts, { rewrite, requestHeaders }: RoutePlan, split: SplitPlan | undefined): RouteFacts {
   if (rewrite === undefined && requestHeaders === undefined && split?.requestHeaders === undefined) return request
-  return edited(request, rewrite, [requestHeaders, split?.requestHeaders])
+  const head = new SimulatedRequest(request)
+  if (rewrite !== undefined) head.retarget(rewritten(rewrite, head.target, head.path))
+  for (const edit of [requestHeaders, split?.requestHeaders]) if (edit !== undefined) applyHeaderEdit(edit, head)
+  return head
 }
 
-export function edited(request: RouteFacts, rewrite: Rewrite | undefined, edits: readonly (HeaderEdit | undefined)[]): RouteFacts {
-  const target = rewrite === undefined ? request.target : rewritten(rewrite, request.target, request.path)
-  const head = new Head(request.headers)
-  for (const edit of edits) if (edit !== undefined) applyHeaderEdit(edit, head)
-  return { method: request.method, target, path: target.split('?', 1)[0]!, headers: head.headers }
+/** The request as intentions see it, or why it does not get that far. */
+export function afterNormalization(settings: RequestNormalization | undefined, request: RouteFacts): RouteFacts | string {
+  const head = new SimulatedRequest(request)
+  const refusal = normalizeInbound(settings, head, () => '00000000-0000-4000-8000-000000000000')
+  return refusal ? `${refusal.text}: RequestNormalization of the mesh entry responds with ${refusal.status}` : head
 }
 
 /** A request from method, target and header pairs. Drops client certificate headers, which applications must not set. */

@@ -4,19 +4,12 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'
-import {
-  chooseTarget,
-  hasDotSegment,
-  withoutDotSegments,
-  withoutPort,
-  type EdgeRoutes,
-  type RulePlan,
-  type TargetPlan,
-} from '../../mesh/edge/edge-routes.ts'
+import { admitAtEdge, applyTarget, type EdgeClient } from '../../mesh/edge/admission.ts'
+import { chooseTarget, withoutPort, type EdgeRoutes, type TargetPlan } from '../../mesh/edge/edge-routes.ts'
 import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
-import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
-import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
+import { isHttpLike } from '../../mesh/protocol.ts'
+import type { RequestLimits } from '../../mesh/routing/routing.ts'
 import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
 import { noWebSockets, type Refused } from '../http1/request-handler.ts'
@@ -45,15 +38,6 @@ export interface EdgePort {
   /** Undefined if no rule of the gateway asks for a token. */
   tokens(): JwtVerifier | undefined
 }
-
-/** The other end of a connection. */
-export interface EdgeClient {
-  address: string
-  scheme: 'http' | 'https'
-}
-
-/** Apps that ran behind Envoy may trust the last three. */
-const notFromClients = ['x-forwarded-for', 'x-forwarded-proto', 'x-envoy-internal', 'x-envoy-original-path', 'x-envoy-external-address']
 
 const badPath: Refused = { ok: false, status: 400, body: 'apps read this path in different ways', reason: 'malformed-request' }
 const badField: Refused = { ok: false, status: 400, body: 'the name of a header is no token', reason: 'malformed-request' }
@@ -103,36 +87,25 @@ export class EdgeCall implements OutboundOptions, Admission {
     this.name = this.entry = ''
     this.requests = port.unrouted
     this.#proof = undefined
-    if (port.redirectPort !== undefined) return redirect(authority, port.redirectPort, head.target)
+    const decision = admitAtEdge(port, authority, head, this.#client)
+    if (decision.result === 'redirect') return redirect(authority, port.redirectPort!, head.target)
     if (head.host === undefined && !fitsHttp1(head.headers)) return badField
-    if (hasDotSegment(head.path)) {
-      const path = withoutDotSegments(head.path)
-      if (path === undefined) return badPath
-      head.retarget(path + head.target.slice(head.path.length))
-    }
-    this.#nameClient(head)
     this.#head = head
     this.#routes = port.routes
     this.#authority = authority
     this.#url = head.target
-    const rule = port.routes.rule(authority, head)
-    const target = (this.#target = rule && chooseTarget(rule, Math.random()))
+    this.entry = decision.rule?.targets[0]?.entry ?? ''
+    if (decision.result !== 'routed') return decision.result === 'bad-path' ? badPath : unrouted
+    const target = (this.#target = chooseTarget(decision.rule, Math.random()))
     if (target === undefined) return unrouted
-    this.entry = target.entry
-    const refused = this.#checkTokens(rule!, authority, head)
+    const refused = this.#checkTokens(decision.needed, head)
     if (refused !== undefined) return refused
     const service = port.service(target.service)
     this.name = target.service
     this.requests = service.requests
     this.#router = isHttpLike(service.protocol) ? service.router : noRouter
-    if (isHttp2(service.protocol) && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
-    if (target.rewrite !== undefined) {
-      head.retarget(rewritten(target.rewrite, head.target, head.path))
-      // The prefix `/api` leaves `../x` of `/api../x`.
-      if (hasDotSegment(head.path)) return badPath
-    }
-    for (const edit of target.requestHeaders) applyHeaderEdit(edit, head, this.#client.address)
-    return undefined
+    const refusal = applyTarget(target, service.protocol, head, this.#client)
+    return refusal && (refusal === 'bad-path' ? badPath : noWebSockets)
   }
 
   editResponse(head: EditableHead): void {
@@ -160,10 +133,8 @@ export class EdgeCall implements OutboundOptions, Admission {
     return this.#proof?.carried.endsMs ?? Infinity
   }
 
-  #checkTokens(rule: RulePlan, authority: string, head: AdmittedHead): Refused | undefined {
+  #checkTokens(needed: readonly JwtRequirement[], head: AdmittedHead): Refused | undefined {
     const port = this.#port
-    const needed = port.routes.requirements(rule, authority, head)
-    if (needed === undefined) return badPath
     const tokens = port.tokens()
     if (needed.length === 0) {
       tokens?.removeClaims(head)
@@ -176,20 +147,6 @@ export class EdgeCall implements OutboundOptions, Admission {
     tokens.pass(carried, head)
     this.#proof = { needed, carried }
     return undefined
-  }
-
-  /** The last address in X-Forwarded-For is the one that this gateway saw; those before it are the client's word. */
-  #nameClient(head: AdmittedHead): void {
-    const { address, scheme } = this.#client
-    let before = ''
-    if (head.get('x-forwarded-for') !== undefined) {
-      const { headers } = head
-      for (let i = 0; i < headers.length; i += 2)
-        if (headers[i] === 'x-forwarded-for' && headers[i + 1] !== '') before += `${headers[i + 1]!}, `
-    }
-    for (const name of notFromClients) head.remove(name)
-    head.append('x-forwarded-for', before + address)
-    head.append('x-forwarded-proto', scheme)
   }
 }
 

@@ -14,7 +14,8 @@ import { OutboundHttp1 } from '../outbound/outbound-http1.ts'
 import { connectTranslated, RoutedRequest } from '../outbound/outbound-http2.ts'
 import type { Acquire, Client } from '../outbound/outbound-request.ts'
 import type { RecordedConnection } from '../telemetry/request-record.ts'
-import { EdgeCall, type EdgeClient, type EdgePort } from './edge-call.ts'
+import type { EdgeClient } from '../../mesh/edge/admission.ts'
+import { EdgeCall, type EdgePort } from './edge-call.ts'
 
 export interface EdgeLimits {
   http1: Http1Limits

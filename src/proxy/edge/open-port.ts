@@ -4,6 +4,7 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
+import type { EdgeClient } from '../../mesh/edge/admission.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
@@ -21,7 +22,7 @@ import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { LoadBalancers } from '../sockets/load-balancers.ts'
 import { useSharedBuffer } from '../sockets/socket-reads.ts'
 import type { Certificates } from '../control/certificates.ts'
-import type { EdgeClient, EdgePort, EdgeService } from './edge-call.ts'
+import type { EdgePort, EdgeService } from './edge-call.ts'
 import { serveEdgeHttp, type EdgeLimits } from './edge-http.ts'
 import { EdgeTlsServer } from './edge-tls.ts'
 

@@ -11,12 +11,13 @@ import type { SidecarBinding } from '../control/binding.ts'
 import { denied, type Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../telemetry/metrics.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
-import type { Carried, TokenHead } from '../../wire/jwt-verifier.ts'
+import type { Carried } from '../../wire/jwt-verifier.ts'
 import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { FormerCallers } from './former-callers.ts'
 import { asSent } from './outside-service.ts'
-import { normalize, type RequestNormalization } from '../../mesh/match/normalization.ts'
+import type { EditableRequest } from '../../mesh/match/header-edit.ts'
+import { normalizeInbound } from '../../mesh/match/normalization.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
@@ -26,14 +27,6 @@ export interface InboundAuthorizerOptions {
   isInApp?: boolean
   /** Counts a decision and returns its metric label. */
   countDecision: (decision: Decision, xfcc: string | undefined) => DecisionLabel
-}
-
-export interface EditableRequestHead extends HttpFacts, TokenHead {
-  readonly target: string
-  retarget(target: string): void
-  get(name: string): string | undefined
-  remove(name: string): void
-  append(name: string, value: string): void
 }
 
 /** What a request was authorized by. Kept to authorize an open tunnel or stream again after the plan has changed. */
@@ -73,19 +66,9 @@ export function callerOf(authorizer: Authorizer, uri: string, xfcc: string | und
 }
 
 /** Replaces a header of that name from the caller. `mesh.caller` reads it only where X-Forwarded-Client-Cert is missing. */
-function nameCaller(head: EditableRequestHead, by: string, uri: string | undefined): void {
+function nameCaller(head: EditableRequest, by: string, uri: string | undefined): void {
   head.remove(callerHeader)
   if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
-}
-
-function normalizeHead(settings: RequestNormalization, head: EditableRequestHead): Refused | undefined {
-  const { path, dropped, refusal } = normalize(settings, head)
-  const target = path + head.target.slice(head.path.length)
-  if (refusal)
-    return { ...malformed, status: refusal.status, body: refusal.text, ...(refusal.status === 307 && { headers: ['location', target] }) }
-  for (const name of dropped) head.remove(name)
-  if (path !== head.path) head.retarget(target)
-  return undefined
 }
 
 export class InboundAuthorizer {
@@ -99,22 +82,22 @@ export class InboundAuthorizer {
   }
 
   /** Authorizes a request and edits its head for the app. Records in `request` what the decision was based on. Returns the refusal, if any. */
-  authorize(head: EditableRequestHead, request: RequestAuthorization): Refused | undefined {
+  authorize(head: EditableRequest, request: RequestAuthorization): Refused | undefined {
     const { tlsPeer, countDecision, binding } = this.#options
     const { plan, identity, tokens } = binding()
     // The chain was verified when the connection began, and may have expired since.
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
     request.xfcc = principal !== undefined && isOwnGateway(principal) ? xfccOf(head.headers) : undefined
     head.remove(xfccHeader)
-    const abnormal = plan.self.requestNormalization && normalizeHead(plan.self.requestNormalization, head)
-    // Before the decision, so that an open tunnel is judged again by the same headers.
-    if (head.get('x-request-id') === undefined) head.append('x-request-id', randomUUID())
-    if (head.get('x-forwarded-proto') === undefined) head.append('x-forwarded-proto', 'http')
+    const abnormal = normalizeInbound(plan.self.requestNormalization, head, randomUUID)
     request.head = head
     request.tokens = tokens?.read(head, () => binding().tokens)
     const decision = this.#decide(principal, request, 'ofNew')
     request.decision = countDecision(decision, request.xfcc)
-    if (abnormal !== undefined) return abnormal
+    if (abnormal !== undefined) {
+      const { status, text, target } = abnormal
+      return { ...malformed, status, body: text, ...(status === 307 && { headers: ['location', target] }) }
+    }
     if (decision.malformed === true) return malformed
     if (!decision.allow) return refusalOf(decision)
     if (request.tokens !== undefined) {

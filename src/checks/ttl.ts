@@ -1,6 +1,6 @@
 /** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical. */
 import type { Clock, Timer } from '../lib/clock.ts'
-import { afterRunningFor } from '../lib/pause-tolerant-timer.ts'
+import { afterRunningFor } from '../lib/process-pause.ts'
 import type { CheckRunner, Report } from './poll.ts'
 
 export class Ttl implements CheckRunner {

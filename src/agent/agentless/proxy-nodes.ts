@@ -8,6 +8,8 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isPause, isStall, reconnectGraceMs } from '../../lib/process-pause.ts'
+import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
@@ -26,10 +28,6 @@ export const proxyNodeLimits = {
   reconnectMs: 500,
   /** After this time without a report, the host is gone or cut off. */
   silentMs: 15_000,
-  /** Proxies reconnect when a server is back from a restart or a pause. */
-  restartMs: 30_000,
-  /** A timer that fires this late shows that the server was paused. */
-  pauseMs: 2500,
   /** A lost node is removed after this time. */
   removeMs: 300_000,
   sweepMs: 2500,
@@ -38,7 +36,7 @@ export const proxyNodeLimits = {
 } as const
 
 /** What servers tell each other of proxies, by the ids of their processes. */
-export interface ProxyNews {
+export interface LivenessUpdate {
   heard: readonly string[]
   /** Their streams have ended. */
   left: readonly string[]
@@ -50,8 +48,8 @@ export interface SharedProxies {
   isAlive(server: string): boolean
   /** True if this server judges the nodes that were registered at `server`. */
   judges(server: string): boolean
-  tell(news: Partial<ProxyNews>, when: 'soon' | 'later'): void
-  onNews(listener: (news: ProxyNews) => void): { close(): void }
+  tell(news: Partial<LivenessUpdate>, when: 'soon' | 'later'): void
+  onNews(listener: (news: LivenessUpdate) => void): { close(): void }
 }
 
 /** Everything on the node. */
@@ -117,21 +115,22 @@ export class ProxyNodes {
   readonly #subscriptions: { close(): void }[]
   /** Before the ids in the news of servers: a proxy chooses its id, and may choose that of one in another partition. */
   readonly #idPrefix: string
-  #isSweepDue = false
+  /** While a sweep is scheduled, some timer is due by then. After the host has slept, a new timer can fire before the overdue sweep. */
+  #tickDueMs = Infinity
   /** After a pause, no proxy counts as lost before this time. */
   #graceUntilMs = 0
   #nodesIndex = -1
   #closed = false
 
   constructor(options: ProxyNodesOptions) {
-    this.#options = options
+    this.#options = { ...options, clock: sleepAware(options.clock) }
     const { tables, shared } = options
     this.#idPrefix = tables.partitionName === defaultPartition ? '' : `${tables.partitionName}/`
     const nodes = tables.subscribe(
       () => ['nodes'],
       () => this.#sweepLater(),
     )
-    this.#subscriptions = shared ? [nodes, shared.onNews(news => this.#learn(news))] : [nodes]
+    this.#subscriptions = shared ? [nodes, shared.onNews(news => this.#applyRemoteLiveness(news))] : [nodes]
     this.#sweepLater()
   }
 
@@ -147,7 +146,7 @@ export class ProxyNodes {
 
   heard(node: string): void {
     const life = this.#lives.get(nameKey(node))
-    if (life) this.#hear(life)
+    if (life) this.#recordHeartbeat(life)
   }
 
   /** Writes what differs from the catalog. Throws `conflict` if the name belongs to another node. */
@@ -167,7 +166,7 @@ export class ProxyNodes {
       const life = this.#lifeOf(node)
       this.#give(life, node.id)
       life.isJudged = this.#judges(life)
-      this.#hear(life)
+      this.#recordHeartbeat(life)
       if (life.lostMs !== undefined) this.#options.logger.info({ node: name }, 'the proxy of this node is back')
       life.lostMs = undefined
       if (last) life.last = { ...last, index: this.#indexOf(name) }
@@ -176,7 +175,7 @@ export class ProxyNodes {
 
   /** The node of a proxy by the id of its process, which is unique where names are not. */
   nameOf(id: string): string | undefined {
-    if (!this.#names.has(id)) this.#takeStock()
+    if (!this.#names.has(id)) this.#syncWithCatalog()
     return this.#names.get(id)
   }
 
@@ -201,7 +200,7 @@ export class ProxyNodes {
         life.streams -= 1
         if (life.streams > 0 || !byProxy) return
         this.#options.shared?.tell({ left: [this.#idPrefix + life.id] }, 'soon')
-        this.#leave(life)
+        this.#recordDisconnect(life)
       },
     }
   }
@@ -212,7 +211,7 @@ export class ProxyNodes {
     for (const timer of this.#timers) timer.cancel()
   }
 
-  #hear(life: Life): void {
+  #recordHeartbeat(life: Life): void {
     const { clock, shared } = this.#options
     life.heardMs = clock.monotonicMs()
     life.wasHeard = true
@@ -220,13 +219,13 @@ export class ProxyNodes {
   }
 
   /** It closed its last stream here, or at another server. */
-  #leave(life: Life): void {
+  #recordDisconnect(life: Life): void {
     life.leftMs = this.#options.clock.monotonicMs()
-    this.#after(this.#reconnectMs, () => this.#judge(life))
+    this.#after(this.#reconnectMs, () => this.#detectFailure(life))
   }
 
-  /** What another server says. */
-  #learn({ heard, left }: ProxyNews): void {
+  /** Applies the heartbeats and disconnects that another server has seen. */
+  #applyRemoteLiveness({ heard, left }: LivenessUpdate): void {
     const lifeOf = (id: string) =>
       id.startsWith(this.#idPrefix) ? this.#lives.get(nameKey(this.nameOf(id.slice(this.#idPrefix.length)) ?? '')) : undefined
     const { clock, shared } = this.#options
@@ -239,7 +238,7 @@ export class ProxyNodes {
     for (const life of left.map(lifeOf)) {
       if (!life) continue
       if (life.streams > 0) shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
-      else this.#leave(life)
+      else this.#recordDisconnect(life)
     }
   }
 
@@ -324,7 +323,7 @@ export class ProxyNodes {
   }
 
   /** Nodes that were stored before this server started, or came with a backup, and those that another client removed. */
-  #takeStock(): void {
+  #syncWithCatalog(): void {
     const { tables, clock, shared } = this.#options
     const index = tables.indexOf(['nodes'])
     if (index === this.#nodesIndex) return
@@ -334,8 +333,7 @@ export class ProxyNodes {
       if (!isProxyNode(node)) continue
       const key = nameKey(node.node)
       present.add(key)
-      const { restartMs, silentMs } = proxyNodeLimits
-      const life = this.#lifeOf(node, clock.monotonicMs() + restartMs - silentMs)
+      const life = this.#lifeOf(node, clock.monotonicMs() + reconnectGraceMs - proxyNodeLimits.silentMs)
       if (shared && life.id !== node.id) this.#replace(life, node.id)
     }
     for (const life of this.#lives.values()) if (!present.has(nameKey(life.name)) && life.streams === 0) this.#forget(life)
@@ -343,19 +341,19 @@ export class ProxyNodes {
 
   /** No timer runs while there is no such node: most partitions have none. */
   #sweepLater(): void {
-    if (this.#isSweepDue) return
-    this.#isSweepDue = true
+    if (this.#tickDueMs < Infinity) return
+    this.#tickDueMs = this.#options.clock.monotonicMs() + proxyNodeLimits.sweepMs
     this.#after(proxyNodeLimits.sweepMs, () => this.#sweep())
   }
 
   #sweep(): void {
-    this.#isSweepDue = false
-    this.#takeStock()
-    for (const life of this.#lives.values()) this.#judge(life)
+    this.#tickDueMs = Infinity
+    this.#syncWithCatalog()
+    for (const life of this.#lives.values()) this.#detectFailure(life)
     if (this.#lives.size > 0) this.#sweepLater()
   }
 
-  #judge(life: Life): void {
+  #detectFailure(life: Life): void {
     // Removed meanwhile. The name may belong to another process by now.
     if (this.#lives.get(nameKey(life.name)) !== life) return
     const { clock, logger } = this.#options
@@ -363,9 +361,9 @@ export class ProxyNodes {
     const wasJudged = life.isJudged
     life.isJudged = this.#judges(life)
     if (!life.isJudged) return void (life.lostMs = undefined)
-    const { restartMs, silentMs, removeMs } = proxyNodeLimits
+    const { silentMs, removeMs } = proxyNodeLimits
     // Its server has ended, so that the proxy may still be on its way to another one.
-    if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + restartMs - silentMs)
+    if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + reconnectGraceMs - silentMs)
     const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
     const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
     if (!isLost || now < this.#graceUntilMs) return
@@ -420,9 +418,11 @@ export class ProxyNodes {
     const dueMs = clock.monotonicMs() + ms
     const timer = clock.after(ms, () => {
       const nowMs = clock.monotonicMs()
-      if (nowMs - dueMs > proxyNodeLimits.pauseMs) this.#graceUntilMs = nowMs + proxyNodeLimits.restartMs
+      if (isPause(nowMs - Math.min(dueMs, this.#tickDueMs))) this.#graceUntilMs = nowMs + reconnectGraceMs
+      if (this.#tickDueMs < Infinity) this.#tickDueMs = nowMs + proxyNodeLimits.sweepMs
       this.#timers.delete(timer)
-      if (!this.#closed) work()
+      if (isStall(nowMs - dueMs)) this.#after(ms, work)
+      else if (!this.#closed) work()
     })
     this.#timers.add(timer)
   }

@@ -8,7 +8,7 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { keys } from '../catalog/keys.ts'
-import type { ProxyNews, SharedProxies } from './proxy-nodes.ts'
+import type { LivenessUpdate, SharedProxies } from './proxy-nodes.ts'
 import type { Change } from '../catalog/records.ts'
 import type { PrivateTable } from '../catalog/tables.ts'
 import { endLease } from '../store/end-lease.ts'
@@ -21,7 +21,7 @@ const News = z.object({ heard: z.array(z.string()), left: z.array(z.string()) })
 export class SightingsTable implements PrivateTable {
   readonly prefix = keys.proxySightings('')
   /** Called with what another server, or this one, has written. */
-  listener: ((server: string, news: ProxyNews) => void) | undefined
+  listener: ((server: string, news: LivenessUpdate) => void) | undefined
 
   apply({ path, value }: Change): void {
     const news = News.safeParse(value)
@@ -47,7 +47,7 @@ export class ProxySightings implements SharedProxies {
   readonly #options: ProxySightingsOptions
   readonly #heard = new Set<string>()
   readonly #left = new Set<string>()
-  readonly #listeners = new Set<(news: ProxyNews) => void>()
+  readonly #listeners = new Set<(news: LivenessUpdate) => void>()
   #timer: Timer | undefined
   #dueMs = Number.POSITIVE_INFINITY
   #lease: Lease | undefined
@@ -75,7 +75,7 @@ export class ProxySightings implements SharedProxies {
     return server === servers.own.id || (servers.isLeading && !servers.isAlive(server))
   }
 
-  tell({ heard = [], left = [] }: Partial<ProxyNews>, when: 'soon' | 'later'): void {
+  tell({ heard = [], left = [] }: Partial<LivenessUpdate>, when: 'soon' | 'later'): void {
     for (const id of heard) this.#heard.add(id)
     for (const id of left) this.#left.add(id)
     const { clock } = this.#options
@@ -90,7 +90,7 @@ export class ProxySightings implements SharedProxies {
   }
 
   /** Each partition has a listener, and picks the ids of its own proxies. */
-  onNews(listener: (news: ProxyNews) => void): { close(): void } {
+  onNews(listener: (news: LivenessUpdate) => void): { close(): void } {
     this.#listeners.add(listener)
     return { close: () => void this.#listeners.delete(listener) }
   }

@@ -3,6 +3,7 @@
  * server is cut off from the store, such reads fail, and those that wait for a change end.
  */
 import { MeshError } from '../../lib/errors.ts'
+import { isPause } from '../../lib/process-pause.ts'
 import { cutOffMs } from '../catalog/table-feed.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
@@ -12,8 +13,6 @@ import type { ReadOptions } from './request.ts'
 import type { Route } from './route.ts'
 
 const beatMs = 1000
-/** Without a beat for this time, the process stood still. */
-const pauseMs = 4 * beatMs
 /** The store is asked every second, if nothing else asks it. */
 const usualLagMs = 2000
 
@@ -82,7 +81,7 @@ export class Freshness {
   /** After a pause of this process, such as the sleep of its host, the store has its time anew: nobody had asked it. */
   get #isCutOff(): boolean {
     const nowMs = performance.now()
-    if (nowMs - this.#ranAtMs > pauseMs) this.#wokeAtMs = nowMs
+    if (isPause(nowMs - this.#ranAtMs - beatMs)) this.#wokeAtMs = nowMs
     this.#ranAtMs = nowMs
     return this.#tables.lagMs >= cutOffMs && nowMs - this.#wokeAtMs >= cutOffMs
   }

@@ -2,6 +2,7 @@
  * Decides which nodes count as lost, and which are forgotten. Pure: the caller says how much time has passed. Only time counts in which this process
  * was able to hear of nodes, so that a host that slept or an event loop that stood still declares no node lost.
  */
+import { isPause, isStall, reconnectGraceMs } from '../../lib/process-pause.ts'
 import type { Member } from './members.ts'
 import { aloneView, type ServerView } from './server-view.ts'
 
@@ -15,10 +16,6 @@ export const livenessTimes = {
   lostAfterMs: 10_000,
   /** The time for a restart of an agent. */
   restartMs: 15_000,
-  /** After the start of the server, a pause of its process or the end of another one, when many nodes have to connect again. */
-  returnMs: 30_000,
-  /** A longer silence of the caller is a pause. */
-  pauseMs: 5000,
   /** After a start or a pause, until all but this share are back: the share of them that may count as lost in one `limitMs`. At least one. */
   limitShare: 0.1,
   limitMs: 60_000,
@@ -55,7 +52,7 @@ export class LivenessRules {
   /** Connected nodes that were no members at the last beat. */
   #strangers = new Set<string>()
   /** Until then, connections may break and nodes may be late because of a pause. */
-  #unsettledUntilMs = 0
+  #graceUntilMs = 0
   /** Most nodes are back after the last start or pause. Until then, a server on which many of them press may lose some of them again. */
   #isSettled = false
   /** When nodes were declared lost that count for the limit. */
@@ -87,7 +84,7 @@ export class LivenessRules {
     const known = this.#connections.get(id)
     if (!known?.delete(connection) || known.size > 0) return
     this.#connections.delete(id)
-    this.#miss(id, this.#unsettledUntilMs, silentMs)
+    this.#miss(id, this.#graceUntilMs, silentMs)
   }
 
   /** Its present connections say nothing any more. */
@@ -98,7 +95,7 @@ export class LivenessRules {
 
   /** A server has ended. Its nodes come to the others, where some that are connected may have to connect again. */
   serverEnded(): void {
-    this.#settleAgain(this.#nowMs + livenessTimes.returnMs)
+    this.#startGracePeriod(this.#nowMs + reconnectGraceMs)
   }
 
   beat(
@@ -107,13 +104,13 @@ export class LivenessRules {
     members: Iterable<MemberFacts>,
     view: Pick<ServerView, 'ownId' | 'serverOf' | 'isLeading'> = aloneView,
   ): Verdicts {
-    const { beatMs, pauseMs, returnMs, limitShare } = livenessTimes
+    const { beatMs, limitShare } = livenessTimes
     const verdicts: Verdicts = { alive: [], lost: [], forgotten: [], removed: [] }
     const lastMs = this.#nowMs
     this.#nowMs += Math.min(elapsedMs, beatMs * 2)
-    if (elapsedMs > pauseMs) this.#settleAgain(this.#nowMs + returnMs)
+    if (isPause(elapsedMs - beatMs)) this.#startGracePeriod(this.#nowMs + reconnectGraceMs)
     // Connections that were made meanwhile are not known yet.
-    if (elapsedMs > beatMs * 2) return verdicts
+    if (isStall(elapsedMs - beatMs)) return verdicts
     let [nodes, away] = [0, 0]
     const due: { id: string; missing: Missing }[] = []
     const seen = new Set<string>()
@@ -132,7 +129,7 @@ export class LivenessRules {
       else {
         away += 1
         // It has not connected since this server started or its own server ended, or since it was restored from an archive.
-        const missing = this.#missing.get(id) ?? this.#miss(id, lastMs + returnMs)
+        const missing = this.#missing.get(id) ?? this.#miss(id, lastMs + reconnectGraceMs)
         if (missing.lostAtMs <= this.#nowMs && (server === 'own' || view.isLeading)) due.push({ id, missing })
       }
     }
@@ -156,9 +153,9 @@ export class LivenessRules {
   }
 
   /** All nodes may have to connect again. */
-  #settleAgain(untilMs: number): void {
+  #startGracePeriod(untilMs: number): void {
     this.#isSettled = false
-    this.#unsettledUntilMs = untilMs
+    this.#graceUntilMs = untilMs
     for (const missing of this.#missing.values()) {
       missing.sinceMs = this.#nowMs
       missing.lostAtMs = Math.max(missing.lostAtMs, untilMs)

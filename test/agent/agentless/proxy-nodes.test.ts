@@ -1,6 +1,7 @@
 // The node of a proxy without an agent: registered by its reports, critical when the proxy is gone, removed later, and never taken from a living one.
 import t from 'tap'
 import { proxyNodeLimits, ProxyNodes } from '../../../src/agent/agentless/proxy-nodes.ts'
+import { reconnectGraceMs } from '../../../src/lib/process-pause.ts'
 import { checkedCheck, checkedNode, checkedService } from '../../../src/agent/catalog/catalog.ts'
 import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
 import { aggregateStatus } from '../../../src/mesh/check.ts'
@@ -76,6 +77,20 @@ t.test('the same report again is known as such, until something has changed', as
   await nodes.leave({ node: 'api--h1', id: ids[0] })
 })
 
+t.test('a short stall of the server, or the sleep of its host, fails no proxy', async t => {
+  const { nodes, clock } = world(t)
+  await nodes.report(set(ids[0]), { digest: 'd1', permissions: [] })
+  nodes.streaming('api--h1').end(true)
+  await clock.pause(2000)
+  t.same(nodes.repeated('api--h1', 'd1'), [], 'its new stream may be unread')
+  const stream = nodes.streaming('api--h1')
+  clock.setWallClock(clock.nowMs() + 3_600_000)
+  stream.end(true)
+  await clock.advance(reconnectGraceMs - proxyNodeLimits.sweepMs)
+  t.same(nodes.repeated('api--h1', 'd1'), [], 'the monotonic clock stops during sleep')
+  await nodes.leave({ node: 'api--h1', id: ids[0] })
+})
+
 t.test('after a pause of the server, proxies get time to reconnect', async t => {
   const { nodes, clock } = world(t)
   await nodes.report(set(ids[0]), { digest: 'd1', permissions: [] })
@@ -83,7 +98,7 @@ t.test('after a pause of the server, proxies get time to reconnect', async t => 
   await clock.pause(18_000)
   // The proxy gave up its stream during the pause.
   stream.end(true)
-  await clock.advance(proxyNodeLimits.restartMs - proxyNodeLimits.sweepMs)
+  await clock.advance(reconnectGraceMs - proxyNodeLimits.sweepMs)
   t.same([nodes.repeated('api--h1', 'd1'), state()], [[], [['api--h1', 'passing']]])
   await clock.advance(proxyNodeLimits.sweepMs)
   await becomes([['api--h1', 'critical']])
@@ -150,7 +165,7 @@ t.test('after a restart of the server, proxies have time to come back', async t 
   const atOtherAddress = { ...set(ids[1]), node: checkedNode({ id: ids[1], node: 'api--h1', address: '10.0.0.2' }, 'dc1') }
   for (const other of [atOtherPort, atOtherAddress])
     await t.rejects(nodes.report(other), { code: 'conflict' }, 'nobody else takes the name meanwhile')
-  await clock.advance(proxyNodeLimits.restartMs - proxyNodeLimits.sweepMs)
+  await clock.advance(reconnectGraceMs - proxyNodeLimits.sweepMs)
   t.same(state(), [['api--h1', 'passing']])
   await clock.advance(2 * proxyNodeLimits.sweepMs)
   await becomes([['api--h1', 'critical']])

@@ -128,7 +128,7 @@ t.test('a node that has connected since the start has 10 seconds; many can be lo
 })
 
 t.test('a pause of the server declares nobody lost: all nodes have 30 seconds after it', async t => {
-  for (const pauseMs of [3000, 12_000, 3_600_000, 30 * day]) {
+  for (const pauseMs of [3000, 4000, 12_000, 3_600_000, 30 * day]) {
     const server = new Server(10)
     server.connect(...ids(server))
     server.run(5000)
@@ -137,14 +137,14 @@ t.test('a pause of the server declares nobody lost: all nodes have 30 seconds af
     server.beat(pauseMs)
     t.strictSame(server.lost, [], `${pauseMs} ms`)
     // Their connections ended in the pause, and the server hears of it only now.
-    if (pauseMs > livenessTimes.pauseMs) {
+    if (pauseMs > 3000) {
       server.disconnect(...ids(server).slice(1))
       server.run(29_000)
       t.strictSame(server.lost, [], `29 s after ${pauseMs} ms`)
       server.connect(...ids(server))
     }
     server.run(60_000)
-    t.equal(server.lost.length, pauseMs > livenessTimes.pauseMs ? 0 : 1)
+    t.equal(server.lost.length, pauseMs > 3000 ? 0 : 1)
   }
 })
 

@@ -120,3 +120,10 @@ export function aggregateStatus(checks: Iterable<{ checkId: string; status: stri
   }
   return worst
 }
+
+/** How long a check may be critical before its service is deregistered: a minute at least, as in Consul. Infinity if it is not set. */
+export function deregisterAfterMs({
+  deregisterCriticalServiceAfterMs: ms = 0,
+}: Pick<CheckDefinition, 'deregisterCriticalServiceAfterMs'> = {}): number {
+  return ms > 0 ? Math.max(ms, 60_000) : Infinity
+}

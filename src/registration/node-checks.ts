@@ -1,30 +1,19 @@
-/**
- * Runs the checks of the services on a node without an agent, as an agent would. A new status is reported at once; a new output alone waits for
- * five minutes, so that it does not wake the readers of the catalog.
- */
+/** The checks of an agentless proxy (checks/check-set.ts). Their published state goes into the reports of its node. */
+import { CheckSet, type CheckEntry } from '../checks/check-set.ts'
 import { healthCheckOf } from '../checks/health-check.ts'
+import type { Outcome } from '../checks/poll.ts'
 import { systemClock, type Timer } from '../lib/clock.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import { aliasOutcome } from '../checks/alias.ts'
-import { defaultOutputSize, Poll, withThresholds, type CheckRunner, type Outcome } from '../checks/poll.ts'
-import { probeOf } from '../checks/probes.ts'
-import { limitOutput, Ttl } from '../checks/ttl.ts'
 import type { CheckDefinition, CheckStatus, HealthCheck } from '../mesh/check.ts'
-import { isAliasCheck, isScriptCheck, serviceCheckId } from '../mesh/registration.ts'
+import { isScriptCheck, serviceCheckId } from '../mesh/registration.ts'
 import type { NodeService } from '../mesh/service.ts'
 
-const outputIntervalMs = 300_000
+const updateIntervalMs = 300_000
 
-interface OwnCheck {
+interface NodeCheck extends CheckEntry {
   definition: CheckDefinition
-  /** As the catalog has it. */
-  reported: HealthCheck
-  latest: Outcome
-  runner?: CheckRunner
-  deferred?: Timer
-  /** Wall-clock ms: until when a report to the previous process counts. */
-  untilMs?: number
+  published: HealthCheck
 }
 
 export interface TtlReport extends Outcome {
@@ -36,63 +25,48 @@ export interface CheckedService {
   checks: readonly CheckDefinition[]
 }
 
-export class NodeChecks {
-  readonly #checks = new Map<string, OwnCheck>()
-  readonly #services: readonly CheckedService[]
-  readonly #logger: Logger
+export class NodeChecks extends CheckSet<NodeCheck> {
   readonly #onChange: () => void
+  #isChangePending = false
   #hurry: Timer | undefined
 
   constructor(services: readonly CheckedService[], { logger, onChange }: { logger: Logger; onChange: () => void }) {
-    this.#services = services
-    this.#logger = logger
+    super({ clock: systemClock, logger, updateIntervalMs, hasService: id => services.some(({ service }) => service.id === id) })
     this.#onChange = onChange
     for (const { service, checks } of services) {
       for (const [i, definition] of checks.entries()) {
         const checkId = serviceCheckId(service.id, checks, i)
         const name = definition.name || `Service '${service.service}' check`
-        const reported = healthCheckOf(definition, { node: '', checkId, name, service }, true)
-        this.#checks.set(checkId, { definition, reported, latest: { status: reported.status as CheckStatus, output: '' } })
+        const check = healthCheckOf(definition, { node: '', checkId, name, service }, true)
+        this.insert({ definition, check, published: check })
       }
     }
   }
 
-  /** Their present state. */
   get all(): HealthCheck[] {
-    return [...this.#checks.values()].map(({ reported }) => reported)
+    return [...this.entries.values()].map(({ published }) => published)
   }
 
-  /**
-   * For a process that takes over from another: a service that works must not seem to fail. Runs each polled check once, and takes the last reports of the
-   * app as its own.
-   */
+  /** In a hot restart, a service that works must not seem to fail: runs each polled check once, and adopts the last TTL reports. */
   async takeOver(reports: Readonly<Record<string, TtlReport>>): Promise<void> {
-    const first = AbortSignal.timeout(1000)
     await Promise.all(
-      [...this.#checks].map(async ([id, check]) => {
-        const probe = probeOf(check.definition)
-        if (probe) this.#set(check, await probe(check.definition, first).catch(() => check.latest))
-        const report = reports[id]
-        if (report === undefined) return
-        this.#set(check, { status: report.status, output: report.output })
-        check.untilMs = report.untilMs
+      [...this.entries].map(async ([id, entry]) => {
+        const outcome = reports[id] ?? (await this.firstResult(entry.definition, true))
+        if (outcome) this.setOutcome(entry, outcome.status, outcome.output)
+        entry.expiresAtMs = reports[id]?.untilMs
+        entry.published = entry.check
       }),
     )
-    this.#followAliases()
   }
 
   start(): void {
-    for (const check of this.#checks.values()) {
-      check.runner = this.#runnerOf(check)
-      check.runner?.start()
-    }
-    this.#followAliases()
+    for (const id of this.entries.keys()) this.run(id)
   }
 
   /** The checks of a service run at once, and again until they pass. Programs cost more, and run at their interval. */
   hurry(serviceId: string, everyMs: number, until: AbortSignal): void {
-    const failing = [...this.#checks.values()].filter(
-      each => each.reported.serviceId === serviceId && each.latest.status === 'critical' && !isScriptCheck(each.definition),
+    const failing = [...this.entries.values()].filter(
+      ({ check, definition }) => check.serviceId === serviceId && check.status === 'critical' && !isScriptCheck(definition),
     )
     if (until.aborted || failing.every(each => each.runner?.runNow === undefined)) return
     for (const each of failing) each.runner?.runNow?.()
@@ -101,87 +75,30 @@ export class NodeChecks {
 
   /** A report of the app about one of its TTL checks. Returns it as a successor needs it. */
   report(checkId: string, status: CheckStatus, output: string): TtlReport {
-    const check = this.#checks.get(checkId)
-    if (!check) {
-      const known = [...this.#checks].filter(([, { definition }]) => definition.ttlMs).map(([id]) => id)
+    const entry = this.entries.get(checkId)
+    if (!entry) {
+      const known = [...this.entries].filter(([, { definition }]) => definition.ttlMs).map(([id]) => id)
       throw new MeshError('not-found', `Unknown check ID ${JSON.stringify(checkId)}; TTL checks here: ${known.join(', ') || 'none'}`)
     }
-    if (!(check.runner instanceof Ttl)) throw new MeshError('invalid', `CheckID ${JSON.stringify(checkId)} does not have associated TTL`)
-    const limited = limitOutput(output, check.definition.outputMaxSize || defaultOutputSize)
-    check.runner.renew(limited)
-    this.#take(check, { status, output: limited })
-    return { status, output: limited, untilMs: Date.now() + (check.definition.ttlMs ?? 0) }
+    const limited = this.renewTtl(entry, output)
+    this.update(entry, status, limited)
+    return { status, output: limited, untilMs: entry.expiresAtMs! }
   }
 
   close(): void {
     this.#hurry?.cancel()
-    for (const { runner, deferred } of this.#checks.values()) {
-      runner?.stop()
-      deferred?.cancel()
-    }
+    for (const entry of this.entries.values()) this.stop(entry)
   }
 
-  #runnerOf(check: OwnCheck): CheckRunner | undefined {
-    const { definition } = check
-    const take = (status: CheckStatus, output: string) => this.#take(check, { status, output })
-    const probe = probeOf(definition)
-    if (probe) {
-      const outputMaxSize = definition.outputMaxSize || defaultOutputSize
-      return new Poll({
-        clock: systemClock,
-        intervalMs: definition.intervalMs ?? 0,
-        probe: stop => probe({ ...definition, outputMaxSize }, stop),
-        report: withThresholds(definition, take),
-        eager: !isScriptCheck(definition),
-      })
-    }
-    return isAliasCheck(definition)
-      ? undefined
-      : new Ttl({
-          clock: systemClock,
-          ttlMs: definition.ttlMs ?? 0,
-          report: take,
-          ...(check.untilMs !== undefined && { remainingMs: Math.max(0, check.untilMs - Date.now()) }),
-        })
-  }
-
-  #take(check: OwnCheck, outcome: Outcome): void {
-    const { status: before, output } = check.reported
-    check.latest = outcome
-    // The first output says that the check has run.
-    if (before === outcome.status && output !== '') {
-      check.deferred ??= systemClock.after(outputIntervalMs, () => {
-        this.#set(check, check.latest)
-        this.#onChange()
-      })
-      return
-    }
-    this.#set(check, outcome)
-    const { checkId, serviceId } = check.reported
-    if (before !== outcome.status)
-      this.#logger.info({ check: checkId, service: serviceId, status: outcome.status }, 'check changed its status')
-    this.#followAliases()
-    this.#onChange()
-  }
-
-  #set(check: OwnCheck, outcome: Outcome): void {
-    check.deferred?.cancel()
-    check.deferred = undefined
-    check.latest = outcome
-    check.reported = { ...check.reported, ...outcome }
-  }
-
-  #followAliases(): void {
-    for (const check of this.#checks.values()) {
-      const { aliasService } = check.definition
-      if (!isAliasCheck(check.definition)) continue
-      const outcome = aliasOutcome({
-        name: `Service ${aliasService}`,
-        checks: () => this.all.filter(({ serviceId }) => serviceId === aliasService),
-        exists: () => this.#services.some(({ service }) => service.id === aliasService),
-        subscribe: () => ({ close() {} }),
-      })
-      this.#set(check, outcome)
-    }
+  /** A check and its aliases make one change. */
+  protected publish(entry: NodeCheck): void {
+    this.cancelDeferred(entry)
+    entry.published = entry.check
+    if (this.#isChangePending) return
+    this.#isChangePending = true
+    queueMicrotask(() => {
+      this.#isChangePending = false
+      this.#onChange()
+    })
   }
 }

@@ -1,0 +1,256 @@
+/**
+ * Runs the checks of one node and keeps their state. A subclass is the sink: an agent writes to its catalog, an agentless proxy reports to a
+ * server. A new status is published at once. A new output alone waits for the update interval, so that it does not trigger blocking queries;
+ * the first reason of a failure does not wait.
+ */
+import type { Clock, Timer } from '../lib/clock.ts'
+import { formatDuration } from '../lib/duration.ts'
+import { MeshError } from '../lib/errors.ts'
+import type { Logger } from '../lib/log.ts'
+import { deregisterAfterMs, type CheckDefinition, type CheckStatus, type HealthCheck } from '../mesh/check.ts'
+import { isAliasCheck, isScriptCheck } from '../mesh/registration.ts'
+import { Alias, lacksReason, type AliasTarget } from './alias.ts'
+import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from './poll.ts'
+import { probeOf } from './probes.ts'
+import { limitOutput, Ttl } from './ttl.ts'
+
+const firstResultMs = 1000
+
+export interface CheckEntry {
+  check: HealthCheck
+  /** Absent for maintenance checks, which nothing runs. */
+  definition?: CheckDefinition
+  /** TTL checks: when the last report expires, in wall-clock ms. */
+  expiresAtMs?: number
+  runner?: CheckRunner
+  /** Publishes a changed output after the update interval. */
+  deferred?: Timer
+  /** Monotonic ms; set while critical. */
+  criticalSince?: number
+  removed?: boolean
+  /** The first reason of a failure was published without waiting for the update interval. */
+  wasExplained?: boolean
+}
+
+/** How much check output is kept. */
+export interface OutputRule {
+  maxBytes: number
+  discard: boolean
+}
+
+export interface CheckSetOptions {
+  clock: Clock
+  logger: Logger
+  updateIntervalMs: number
+  hasService: (id: string) => boolean
+  /** Points an exposed check at its sidecar. */
+  reroute?: (check: HealthCheck, definition: CheckDefinition) => CheckDefinition
+}
+
+export abstract class CheckSet<Entry extends CheckEntry> {
+  readonly #options: CheckSetOptions
+  protected readonly entries = new Map<string, Entry>()
+  /** Check ids by service; the empty id stands for the node. */
+  readonly #byService = new Map<string, Set<string>>()
+  /** Aliases of a service of this node, by service id. */
+  readonly #followers = new Map<string, Set<() => void>>()
+  #output: OutputRule = { maxBytes: defaultOutputSize, discard: false }
+
+  constructor(options: CheckSetOptions) {
+    this.#options = options
+  }
+
+  protected abstract publish(entry: Entry): void
+
+  run(id: string): void {
+    const entry = this.entries.get(id)
+    if (!entry?.definition || entry.runner || entry.removed) return
+    this.#warnOfTimes(id, entry.definition)
+    entry.runner = this.#runner(entry.definition, entry)
+    entry.runner.start()
+  }
+
+  /** Applies from the next output of each check. */
+  limitOutput(rule: OutputRule): void {
+    this.#output = rule
+  }
+
+  get(id: string): HealthCheck | undefined {
+    return this.entries.get(id)?.check
+  }
+
+  definitionOf(id: string): CheckDefinition | undefined {
+    return this.entries.get(id)?.definition
+  }
+
+  ofService(serviceId: string): HealthCheck[] {
+    return [...(this.#byService.get(serviceId) ?? [])].sort().map(id => this.entries.get(id)!.check)
+  }
+
+  isRunning(id: string): boolean {
+    return this.entries.get(id)?.runner !== undefined
+  }
+
+  /** Runs the checks of a service now instead of at their next interval. */
+  runChecksNow(serviceId: string): void {
+    for (const id of this.#byService.get(serviceId) ?? []) this.entries.get(id)?.runner?.runNow?.()
+  }
+
+  /** Runs a new polled check once. Undefined for other checks, and if there is no result within a second. */
+  async firstResult(definition: CheckDefinition, mayRunProgram: boolean): Promise<{ status: CheckStatus; output: string } | undefined> {
+    const probe = probeOf(definition)
+    if (!probe || (isScriptCheck(definition) && !mayRunProgram)) return undefined
+    const stop = new AbortController()
+    let timer: Timer | undefined
+    const late = new Promise<undefined>(resolve => (timer = this.#options.clock.after(firstResultMs, () => resolve(undefined))))
+    const outputMaxSize = this.#maxBytes(definition)
+    const run = async () => {
+      const { status, output } = await probe({ ...definition, outputMaxSize }, stop.signal)
+      return { status, output: this.#output.discard ? '' : output }
+    }
+    try {
+      return await Promise.race([run().catch(() => undefined), late])
+    } finally {
+      timer?.cancel()
+      stop.abort()
+    }
+  }
+
+  /** Services with a check that has been critical for longer than DeregisterCriticalServiceAfter. */
+  overdueServices(): string[] {
+    const now = this.#options.clock.monotonicMs()
+    const overdue = new Set<string>()
+    for (const { check, definition, criticalSince } of this.entries.values()) {
+      if (check.serviceId !== '' && criticalSince !== undefined && now - criticalSince >= deregisterAfterMs(definition))
+        overdue.add(check.serviceId)
+    }
+    return [...overdue]
+  }
+
+  protected insert(entry: Entry): void {
+    this.entries.set(entry.check.checkId, entry)
+    setOf(this.#byService, entry.check.serviceId).add(entry.check.checkId)
+  }
+
+  protected delete(entry: Entry): void {
+    const { checkId, serviceId } = entry.check
+    this.entries.delete(checkId)
+    const ids = this.#byService.get(serviceId)
+    ids?.delete(checkId)
+    if (ids?.size === 0) this.#byService.delete(serviceId)
+    this.stop(entry)
+  }
+
+  protected stop(entry: Entry): void {
+    entry.removed = true
+    entry.runner?.stop()
+    this.cancelDeferred(entry)
+  }
+
+  /** Restarts the time-to-live. Returns the output, cut to its limit. */
+  protected renewTtl(entry: Entry, output: string): string {
+    const { check, definition, runner } = entry
+    if (!(runner instanceof Ttl)) throw new MeshError('invalid', `CheckID ${JSON.stringify(check.checkId)} does not have associated TTL`)
+    const limited = limitOutput(output, this.#maxBytes(definition))
+    runner.renew(limited)
+    entry.expiresAtMs = this.#options.clock.nowMs() + (definition?.ttlMs ?? 0)
+    return limited
+  }
+
+  protected aliasTarget({ aliasService: serviceId = '' }: CheckDefinition): AliasTarget {
+    return {
+      name: `Service ${serviceId}`,
+      checks: () => [...this.ofService(''), ...(serviceId === '' ? [] : this.ofService(serviceId))],
+      exists: () => serviceId === '' || this.#options.hasService(serviceId),
+      subscribe: onChange => {
+        const followers = setOf(this.#followers, serviceId)
+        followers.add(onChange)
+        return { close: () => followers.delete(onChange) }
+      },
+    }
+  }
+
+  protected cancelDeferred(entry: Entry): void {
+    entry.deferred?.cancel()
+    entry.deferred = undefined
+  }
+
+  protected update(entry: Entry, status: CheckStatus, output: string): void {
+    if (entry.removed) return
+    const before = entry.check
+    if (!this.setOutcome(entry, status, output)) return
+    if (before.status !== status) {
+      this.#options.logger.info({ check: before.checkId, service: before.serviceId, status }, 'check changed its status')
+      this.publish(entry)
+      return
+    }
+    // A check begins as critical, so its first failure changes only the output.
+    const isFirstReason = status !== 'passing' && !entry.wasExplained && lacksReason(before.output) && !lacksReason(output)
+    if (!isFirstReason) return this.defer(entry)
+    entry.wasExplained = true
+    this.publish(entry)
+  }
+
+  protected defer(entry: Entry): void {
+    entry.deferred ??= this.#options.clock.after(this.#options.updateIntervalMs, () => this.publish(entry))
+  }
+
+  protected setOutcome(entry: Entry, status: string, given: string): boolean {
+    const output = this.#output.discard ? '' : given
+    if (entry.check.status === status && entry.check.output === output) return false
+    entry.check = { ...entry.check, status, output }
+    if (status === 'critical') entry.criticalSince ??= this.#options.clock.monotonicMs()
+    else entry.criticalSince = undefined
+    this.notifyAliases(entry.check.serviceId)
+    return true
+  }
+
+  /** Notifies aliases of a service. A check of the node concerns the aliases of all its services. */
+  protected notifyAliases(serviceId: string): void {
+    const followers = serviceId === '' ? [...this.#followers.values()] : [this.#followers.get(serviceId) ?? []]
+    for (const listener of followers.flatMap(each => [...each])) listener()
+  }
+
+  #runner(definition: CheckDefinition, entry: Entry): CheckRunner {
+    const { clock } = this.#options
+    const report: Report = (status, output) => this.update(entry, status, output)
+    const counted = withThresholds(definition, report)
+    const probe = probeOf(definition)
+    if (probe) {
+      const run = (stop: AbortSignal) =>
+        probe({ ...(this.#options.reroute?.(entry.check, definition) ?? definition), outputMaxSize: this.#maxBytes(definition) }, stop)
+      return new Poll({ clock, intervalMs: definition.intervalMs ?? 0, probe: run, report: counted, eager: !isScriptCheck(definition) })
+    }
+    if (isAliasCheck(definition)) return new Alias(this.aliasTarget(definition), report)
+    return new Ttl({
+      clock,
+      ttlMs: definition.ttlMs ?? 0,
+      report,
+      remainingMs: entry.expiresAtMs === undefined ? undefined : Math.max(0, entry.expiresAtMs - clock.nowMs()),
+      lastOutput: entry.check.output,
+    })
+  }
+
+  #maxBytes(definition: CheckDefinition | undefined): number {
+    return Math.min(definition?.outputMaxSize || this.#output.maxBytes, this.#output.maxBytes)
+  }
+
+  /** Warns about times without a unit, which are nanoseconds: they were probably meant as seconds. */
+  #warnOfTimes(check: string, { intervalMs = 0, timeoutMs = 0 }: CheckDefinition): void {
+    const { logger } = this.#options
+    if (intervalMs > 0 && intervalMs < minIntervalMs) {
+      logger.warn({ check, interval: formatDuration(intervalMs) }, 'check interval is below 1s; the check runs every second')
+    }
+    if (timeoutMs > 0 && timeoutMs < 1) {
+      logger.warn({ check, timeout: formatDuration(timeoutMs) }, 'check timeout is below 1ms; write it with a unit, such as "5s"')
+    }
+  }
+}
+
+function setOf<T>(map: Map<string, Set<T>>, key: string): Set<T> {
+  const known = map.get(key)
+  if (known) return known
+  const made = new Set<T>()
+  map.set(key, made)
+  return made
+}

@@ -38,6 +38,9 @@ export class NodeChecks extends CheckSet<NodeCheck> {
         const checkId = serviceCheckId(service.id, checks, i)
         const name = definition.name || `Service '${service.service}' check`
         const check = healthCheckOf(definition, { node: '', checkId, name, service }, true)
+        // The server applies it once this process is gone.
+        const { deregisterCriticalServiceAfterMs } = definition
+        if (deregisterCriticalServiceAfterMs) check.definition = { deregisterCriticalServiceAfterMs }
         this.insert({ definition, check, published: check })
       }
     }

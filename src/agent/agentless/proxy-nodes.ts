@@ -11,7 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import { isPause, isStall, reconnectGraceMs } from '../../lib/process-pause.ts'
 import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import type { HealthCheck } from '../../mesh/check.ts'
+import { deregisterAfterMs, type HealthCheck } from '../../mesh/check.ts'
 import type { Node } from '../../mesh/node.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
@@ -28,7 +28,7 @@ export const proxyNodeLimits = {
   reconnectMs: 500,
   /** After this time without a report, the host is gone or cut off. */
   silentMs: 15_000,
-  /** A lost node is removed after this time. */
+  /** A lost node is removed after this time, or sooner by the DeregisterCriticalServiceAfter of a check. */
   removeMs: 300_000,
   sweepMs: 2500,
   /** Other servers have this long to say that a proxy has a stream there. */
@@ -361,13 +361,13 @@ export class ProxyNodes {
     const wasJudged = life.isJudged
     life.isJudged = this.#judges(life)
     if (!life.isJudged) return void (life.lostMs = undefined)
-    const { silentMs, removeMs } = proxyNodeLimits
+    const { silentMs } = proxyNodeLimits
     // Its server has ended, so that the proxy may still be on its way to another one.
     if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + reconnectGraceMs - silentMs)
     const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
     const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
     if (!isLost || now < this.#graceUntilMs) return
-    const isOverdue = life.lostMs !== undefined && now - life.lostMs >= removeMs
+    const isOverdue = life.lostMs !== undefined && now - life.lostMs >= this.#removeAfterMs(life.name)
     if (life.lostMs !== undefined && !isOverdue) return
     life.lostMs ??= now
     const work = async () => {
@@ -382,6 +382,11 @@ export class ProxyNodes {
       if (!isOverdue) life.lostMs = undefined
       if (!this.#closed) logger.warn({ node: life.name, error: messageOf(error) }, 'writing the state of a proxy failed; retrying')
     })
+  }
+
+  #removeAfterMs(node: string): number {
+    const checks = this.#options.tables.checksOfNode(node).value
+    return Math.min(proxyNodeLimits.removeMs, ...checks.map(({ definition }) => deregisterAfterMs(definition)))
   }
 
   /** Also after another server has found the proxy lost. */

@@ -109,7 +109,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
   if (ended.length > 0) {
     const text = `The process with the ${proxy} on ${nodesOf(ended)} has ended, or reaches no server. If it still runs, it gets no changes.`
-    yield { ...asLost, text, advice: `Start it again; otherwise its node is removed after ${shortTime(proxyNodeLimits.removeMs)}.` }
+    yield { ...asLost, text, advice: `Start it again; otherwise its node is removed within ${shortTime(proxyNodeLimits.removeMs)}.` }
   }
   const down = proxies.filter(({ state, isRefused, isAgentLost }) => state === 'down' && !isRefused && !isAgentLost)
   if (down.length > 0) {

@@ -138,6 +138,15 @@ t.test('TCP connections, malformed requests and refused connections are logged',
   t.ok(await logged({ door: 'gateway', reason: 'connection-refused' }))
 })
 
+t.test('a request that the normalization rejects is not blamed on the app', async t => {
+  tell({
+    ...sidecarSelf('west', 'api', 'http', scene.apiApp.port),
+    requestNormalization: { pathWithEscapedSlashesAction: 'REJECT_REQUEST' },
+  })
+  const line = await logged({ door: 'inbound', response_code: 400 }, () => call(port(), '/a%2Fb'))
+  t.has(line, { reason: 'malformed-path' })
+})
+
 t.test('HTTP/2 and gRPC have the same records, and failures the codes of why', async t => {
   const app = createServer().on('stream', stream => stream.on('error', () => {}).respond({ 'grpc-status': '5' }, { endStream: true }))
   await once(app.listen(0, '127.0.0.1'), 'listening')

@@ -14,15 +14,17 @@ export class ChangeSignal {
     for (const done of this.#waiting) done()
   }
 
-  /** Resolves with the next change, or after that time. */
-  within(ms: number): Promise<void> {
+  /** Resolves with the next change, after that time, or when `signal` aborts. */
+  within(ms: number, signal?: AbortSignal): Promise<void> {
     return new Promise(resolve => {
       const done = () => {
         timer.cancel()
+        signal?.removeEventListener('abort', done)
         this.#waiting.delete(done)
         resolve()
       }
       const timer = this.#clock.after(ms, done)
+      signal?.addEventListener('abort', done)
       this.#waiting.add(done)
     })
   }

@@ -1,5 +1,6 @@
 /** Reads a file that the user named, or standard input. */
 import { readFileSync } from 'node:fs'
+import { readLimited } from './read-limited.ts'
 import { messageOf } from './errors.ts'
 import { decodeText } from './text-file.ts'
 import { UserError } from './user-error.ts'
@@ -13,15 +14,8 @@ const maxInputBytes = 16 * 1024 * 1024
 
 /** Reads all of standard input. */
 export async function readStdin(context: UserStreams): Promise<Buffer> {
-  const chunks: Buffer[] = []
-  let bytes = 0
-  for await (const chunk of context.stdin) {
-    const buffer = Buffer.from(chunk)
-    bytes += buffer.length
-    if (bytes > maxInputBytes) throw new UserError(`standard input is longer than the maximum of ${maxInputBytes} bytes`)
-    chunks.push(buffer)
-  }
-  return Buffer.concat(chunks)
+  const tooLarge = () => new UserError(`standard input is longer than the maximum of ${maxInputBytes} bytes`)
+  return readLimited(context.stdin, maxInputBytes, { tooLarge })
 }
 
 /** Reads a file that the user named. */

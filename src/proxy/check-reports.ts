@@ -1,6 +1,7 @@
 /** Takes reports of an app about its TTL checks at the admin address of its proxy, at the paths and in the forms of an agent. */
 import type { IncomingMessage } from 'node:http'
 import { MeshError } from '../lib/errors.ts'
+import { readLimited } from '../lib/read-limited.ts'
 import type { CheckStatus } from '../mesh/check.ts'
 
 export type TakeReport = (checkId: string, status: CheckStatus, output: string) => void
@@ -30,16 +31,11 @@ export async function takeReport(request: IncomingMessage, take: TakeReport): Pr
 }
 
 async function readUpdate(request: IncomingMessage): Promise<{ status: CheckStatus; output: string }> {
-  const chunks: Buffer[] = []
-  let bytes = 0
-  for await (const chunk of request as AsyncIterable<Buffer>) {
-    bytes += chunk.length
-    if (bytes > maxBytes) throw new MeshError('invalid', `the report is longer than ${maxBytes} bytes`)
-    chunks.push(chunk)
-  }
+  const tooLarge = () => new MeshError('invalid', `the report is longer than ${maxBytes} bytes`)
+  const bytes = await readLimited(request, maxBytes, { tooLarge })
   let body: { Status?: unknown; Output?: unknown } | null
   try {
-    body = JSON.parse(Buffer.concat(chunks).toString('utf8')) as typeof body
+    body = JSON.parse(bytes.toString('utf8')) as typeof body
   } catch {
     throw new MeshError('invalid', 'the report is no JSON; write {"Status": "passing", "Output": "..."}')
   }

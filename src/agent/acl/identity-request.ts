@@ -3,6 +3,7 @@ import type { IncomingMessage } from 'node:http'
 import { abortAfter } from '../../lib/abort.ts'
 import { egressRequest, type EgressOptions } from '../../lib/dial/egress-request.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { readLimited } from '../../lib/read-limited.ts'
 
 const timeoutMs = 10_000
 const maxBytes = 1024 * 1024
@@ -70,15 +71,10 @@ export async function askIdentity(
 }
 
 async function jsonOf(response: IncomingMessage): Promise<unknown> {
-  const chunks: Buffer[] = []
-  let size = 0
-  for await (const chunk of response as AsyncIterable<Buffer>) {
-    size += chunk.length
-    if (size > maxBytes) throw new Error(`the answer is longer than ${maxBytes} bytes`)
-    chunks.push(chunk)
-  }
+  const tooLarge = () => new Error(`the answer is longer than ${maxBytes} bytes`)
+  const bytes = await readLimited(response, maxBytes, { tooLarge })
   try {
-    return JSON.parse(new TextDecoder().decode(Buffer.concat(chunks)))
+    return JSON.parse(new TextDecoder().decode(bytes))
   } catch {
     // The parser's message quotes the response, and anyone may try a login.
     throw new Error('the response is not JSON')

@@ -16,7 +16,7 @@ import { createSecureContext, createServer as createTlsServer, type TLSSocket } 
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
-import { readWhole } from '../../lib/http2-body.ts'
+import { readLimited } from '../../lib/read-limited.ts'
 import type { Logger } from '../../lib/log.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
 import type { Origin } from '../../lib/origin.ts'
@@ -280,7 +280,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
         const name = String(headers[path])
         const call = Object.hasOwn(serverCalls, name) ? serverCalls[name] : undefined
         if (!call) throw new MeshError('unsupported', `this server does not know the call ${name} of another server; update it`)
-        return asJson(call(await readWhole(stream, nodePortLimits.callBytes)))
+        return asJson(call(await readLimited(stream, nodePortLimits.callBytes)))
       })
     })
   }
@@ -294,7 +294,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       stream.on('error', () => stream.destroy())
       if (headers[path] !== nodeApi.hello) return end(session, reason)
       void answer(stream, async () => {
-        const { readsRefusal } = parsed(Generations, await readWhole(stream, nodePortLimits.joinBytes))
+        const { readsRefusal } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
         if (!readsRefusal) end(session, reason)
         return asJson({ ...greeting(await options.generation?.()), refusal: reason } satisfies Greeting)
       })
@@ -304,7 +304,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   let isReplaced = false
   /** Tells an agent the generation of this server. An agent that has seen a higher one goes on to another server. */
   async function greet(stream: ServerHttp2Stream, isFromNode: boolean): Promise<Uint8Array> {
-    const { generation: seen } = parsed(Generations, await readWhole(stream, nodePortLimits.joinBytes))
+    const { generation: seen } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
     const generation = (await options.generation?.()) ?? 0
     if (seen > generation && isFromNode && !isReplaced) {
       isReplaced = true
@@ -336,14 +336,14 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     void answer(stream, async () => {
       const name = String(headers[path])
       if (name === nodeApi.renew) {
-        const request = parsed(RenewRequest, await readWhole(stream, nodePortLimits.joinBytes))
+        const request = parsed(RenewRequest, await readLimited(stream, nodePortLimits.joinBytes))
         return asJson(await options.renew(request, node))
       }
       const call = Object.hasOwn(node.handlers.calls, name) ? node.handlers.calls[name] : undefined
       if (!call) throw new MeshError('unsupported', `this server does not know the call ${name}; update the server before its agents`)
       const gone = new AbortController()
       stream.once('close', () => gone.abort())
-      return call(await readWhole(stream, nodePortLimits.callBytes), node, gone.signal)
+      return call(await readLimited(stream, nodePortLimits.callBytes), node, gone.signal)
     })
   }
 
@@ -356,7 +356,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     if (headers[path] !== nodeApi.join) {
       throw new MeshError('permission-denied', 'this agent has no certificate of the cluster; it has to join first')
     }
-    return asJson(await options.join(joinRequestOf(await readWhole(stream, nodePortLimits.joinBytes)), channel))
+    return asJson(await options.join(joinRequestOf(await readLimited(stream, nodePortLimits.joinBytes)), channel))
   }
 
   function openTunnel(stream: ServerHttp2Stream, headers: IncomingHttpHeaders, from: Origin): void {

@@ -5,6 +5,7 @@ import type { IncomingMessage } from 'node:http'
 import { urlToHttpOptions } from 'node:url'
 import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { readLimited } from '../../lib/read-limited.ts'
 import type { KeySource, RemoteKeys, TrustedCa } from '../../mesh/config/key-source.ts'
 
 export const maxKeySetBytes = 1024 * 1024
@@ -55,14 +56,8 @@ async function bodyOf(response: IncomingMessage): Promise<Buffer> {
     const hint = statusCode >= 300 && statusCode < 400 ? '; redirects are not followed, so set URI to the final address' : ''
     throw new MeshError('unavailable', `the server answered with status ${statusCode}${hint}`)
   }
-  const chunks: Buffer[] = []
-  let bytes = 0
-  for await (const chunk of response as AsyncIterable<Buffer>) {
-    bytes += chunk.length
-    if (bytes > maxKeySetBytes) throw new MeshError('invalid', `the answer is larger than ${maxKeySetBytes} bytes`)
-    chunks.push(chunk)
-  }
-  return Buffer.concat(chunks)
+  const tooLarge = () => new MeshError('invalid', `the answer is larger than ${maxKeySetBytes} bytes`)
+  return readLimited(response, maxKeySetBytes, { tooLarge })
 }
 
 /** Read for each fetch, so that a renewed file takes effect. */

@@ -9,7 +9,7 @@ import { connect as connectTls, createServer as createTlsServer, type TLSSocket 
 import t, { type Test } from 'tap'
 import { identityOf, type Identity } from '../../../src/agent/client/link/identity.ts'
 import { join, type JoinMeans } from '../../../src/agent/client/link/joining.ts'
-import { readWhole } from '../../../src/lib/http2-body.ts'
+import { readLimited } from '../../../src/lib/read-limited.ts'
 import { createCsr, createKey } from '../../../src/lib/signing-request.ts'
 import { exportedBytes, proofLabels } from '../../../src/wire/join-proofs.ts'
 import { decodeJoinToken } from '../../../src/wire/join-token.ts'
@@ -60,7 +60,7 @@ async function presentMessages(t: Test): Promise<Pick<Recording, 'token' | 'mess
   )
   http2.on('stream', async (stream, headers) => {
     const path = String(headers[':path'])
-    const body = JSON.parse((await readWhole(stream, 1e6)).toString()) as Record<string, unknown>
+    const body = JSON.parse((await readLimited(stream, 1e6)).toString()) as Record<string, unknown>
     heard.push({ path, body: masked(body), reads: path === '/proof' ? ['mac'] : joinReply })
     const socket = stream.session!.socket as TLSSocket
     const exported = () => socket.exportKeyingMaterial(32, 'EXPORTER-isthmus-node-server-encrypt', Buffer.alloc(0))
@@ -177,7 +177,7 @@ for (const { name, recording } of recordings()) {
         const stream = session.request({ ':method': 'POST', ':path': path })
         const status = new Promise(resolve => stream.once('response', headers => resolve(headers[':status'])))
         stream.end(text)
-        const reply = (await readWhole(stream, 1e6)).toString()
+        const reply = (await readLimited(stream, 1e6)).toString()
         t.equal(await status, 200, `${kind}: ${path} ${reply.slice(0, 200)}`)
         answer = JSON.parse(reply) as Record<string, unknown>
         t.same(

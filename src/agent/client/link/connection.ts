@@ -11,7 +11,7 @@ import { pause } from '../../../lib/abort.ts'
 import { Backoff } from '../../../lib/backoff.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../../lib/errors.ts'
-import { readWhole } from '../../../lib/http2-body.ts'
+import { readLimited } from '../../../lib/read-limited.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { readAhead } from '../../../lib/read-ahead.ts'
 import { Tunnel } from '../../../lib/tunnel.ts'
@@ -422,7 +422,7 @@ export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>
   })
   stream.end(body)
   const headers = await heard
-  const answer = await readWhole(stream, maxAnswerBytes, onData)
+  const answer = await readLimited(stream, maxAnswerBytes, { onData })
   if (headers[constants.HTTP2_HEADER_STATUS as ':status'] === (200 as never)) return answer
   throw new MeshError((headers['error-code'] as ErrorCode | undefined) ?? 'internal', answer.toString('utf8'))
 }

@@ -5,6 +5,7 @@
 import { pause } from '../../../lib/abort.ts'
 import { Backoff } from '../../../lib/backoff.ts'
 import type { Clock } from '../../../lib/clock.ts'
+import { ChangeSignal } from '../../../lib/change-signal.ts'
 
 export interface ServerAnswer {
   status: number
@@ -33,7 +34,7 @@ const minIntervalMs = { changed: 50, unchanged: 1000 }
 export class CachedRead {
   readonly #options: CachedReadOptions
   readonly #ended = new AbortController()
-  readonly #waiting = new Set<() => void>()
+  readonly #changed: ChangeSignal
   #usedMs: number
   /** A blocking query waits for changes. */
   #isWatched = false
@@ -45,6 +46,7 @@ export class CachedRead {
 
   constructor(answer: ServerAnswer, options: CachedReadOptions) {
     this.#options = options
+    this.#changed = new ChangeSignal(options.clock)
     this.answer = answer
     this.#usedMs = this.#confirmedMs = options.clock.monotonicMs()
   }
@@ -94,23 +96,13 @@ export class CachedRead {
     while (this.answer.index <= index && !signal.aborted && !this.#ended.signal.aborted) {
       const leftMs = deadlineMs - clock.monotonicMs()
       if (leftMs <= 0) return
-      await new Promise<void>(resolve => {
-        const end = () => {
-          timer.cancel()
-          signal.removeEventListener('abort', end)
-          this.#waiting.delete(end)
-          resolve()
-        }
-        const timer = clock.after(leftMs, end)
-        signal.addEventListener('abort', end, { once: true })
-        this.#waiting.add(end)
-      })
+      await this.#changed.within(leftMs, signal)
     }
   }
 
   close(): void {
     this.#ended.abort()
-    this.#wake()
+    this.#changed.tell()
   }
 
   #take(answer: ServerAnswer): boolean {
@@ -118,12 +110,8 @@ export class CachedRead {
     this.answer = answer
     if (isNew) {
       this.#options.onChange(answer)
-      this.#wake()
+      this.#changed.tell()
     }
     return isNew
-  }
-
-  #wake(): void {
-    for (const end of this.#waiting) end()
   }
 }

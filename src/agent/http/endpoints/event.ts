@@ -6,6 +6,8 @@ import { whileAllowed } from '../while-allowed.ts'
 import { randomUUID } from 'node:crypto'
 import { timerDelay } from '../../../lib/duration.ts'
 import { MeshError } from '../../../lib/errors.ts'
+import { ChangeSignal } from '../../../lib/change-signal.ts'
+import { systemClock } from '../../../lib/clock.ts'
 import { compileRegex } from '../../../mesh/filter/filter.ts'
 import { askedNode } from '../asked-agent.ts'
 import { waitParams } from '../blocking.ts'
@@ -36,7 +38,7 @@ const firstLTime = 2
 
 export class UserEvents {
   readonly #events: { event: UserEvent; revision: number }[] = []
-  readonly #waiters = new Set<() => void>()
+  readonly #fired = new ChangeSignal(systemClock)
   #lTime = firstLTime
 
   /** `revision` is that of the catalog: nodes and services that are created after it do not get the event. */
@@ -44,7 +46,7 @@ export class UserEvents {
     this.#events.push({ event: { ...event, LTime: this.#lTime }, revision })
     this.#lTime += 1
     if (this.#events.length > maxEvents) this.#events.shift()
-    for (const wake of this.#waiters) wake()
+    this.#fired.tell()
   }
 
   list(wanted: (event: UserEvent, revision: number) => boolean): UserEvent[] {
@@ -53,17 +55,7 @@ export class UserEvents {
 
   /** Resolves at the next event, after the timeout, or when `signal` is aborted. */
   next(timeoutMs: number, signal: AbortSignal): Promise<void> {
-    return new Promise(resolve => {
-      const end = () => {
-        clearTimeout(timer)
-        signal.removeEventListener('abort', end)
-        this.#waiters.delete(end)
-        resolve()
-      }
-      const timer = setTimeout(end, timerDelay(timeoutMs))
-      signal.addEventListener('abort', end, { once: true })
-      this.#waiters.add(end)
-    })
+    return this.#fired.within(timerDelay(timeoutMs), signal)
   }
 }
 

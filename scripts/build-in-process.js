@@ -36,6 +36,15 @@ export async function buildInProcess(dist) {
     format: 'esm',
     banner: { js: "import { createRequire as requireOf } from 'node:module'\nconst require = requireOf(import.meta.url)" },
   })
+  // The programs of `isthmus run` may have an older Node than isthmus.
+  await build({
+    ...bundling,
+    entryPoints: [join(dist, 'src', 'in-process', 'child-hook.js')],
+    outfile: join(outdir, 'child-hook.cjs'),
+    inject: [join(dist, 'src', 'in-process', 'real-time.js')],
+    format: 'cjs',
+    target: 'node16',
+  })
   writeFileSync(join(outdir, 'required.cjs'), refusal)
   writeFileSync(join(outdir, 'package.json'), '{ "type": "module" }\n')
 }

@@ -48,8 +48,13 @@ export class InternalClient {
   }
 
   /** Requests a streamed response. The caller reads and closes it. */
-  stream(path: string, onAnswer: (answer: IncomingMessage) => void, onFailure: (message: string) => void): ClientRequest {
-    const request = this.#request('GET', path, { [exposesChecksHeader]: '1' })
+  stream(
+    path: string,
+    onAnswer: (answer: IncomingMessage) => void,
+    onFailure: (message: string) => void,
+    headers: Record<string, string> = {},
+  ): ClientRequest {
+    const request = this.#request('GET', path, { ...headers, [exposesChecksHeader]: '1' })
     request.on('response', onAnswer)
     request.on('error', error => onFailure(messageOf(error)))
     request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))

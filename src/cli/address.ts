@@ -15,7 +15,7 @@ export function parseHostPort(text: string): HostPort {
 /** The same for loopback addresses only. */
 export function parseLoopback(text: string): HostPort {
   const address = parseHostPort(text)
-  if (!isLoopbackHost(address.host)) throw new InvalidArgumentError('the admin address must be a loopback address.')
+  if (!isLoopbackHost(address.host)) throw new InvalidArgumentError('this must be a loopback address, such as 127.0.0.1.')
   return address
 }
 

@@ -24,6 +24,7 @@ import { AppSidecar } from './app-sidecar.ts'
 import { passPortsOn, promisePorts } from './inherited-ports.ts'
 import { completeWritesWhenSent } from './memory-socket.ts'
 import { hookConnections } from './node-hooks.ts'
+import { startPortBroker, type PortBroker } from './port-broker.ts'
 import type { Caller, RunningMesh } from './running-mesh.ts'
 import type { MeshSettings } from './settings.ts'
 import { standInFor } from './stand-ins.ts'
@@ -39,6 +40,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   readonly #logger: Logger
   #sidecar: AppSidecar | undefined
   #registration: Registration | undefined
+  #broker: PortBroker | undefined
   #opened: Promise<AppSidecar> | undefined
   #drained: Promise<void> | undefined
   #hasHook: boolean
@@ -98,8 +100,8 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     return this.#sidecar?.named(name)
   }
 
-  whyUnknown(name: UpstreamName): string {
-    return this.#isClosed ? 'the mesh was closed' : (this.#sidecar?.whyUnknown(name) ?? 'the mesh is starting: wait for mesh.start()')
+  async resolve(name: UpstreamName): Promise<UpstreamPort | string> {
+    return this.#isClosed ? 'the mesh was closed' : (this.#sidecar?.resolve(name) ?? 'the mesh is starting: wait for mesh.start()')
   }
 
   take(socket: Socket, destination: Destination): Taken {
@@ -132,6 +134,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   async close(): Promise<void> {
     this.#isClosed = true
     await this.#opened?.catch(() => {})
+    this.#broker?.close()
     await whileAlive(this.#deregister().then(() => this.#sidecar?.close()))
   }
 
@@ -155,7 +158,11 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
       refusesCallers: registration?.isAppDownUnreported,
       onUnknown: registration && (() => registration.again()),
     }))
-    if (this.#hasHook) sidecar.onPorts = passPortsOn
+    if (this.#hasHook) {
+      sidecar.onPorts = passPortsOn
+      this.#broker = await startPortBroker(sidecar.resolver)
+      Object.assign(process.env, this.#broker.env)
+    }
     if (registration) registration.onRegisteredAgain = () => sidecar.askAgentNow()
     if (registration?.hurry) {
       const serving = new AbortController()

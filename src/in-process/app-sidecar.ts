@@ -5,10 +5,9 @@
 import type { Socket } from 'node:net'
 import { Server as TlsServer } from 'node:tls'
 import { forwardedUri } from '../mesh/authorize.ts'
-import { hostOf, type Place } from '../mesh/mesh-names.ts'
+import type { Place } from '../mesh/mesh-names.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
 import { isHttpLike } from '../mesh/protocol.ts'
-import { nameKey, shown } from '../mesh/service-name.ts'
 import { names, type UpstreamName } from '../mesh/plan/snapshot.ts'
 import type { ProxyIdentity } from '../proxy/identity/tls.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
@@ -31,7 +30,6 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   readonly #connections: AppConnections
   readonly #unwatch: () => void
   readonly #nowCanCall: () => void
-  #byName = new Map<string, UpstreamPort>()
   #appServer: object | undefined
   #hadPlan = false
 
@@ -67,21 +65,15 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   }
 
   named(name: UpstreamName): UpstreamPort | undefined {
-    return this.#byName.get(names.of(name))
+    return this.resolver.find(names.of(name))
   }
 
-  whyUnknown(name: UpstreamName): string {
+  async resolve(name: UpstreamName): Promise<UpstreamPort | string> {
     const { plan, identity, problem } = this.control
     if (plan === undefined || identity === undefined)
       return `the mesh has no ${plan ? 'certificate' : 'plan'} from the agent yet${problem && ` (${problem})`}`
-    const wanted = shown(name)
-    const namesakes = [...this.#byName.keys()].map(names.parse).filter(each => each.service === name.service)
-    const meant = namesakes.length > 0 ? `call ${namesakes.map(hostOf).join(' or ')} if you mean that; otherwise ` : ''
-    const cause =
-      name.peer === '' && name.partition === undefined
-        ? 'add it to the upstreams of its registration'
-        : 'it is missing in its registration, or is not imported'
-    return `${wanted} is no upstream of ${plan.self.service}: ${meant}${cause}; for the cause run: isthmus why ${plan.self.service} ${wanted}`
+    const found = await this.resolver.resolve(names.of(name))
+    return 'reason' in found ? found.text : found
   }
 
   /** `socket` is the app's end of a connection, and `xfcc` the header of a request on it. */
@@ -110,10 +102,11 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   }
 
   protected override async apply(plan: SidecarPlan, identity: ProxyIdentity | undefined): Promise<void> {
-    const applied = super.apply(plan, identity)
-    this.#byName = new Map([...this.upstreamPorts].map(each => [nameKey(each.name), each]))
-    await applied
-    this.onPorts(this.upstreamPorts, plan.self)
+    await super.apply(plan, identity)
+    this.onPorts(
+      [...this.upstreamPorts].filter(each => !each.isOnDemand),
+      plan.self,
+    )
     this.#findApp()
     if (!this.#hadPlan) setTimeout(() => this.#warnIfAppIsAbsent(), patienceMs).unref()
     this.#hadPlan = true
@@ -122,7 +115,6 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
 
   protected override closeServers(): void {
     super.closeServers()
-    this.#byName.clear()
     this.#unwatch()
   }
 

@@ -1,20 +1,24 @@
 /**
- * The ports of the upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. An app that starts without the
- * mesh passes on the name of a file instead, which is written when the plan has come.
+ * The ports of listed upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. An app that starts without the
+ * mesh passes on the name of a file instead, which is written when the plan has come. For other names they ask the port broker.
  */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { json } from 'node:stream/consumers'
 import { replaceFile } from '../lib/replace-file.ts'
 import type { Place } from '../mesh/mesh-names.ts'
 import { nameKey } from '../mesh/service-name.ts'
-import { names } from '../mesh/plan/snapshot.ts'
+import { names } from '../mesh/plan/resource-names.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
 import { reaches, type NamedPort, type UpstreamPorts } from './upstream-ports.ts'
 
 const variable = 'ISTHMUS_MESH_PORTS'
 const placeVariable = 'ISTHMUS_MESH_PLACE'
 const fileVariable = 'ISTHMUS_MESH_PORTS_FILE'
+/** `PORT SECRET` of port-broker.ts. */
+export const brokerVariable = 'ISTHMUS_MESH_BROKER'
 /** The system starts no program with a variable of more than 128 KiB. */
 const maxLength = 65_536
 
@@ -41,13 +45,20 @@ export function promisePorts(): void {
   }
 }
 
+/** For a child that must ask the broker for every name, and not use the ports of an ancestor that runs another service. */
+export function placeOnly({ partition, datacenter }: Place): Record<string, string> {
+  return { [variable]: '[]', [fileVariable]: '', [placeVariable]: JSON.stringify({ partition, datacenter }) }
+}
+
+export function rowOf(upstream: NamedPort & { name: string }): Row {
+  const { address, socketPath = '' } = upstream.listen
+  const row = [nameKey(upstream.name), upstream.protocol, address, upstream.port() ?? 0, socketPath] as const
+  return upstream.isBound() ? [...row] : [...row, upstream.spare() ?? null]
+}
+
 export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, { partition, datacenter }: Place): void {
   const place = { partition, datacenter }
-  const rows = [...upstreams].map((each): Row => {
-    const { address, socketPath = '' } = each.listen
-    const row = [nameKey(each.name), each.protocol, address, each.port() ?? 0, socketPath] as const
-    return each.isBound() ? [...row] : [...row, each.spare() ?? null]
-  })
+  const rows = [...upstreams].map(rowOf)
   const text = JSON.stringify(rows)
   process.env[placeVariable] = JSON.stringify(place)
   process.env[variable] = text.length > maxLength ? '[]' : text
@@ -59,12 +70,13 @@ export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, {
   }
 }
 
-/** `absence` says who has the mesh. Names that were not passed on fail with it, instead of being looked up in DNS. */
+/** `absence` says who has the mesh. */
 export function inheritedPorts(absence: string): UpstreamPorts {
   const place = process.env[placeVariable]
   const rows = JSON.parse(process.env[variable] ?? '[]') as Row[]
   let known = tableOf({ rows, place: place === undefined ? undefined : (JSON.parse(place) as Place) })
-  let awaitedFile = rows.length === 0 ? process.env[fileVariable] : undefined
+  let awaitedFile = rows.length === 0 ? process.env[fileVariable] || undefined : undefined
+  const broker = process.env[brokerVariable] ?? ''
   const table = () => {
     const passed = awaitedFile === undefined ? undefined : readPassed(awaitedFile)
     if (passed) [known, awaitedFile] = [tableOf(passed), undefined]
@@ -77,23 +89,31 @@ export function inheritedPorts(absence: string): UpstreamPorts {
     at: (host, port) => table().moved.find(({ listen }) => !listen.socketPath && listen.port === port && reaches(host, listen.address)),
     atPath: path => table().moved.find(({ listen }) => listen.socketPath === path),
     named: name => table().ports.get(names.of(name)),
-    whyUnknown: () => (awaitedFile ? 'the mesh has no plan from the agent yet' : `it was no upstream at the start; ${absence}`),
+    resolve: name => askBroker(broker, names.of(name)).catch(() => `the mesh does not respond; ${absence}`),
+  }
+}
+
+/** For each connection: a cached port might be closed, and then be bound by another program. */
+async function askBroker(broker: string, key: string): Promise<NamedPort | string> {
+  const [port, secret] = broker.split(' ')
+  const socket = connect(Number(port), '127.0.0.1')
+  socket.write(`${secret} ${key}\n`)
+  const response = (await json(socket)) as Row | string
+  return typeof response === 'string' ? response : portOf(response)
+}
+
+function portOf([, protocol, address, port, socketPath, spare]: Row): NamedPort {
+  return {
+    protocol,
+    listen: { address, port, socketPath },
+    port: () => port,
+    isBound: () => spare === undefined,
+    spare: () => spare ?? undefined,
   }
 }
 
 function tableOf({ rows, place }: Passed): { ports: Map<string, NamedPort>; moved: NamedPort[]; place: Place | undefined } {
-  const ports = new Map(
-    rows.map(([name, protocol, address, port, socketPath, spare]): [string, NamedPort] => [
-      name,
-      {
-        protocol,
-        listen: { address, port, socketPath },
-        port: () => port,
-        isBound: () => spare === undefined,
-        spare: () => spare ?? undefined,
-      },
-    ]),
-  )
+  const ports = new Map(rows.map(row => [row[0], portOf(row)]))
   return { ports, moved: [...ports.values()].filter(each => !each.isBound()), place }
 }
 

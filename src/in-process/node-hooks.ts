@@ -5,6 +5,7 @@
 import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
 import { Server, Socket } from 'node:net'
+import type { UpstreamName } from '../mesh/plan/snapshot.ts'
 import { memoryEndOf } from './memory-socket.ts'
 import { nameOfStandIn, standInFor } from './stand-ins.ts'
 import { meshNameIn, takeConnection, unknownName, type Destination, type UpstreamPorts } from './upstream-ports.ts'
@@ -57,20 +58,24 @@ function connectArguments(args: unknown[]): [Destination | undefined, (() => voi
 export function hookLookups(ports: UpstreamPorts): void {
   const nameIn = ([host]: unknown[]) => (typeof host === 'string' ? meshNameIn(host, ports) : undefined)
   const wantsAll = ([, options]: unknown[]) => (options as { all?: boolean } | undefined)?.all === true
+  const addressOf = async (name: UpstreamName) => {
+    const found = ports.named(name) ?? (await ports.resolve(name))
+    if (typeof found === 'string') throw unknownName(name, found)
+    return { address: standInFor(name), family: 4 }
+  }
   wrap(dns, 'lookup', (lookup, self, args) => {
     const [name, done] = [nameIn(args), args.at(-1)]
     if (name === undefined || typeof done !== 'function') return lookup.apply(self, args)
-    if (ports.named(name) === undefined) setImmediate(() => done(unknownName(name, ports)))
-    else if (wantsAll(args)) setImmediate(() => done(null, [{ address: standInFor(name), family: 4 }]))
-    else setImmediate(() => done(null, standInFor(name), 4))
+    addressOf(name).then(
+      found => setImmediate(() => (wantsAll(args) ? done(null, [found]) : done(null, found.address, found.family))),
+      (error: unknown) => setImmediate(() => done(error)),
+    )
     return {}
   })
   wrap(dns.promises, 'lookup', (lookup, self, args) => {
     const name = nameIn(args)
     if (name === undefined) return lookup.apply(self, args)
-    if (ports.named(name) === undefined) return Promise.reject(unknownName(name, ports))
-    const found = { address: standInFor(name), family: 4 }
-    return Promise.resolve(wantsAll(args) ? [found] : found)
+    return addressOf(name).then(found => (wantsAll(args) ? [found] : found))
   })
   wrap(dns.promises, 'resolveTxt', (resolve, self, args) => {
     if (nameIn(args) === undefined) return resolve.apply(self, args)

@@ -2,7 +2,7 @@
  * Decides whether a connection of the app is for an upstream, and if so makes it in memory. A socket that needs a handle of the system goes to the
  * upstream's real port instead.
  */
-import { isIP, Socket } from 'node:net'
+import { isIP, Socket, type SocketConnectOpts } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { isLoopbackHost } from '../lib/address.ts'
 import { hostOf, parseForeignServiceName, parseMeshName, type Place } from '../mesh/mesh-names.ts'
@@ -10,6 +10,7 @@ import { shown } from '../mesh/service-name.ts'
 import type { UpstreamName } from '../mesh/plan/snapshot.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
+import { deferConnect } from './deferred-connect.ts'
 import { connectFromApp } from './memory-socket.ts'
 import { nameOfStandIn } from './stand-ins.ts'
 
@@ -21,7 +22,8 @@ export interface Destination {
 }
 
 /** Without `serve`, another process or thread has the mesh. */
-export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port' | 'isBound' | 'spare'> & Partial<Pick<UpstreamPort, 'serve'>>
+export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port' | 'isBound' | 'spare'> &
+  Partial<Pick<UpstreamPort, 'serve' | 'bind' | 'isOnDemand'>>
 
 /** The mesh of this process, or what stands for it where another process or thread has the mesh. */
 export interface UpstreamPorts {
@@ -31,8 +33,8 @@ export interface UpstreamPorts {
   at(host: string, port: number): NamedPort | undefined
   atPath(path: string): NamedPort | undefined
   named(name: UpstreamName): NamedPort | undefined
-  /** Why `named` has found none, with the next step. */
-  whyUnknown(name: UpstreamName): string
+  /** For a name that `named` has not found. A text says why it cannot be called, with the next step. */
+  resolve(name: UpstreamName): Promise<NamedPort | string>
 }
 
 /** What has become of a connection: undefined if it is none for the mesh, or the address that the socket has to connect to by itself. */
@@ -50,11 +52,28 @@ export function takeConnection(socket: Socket, destination: Destination, ports: 
   const port = Number(destination.port)
   const name = path ? undefined : (nameOfStandIn(host) ?? meshNameIn(host, ports))
   const upstream = name ? ports.named(name) : path ? ports.atPath(path) : ports.at(host, port)
-  if (upstream === undefined) return name && fail(socket, unknownName(name, ports))
+  const lacksPort = (found: NamedPort) => found.isOnDemand === true && !found.isBound() && needsHandle(socket)
+  if (upstream !== undefined && !lacksPort(upstream)) return connectTo(upstream, name, socket, destination)
+  if (name === undefined) return undefined
+  const resolved = ports.resolve(name).then(async found => {
+    if (typeof found !== 'string' && lacksPort(found)) await found.bind?.()
+    return found
+  })
+  deferConnect(socket, resolved, found => {
+    if (typeof found === 'string') throw unknownName(name, found)
+    const taken = connectTo(found, name, socket, destination)
+    if (taken !== 'taken') socket.connect({ ...destination, host: undefined, port: undefined, ...taken } as SocketConnectOpts)
+  })
+  return 'taken'
+}
+
+function connectTo(upstream: NamedPort, name: UpstreamName | undefined, socket: Socket, destination: Destination): Taken {
+  const { path } = destination
+  const host = destination.host || 'localhost'
   const isAnyProtocol = upstream.protocol === 'tcp'
   if (upstream.serve && !needsHandle(socket)) {
     const hostName = path || isIP(host) !== 0 ? undefined : host
-    upstream.serve(connectFromApp(socket, { port: path ? 0 : port, hostName, isAnyProtocol }))
+    upstream.serve(connectFromApp(socket, { port: path ? 0 : Number(destination.port), hostName, isAnyProtocol }))
     return 'taken'
   }
   // Another process has the upstream's own address, and would make the call as another service.
@@ -76,9 +95,9 @@ function destinationOf({ address, port, socketPath }: ListenAddress): Destinatio
 }
 
 /** The error of a failed lookup, which clients treat as they do that of any unknown name. */
-export function unknownName(name: UpstreamName, ports: UpstreamPorts): NodeJS.ErrnoException {
+export function unknownName(name: UpstreamName, reason: string): NodeJS.ErrnoException {
   const hostname = hostOf(name)
-  return Object.assign(new Error(`${hostname}: ${ports.whyUnknown(name)}`), { code: 'ENOTFOUND', syscall: 'getaddrinfo', hostname })
+  return Object.assign(new Error(`${hostname}: ${reason}`), { code: 'ENOTFOUND', syscall: 'getaddrinfo', hostname })
 }
 
 /** Whether a connection to `host` reaches a listener at `address`. */

@@ -2,7 +2,10 @@
  * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
  * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
+import { clientOnlyService } from '../mesh/client-only.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
+import { NameListeners, type NameListenerOptions } from './by-name/name-listeners.ts'
+import { NameResolver } from './by-name/name-resolver.ts'
 import { bindSidecar, type SidecarBinding } from './control/binding.ts'
 import { Expose } from './inbound/expose.ts'
 import type { Http1Limits } from './http1/limits.ts'
@@ -19,14 +22,14 @@ import type { Upstream } from './upstream/upstream.ts'
 import { sidecarView } from './admin-views.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
 
-export interface SidecarOptions extends ProxyOptions {
+export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
   limits?: Partial<Http1Limits & Http2Limits>
   /** While this returns true, new connections are refused, so that callers try other instances. */
   refusesCallers?: (() => boolean) | undefined
 }
 
 export interface RunningSidecar extends RunningProxy {
-  /** The port of the inbound listener (`public`) or of an upstream, by name. */
+  /** The port of the inbound listener (`public`), of the `http proxy`, or of an upstream, by name. */
   port(name: string): number | undefined
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
@@ -49,6 +52,9 @@ export interface AppLink {
 }
 
 export class Sidecar extends ProxyBase implements RunningSidecar {
+  readonly resolver: NameResolver
+  readonly #nameListeners: NameListeners
+  readonly #isClientOnly: boolean
   readonly #inbound: Inbound
   readonly #outbound: Outbound
   readonly #expose: Expose
@@ -83,6 +89,9 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
     })
+    this.resolver = new NameResolver(this.control, this.#outbound, logger)
+    this.#nameListeners = new NameListeners(options, { resolver: this.resolver, outbound: this.#outbound, logger, sockets })
+    this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
     this.#expose = new Expose(logger, sockets)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
@@ -100,7 +109,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   port(name: string): number | undefined {
-    return name === 'public' ? this.#publicListener?.listener.port : this.#outbound.port(name)
+    return name === 'public' ? this.#publicListener?.listener.port : (this.#nameListeners.port(name) ?? this.#outbound.port(name))
   }
 
   drainInbound(limitMs: number = drainTimes.drainMs): Promise<void> {
@@ -125,7 +134,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   protected missing(): string[] {
     if (!this.#binding) return ['no leaf certificate from the agent yet']
     if (this.#awaitsKeys) return ['loading the keys of jwt-providers']
-    if (!this.#publicListener?.listener.listening) return ['the public port is not bound']
+    if (!this.#isClientOnly && !this.#publicListener?.listener.listening) return ['the public port is not bound']
     return this.#applied ? [] : ['binding the ports of upstreams']
   }
 
@@ -139,6 +148,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#keys.close()
     this.#publicListener?.listener.close()
     this.#inbound.close()
+    this.#nameListeners.close()
     this.#outbound.close()
     this.#expose.close()
   }
@@ -153,7 +163,12 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       const isFirst = this.#binding === undefined
       const binding = this.#bind(plan, identity)
       if (isFirst) this.#listenAfterKeys()
-      await Promise.all([this.#awaitsKeys || this.#listen(plan), this.#outbound.update(binding), this.#expose.update(plan.self)])
+      await Promise.all([
+        this.#awaitsKeys || this.#listen(plan),
+        this.#outbound.update(binding),
+        this.#nameListeners.open(),
+        this.#expose.update(plan.self),
+      ])
     } finally {
       allowFetch()
     }
@@ -183,6 +198,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   #listen({ self }: SidecarPlan): Promise<void> {
+    if (this.#isClientOnly) return Promise.resolve()
     const address = `${self.listen.address}:${self.listen.port}`
     if (this.#publicListener?.address !== address) {
       this.#publicListener?.listener.close()

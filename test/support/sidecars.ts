@@ -24,7 +24,7 @@ if (isInProcess) {
     at: (host, port) => first(each => each.at(host, port)),
     atPath: path => first(each => each.atPath(path)),
     named: () => undefined,
-    whyUnknown: () => 'these tests call ports',
+    resolve: async () => 'these tests call ports',
   })
   process.once('exit', () => {
     const count = (via: 'memory' | 'socket') => started.reduce((sum, each) => sum + each.count(via), 0)

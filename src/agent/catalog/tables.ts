@@ -351,6 +351,12 @@ export class Tables {
     return this.#addresses.get(address)
   }
 
+  /** The same as a reading. A free address may be assigned by any later write. */
+  virtualIpOwner(address: string): Reading<{ peer: string; service: string } | undefined> {
+    const holder = this.#addresses.get(address)
+    return holder ? { ...this.virtualIp(holder.service, holder.peer), value: holder } : this.#topics.read(undefined, 'virtual-ip')
+  }
+
   /** All virtual addresses in use, or those of one peer. */
   virtualIps(peer?: string): { peer: string; service: string; address: string }[] {
     const all = [...this.#addresses.values()]

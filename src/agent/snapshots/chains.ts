@@ -19,7 +19,7 @@ import { clusterOf } from './place.ts'
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream } = dialled
   const service = upstream.destinationName
-  const listen = listenOf(upstream)
+  const listen = dialled.isOnDemand ? undefined : listenOf(upstream)
   const partition = upstream.destinationPartition
   if (partition)
     return addInPartition({ name: names.inPartition(service, partition), service, partition }, listen, dialled, builder, context)

@@ -3,6 +3,7 @@
  * only takes away instances that have failed here. While none does, it decides alone about the instances of this host.
  */
 import { aggregateStatus, type AggregateStatus } from '../../mesh/check.ts'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { Endpoint, Endpoints, Self } from '../../mesh/plan/snapshot.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -60,7 +61,7 @@ export class OwnHost {
 
   #self(self: Self): Self {
     const instance = this.#instanceOf(self.proxyId)
-    if (!instance) return self.deregistered ? self : { ...self, draining: true, deregistered: true }
+    if (!instance) return self.deregistered || clientOnlyService(self.proxyId) ? self : { ...self, draining: true, deregistered: true }
     // The proxy may have been registered again since a server said so.
     const { deregistered: _, ...registered } = self
     const isSidecar = self.kind === 'sidecar'

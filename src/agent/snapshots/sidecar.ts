@@ -5,11 +5,13 @@
 import { isIP } from 'node:net'
 import { exposedAddress, exposedPaths } from '../../mesh/exposed-check.ts'
 import { aggregateStatus } from '../../mesh/check.ts'
+import { clientOnlyId } from '../../mesh/client-only.ts'
+import { Node } from '../../mesh/node.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { compileSources, providersAsked } from '../../mesh/intention-sources.ts'
 import { providerResource } from '../../mesh/config/jwt-provider.ts'
 import { numberOf, type ExposePath } from '../../mesh/proxy-settings.ts'
-import { listenAddress, type CheckServiceNode, type NodeService } from '../../mesh/service.ts'
+import { listenAddress, type CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import type { Intentions, Self } from '../../mesh/plan/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
@@ -34,6 +36,29 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
     part.add('intentions', service, intentions)
     addProviders(providersAsked(intentions), part, context)
   })
+  addUpstreams(instance, builder, context)
+}
+
+/** A sidecar without an app or a registration (mesh/client-only.ts). */
+export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { tables, node }: SnapshotContext): CheckServiceNode {
+  const id = clientOnlyId(service)
+  return {
+    node: builder.read(tables.nodeServices(node))?.node ?? Node.parse({ node }),
+    service: NodeService.parse({ kind: 'connect-proxy', id, service: id, proxy: { destinationServiceName: service } }),
+    checks: [],
+  }
+}
+
+/** It gets no port of proxy-defaults, which the registered sidecars of its host have, and leaves the standard output to its program. */
+export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const service = instance.service.proxy.destinationServiceName!
+  localRoots(builder, context)
+  builder.part(part => {
+    const self = sidecarSelf(instance, service, [], part, context)
+    const accessLogs = self.accessLogs && (self.accessLogs.type === 'file' ? self.accessLogs : { ...self.accessLogs, type: 'stderr' })
+    part.add('self', self.proxyId, { ...self, expose: [], exposedChecks: undefined, metrics: undefined, draining: false, accessLogs })
+  })
+  builder.add('intentions', service, { sources: [] })
   addUpstreams(instance, builder, context)
 }
 
@@ -85,6 +110,7 @@ function sidecarSelf(
     localConnectTimeoutMs: setting('local_connect_timeout_ms', defaults?.localConnectTimeoutMs) ?? 5000,
     localRequestTimeoutMs: timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs) ?? 15_000,
     ...(localIdleTimeoutMs === undefined ? {} : { localIdleTimeoutMs }),
+    ...(builder.read(tables.configEntry('mesh', 'mesh'))?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),

@@ -29,6 +29,8 @@ export type SnapshotTables = Pick<
   | 'trustBundle'
   | 'importedServices'
   | 'preparedQueries'
+  | 'virtualIp'
+  | 'virtualIpOwner'
 >
 
 /** Values shared by all proxies of this agent. */
@@ -46,6 +48,8 @@ export interface SnapshotContext {
   unfiltered?: SnapshotTables
   /** Whether the token of the proxy may act for a service. Absent if it may for all. */
   mayWrite?: (service: string) => Reading<boolean>
+  /** The names that the sidecar has subscribed to. */
+  names?: readonly string[] | undefined
   /** The cluster stores nothing. */
   isTemporary?: boolean
 }

@@ -5,6 +5,7 @@
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
@@ -19,7 +20,7 @@ import { addEdgeGateway } from './edge-gateway.ts'
 import { addGateway } from './gateway.ts'
 import { MissingRules } from './missing-rules.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
-import { addSidecar } from './sidecar.ts'
+import { addClientOnly, addSidecar, clientOnlyInstance } from './sidecar.ts'
 import { addTerminatingGateway, linkedBy } from './terminating-gateway.ts'
 import { tokenTables, type TokenView } from './token-tables.ts'
 import { asRegistered, whyScene, type Entering, type PeeringFacts } from './why.ts'
@@ -39,7 +40,7 @@ export function resourcesFor(
   if (instance?.service.kind === 'mesh-gateway') addGateway(instance, builder, context)
   else if (instance !== undefined && isEdgeKind(instance.service.kind)) addEdgeGateway(instance, builder, context)
   else if (instance?.service.kind === 'terminating-gateway') addTerminatingGateway(instance, builder, context)
-  else if (instance !== undefined) addSidecar(instance, builder, context)
+  else if (instance !== undefined) (clientOnlyService(proxyId) ? addClientOnly : addSidecar)(instance, builder, context)
   called?.addRoots(builder, context)
   const reading = builder.finish()
   called?.note(reading.value)
@@ -49,6 +50,8 @@ export function resourcesFor(
 /** The proxy's instance with its checks. */
 function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: SnapshotContext): CheckServiceNode | undefined {
   const { tables, node } = context
+  const caller = clientOnlyService(proxyId)
+  if (caller !== undefined) return clientOnlyInstance(caller, builder, context)
   const service = builder.read(tables.nodeServices(node))?.services.find(each => each.id === proxyId)
   if (service === undefined) return undefined
   const isHere = (each: CheckServiceNode) => each.service.id === proxyId && each.node.node.toLowerCase() === node.toLowerCase()
@@ -108,9 +111,14 @@ export class Snapshots {
   stream(
     proxyId: string,
     onLines: (lines: SnapshotLine[]) => void,
-    { view, node = this.#context.node, held }: { view?: () => TokenView; node?: string; held?: string | undefined } = {},
+    {
+      view,
+      node = this.#context.node,
+      held,
+      names,
+    }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[] } = {},
   ): { close(): void } | undefined {
-    const context = { ...this.#context, node }
+    const context = { ...this.#context, node, names }
     // What is remembered of tables is remembered by the object: one for as long as the token may see the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
     let builder: SnapshotBuilder
@@ -157,7 +165,7 @@ function seenBy(view: TokenView, missing: MissingRules, proxyId: string, context
     if (!isAllowed) onHidden?.([{ resource: 'service', access: 'write', name }])
     return { value: isAllowed || view.overlooks === true, index: tables.indexOf(view.topics), topics: view.topics }
   }
-  const own = proxy?.proxy.destinationServiceName || (proxy?.service ?? '')
+  const own = clientOnlyService(proxyId) || proxy?.proxy.destinationServiceName || (proxy?.service ?? '')
   return { ...context, tables: tokenTables(tables, { ...view, onHidden }, own), unfiltered: tables, mayWrite }
 }
 

@@ -29,6 +29,11 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     const value = hidden.length === 0 || overlooks ? reading.value : reading.value.filter(sees)
     return { value, index: Math.max(reading.index, tables.indexOf(topics)), topics: [...reading.topics, ...topics] }
   }
+  // The token of a proxy may read all imported services.
+  const ifVisible = <T>(reading: Reading<T>, name: { service: string; peer: string } | undefined): Reading<T | undefined> => {
+    const isVisible = overlooks || name?.peer !== '' || authorizer.allows('service', 'read', name.service)
+    return { ...reading, value: isVisible ? reading.value : undefined, topics: [...reading.topics, ...topics] }
+  }
   return {
     partitionName: tables.partitionName,
     // The token of a proxy may write a service, and so may read what is imported (`allowsImported`).
@@ -47,6 +52,11 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
     preparedQueries: () => tables.preparedQueries(),
+    virtualIp: (service, peer = '') => ifVisible(tables.virtualIp(service, peer), { service, peer }),
+    virtualIpOwner(address) {
+      const owner = tables.virtualIpOwner(address)
+      return ifVisible(owner, owner.value)
+    },
   }
 }
 

@@ -13,21 +13,26 @@ import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
+import { addSubscribedNames } from './subscribed-names.ts'
 import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
   const locality = localityOf(instance)
   const client = builder.read(context.tables.configEntry('service-defaults', proxy.proxy.destinationServiceName ?? ''))
-  for (const given of (proxy.proxy.upstreams ?? []).slice(0, snapshotLimits.maxUpstreams)) {
-    const upstream = upstreamIn(given, context.tables.partitionName)
+  const listed = (proxy.proxy.upstreams ?? [])
+    .slice(0, snapshotLimits.maxUpstreams)
+    .map(given => upstreamIn(given, context.tables.partitionName))
     // The peerings and the prepared queries of another partition cannot be used.
-    if (upstream.destinationPartition && (upstream.destinationPeer || !leadsToService(upstream))) continue
-    if (upstream.datacenter && upstream.datacenter !== context.datacenter) continue
-    const dialled = { upstream, proxy, client, locality }
+    .filter(upstream => !(upstream.destinationPartition && (upstream.destinationPeer || !leadsToService(upstream))))
+    .filter(upstream => !upstream.datacenter || upstream.datacenter === context.datacenter)
+  const isListed = new Set(listed)
+  const addUpstream = (upstream: Upstream, part: SnapshotBuilder) => {
     const add = !leadsToService(upstream) ? addQueried : upstream.destinationPeer ? addPeered : addLocalUpstream
-    builder.part(part => add(dialled, part, context))
+    add({ upstream, proxy, client, locality, isOnDemand: !isListed.has(upstream) }, part, context)
   }
+  for (const upstream of listed) builder.part(part => addUpstream(upstream, part))
+  addSubscribedNames(listed, addUpstream, builder, context)
 }
 
 /** Where an upstream leads, and whose settings apply. */
@@ -39,6 +44,8 @@ export interface Dialled {
   client: ServiceDefaults | undefined
   /** Locality of the caller. */
   locality: Locality | undefined
+  /** The app calls it only by name, so it has no listener. */
+  isOnDemand?: boolean
 }
 
 function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -50,7 +57,7 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))
   const name = names.upstream(service, peer)
   const traffic = trafficOf({ upstream, client, resolver, peered: true, locality })
-  builder.add('upstream', name, { ...found, listen: listenOf(upstream), ...traffic })
+  builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic })
 }
 
 /** How to reach a service of a peer, with its endpoints; undefined until the peer has sent it. */

@@ -12,7 +12,7 @@ import { LogOutput } from '../../lib/log-output.ts'
 import { createLogger, parseLogLine, type Logger } from '../../lib/log.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { whileAlive } from '../../lib/while-alive.ts'
-import type { RunningSidecar } from '../../proxy/sidecar.ts'
+import type { RunningSidecar, Sidecar } from '../../proxy/sidecar.ts'
 import { parseLoopback } from '../address.ts'
 import { withStartingAgent } from '../process/absent-agent.ts'
 import { Child, type ChildEnd } from '../process/child.ts'
@@ -20,12 +20,17 @@ import { agentCommand } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { drainOption } from '../process/proxy-process.ts'
 import { chooseRegistration } from '../../registration/choose.ts'
+import { clientOnly } from '../../registration/client-only.ts'
+import { startPortBroker } from '../../in-process/port-broker.ts'
+import { withNameFlags, type NameFlags } from '../name-flags.ts'
+import { portVariable, proxyEnvironment } from '../process/child-environment.ts'
 import { withPlaceFlags } from '../place-flags.ts'
 import { proxyNodeVariable } from '../../registration/node-registration.ts'
 import type { Registration, PlaceFlags } from '../../registration/registration.ts'
 import { canListen } from '../../registration/service-file.ts'
 
-interface RunFlags extends PlaceFlags {
+interface RunFlags extends PlaceFlags, NameFlags {
+  as?: string
   service?: string
   admin?: HostPort
   drainTime: number
@@ -47,9 +52,15 @@ const pollMs = 200
 
 export function registerRun(program: Command, context: CliContext): void {
   const command = agentCommand<RunFlags>(program, 'run', 'Run a program with its sidecar', context, async ({ client, flags, args }) => {
-    const { service } = flags
-    if (service === undefined || args.length === 0) throw new UserError('Write it as: isthmus run --service FILE -- PROGRAM ARGUMENTS')
-    const registration = await chooseRegistration({ file: service, kind: 'sidecar' }, flags, client, context)
+    const { service, as } = flags
+    if ((service === undefined) === (as === undefined) || args.length === 0)
+      throw new UserError(
+        'Write it as: isthmus run --service FILE -- PROGRAM ARGUMENTS; or with --as NAME, for a program that only makes calls',
+      )
+    if (as !== undefined && (flags.node ?? flags.address) !== undefined) throw new UserError('--node and --address need --service FILE')
+    if (as !== undefined) flags.httpProxy ??= { host: '127.0.0.1', port: 0 }
+    const registration =
+      as === undefined ? await chooseRegistration({ file: service!, kind: 'sidecar' }, flags, client, context) : clientOnly(as, client)
     const { app } = registration
     if (app !== undefined && !(await canListen(app.host, app.port)))
       throw new UserError(
@@ -60,7 +71,8 @@ export function registerRun(program: Command, context: CliContext): void {
   })
     .argument('[child...]', 'program to run, with its arguments')
     .option('--service <file>', 'file that defines the service, as for "isthmus services register"')
-  withPlaceFlags(command)
+    .option('--as <name>', 'instead of --service: call other services by name as this service, without registering an instance')
+  withPlaceFlags(withNameFlags(command, { hasChild: true }))
     .option(
       '--admin <address>',
       'loopback host:port for readiness, metrics and the plan of the sidecar; on a node of its own, also for reports of TTL checks',
@@ -96,6 +108,11 @@ class Run {
     this.#asked = new Promise(resolve => {
       for (const signal of endSignals) {
         process.on(signal, () => {
+          if (flags.as !== undefined && this.#child) {
+            // There are no callers to wait for. A terminal has sent the keyboard's signals to the program, which may go on, as psql does.
+            if (signal === 'SIGTERM' || !process.stdin.isTTY) this.#child.forward(signal)
+            return
+          }
           // The second one does not wait for callers.
           if (this.#signal !== undefined) this.#child?.kill(signal)
           this.#signal ??= signal
@@ -113,17 +130,29 @@ class Run {
 
   /** Resolves with the exit code of the program. */
   async end(): Promise<number> {
-    const { cacheDir, admin } = this.#flags
+    const { cacheDir, admin, httpProxy, upstream: localPorts } = this.#flags
     const registration = this.#registration
     const isEnding = () => this.#signal !== undefined
     await withStartingAgent(() => registration.begin(this.#logger), { cacheDir, say: text => this.#say(text), isEnding })
     // Loaded only here, so that other commands start faster.
-    const { startSidecar } = await import('../../proxy/sidecar.ts')
+    const proxy = await import('../../proxy/sidecar.ts')
     const { proxyId, agent, report, isAppDownUnreported: refusesCallers } = registration
     const onUnknown = () => registration.again()
     try {
-      const sidecar = await startSidecar({ proxyId, agent, admin, cacheDir, logger: this.#logger, report, onUnknown, refusesCallers })
+      const sidecar = new proxy.Sidecar({
+        proxyId,
+        agent,
+        admin,
+        cacheDir,
+        logger: this.#logger,
+        report,
+        onUnknown,
+        refusesCallers,
+        httpProxy,
+        localPorts,
+      })
       try {
+        await sidecar.start()
         return await this.#withSidecar(sidecar)
       } finally {
         await sidecar.close()
@@ -138,7 +167,7 @@ class Run {
     return this.#deregistered
   }
 
-  async #withSidecar(sidecar: RunningSidecar): Promise<number> {
+  async #withSidecar(sidecar: Sidecar): Promise<number> {
     const ready = new AbortController()
     this.#registration.hurry?.('proxy', ready.signal)
     const early = await Promise.race([this.#asked, this.#ready(sidecar)])
@@ -146,9 +175,39 @@ class Run {
     if (early !== undefined) return exitCode(early)
     // For processes that serve in turn, which this one has none of.
     delete process.env[proxyNodeVariable]
-    const options = { shell: false, env: {}, stdin: 'inherit', ownGroup: !process.stdin.isTTY } as const
+    const env = await this.#environment(sidecar)
+    if (this.#signal !== undefined) return exitCode(this.#signal)
+    const options = { shell: false, env, stdin: 'inherit', ownGroup: !process.stdin.isTTY } as const
     const child = (this.#child = new Child(this.#args, options, this.#context))
     child.guard()
+    if (this.#flags.as === undefined) await this.#serve(sidecar, child)
+    const end = await child.exited
+    // What it started and left behind.
+    await child.stop()
+    await sidecar.idle(this.#flags.drainTime)
+    return this.#codeOf(end)
+  }
+
+  async #environment(sidecar: Sidecar): Promise<Record<string, string>> {
+    const { httpProxy, upstream = new Map<string, number>(), as } = this.#flags
+    const { resolver } = sidecar
+    const env: Record<string, string> = {}
+    const subscribe = async (name: string) => {
+      env[portVariable(name)] = String(sidecar.port(name))
+      const found = await resolver.resolve(name)
+      if (!('reason' in found)) return
+      // A service may start before its upstreams.
+      if (as === undefined) this.#say(found.text)
+      else throw new UserError(`isthmus: ${found.text}`)
+    }
+    await Promise.all([...upstream.keys()].map(subscribe))
+    if (httpProxy === undefined) return env
+    const address = { ...httpProxy, port: sidecar.port('http proxy')! }
+    return { ...env, ...proxyEnvironment(address, resolver.self!, this.#context.env), ...(await startPortBroker(resolver)).env }
+  }
+
+  /** Resolves when the callers of the service have left, and the program was asked to exit. */
+  async #serve(sidecar: RunningSidecar, child: Child): Promise<void> {
     const over = new AbortController()
     void this.#tellWhenServing(sidecar, over.signal)
     const first = await Promise.race([child.exited, this.#asked])
@@ -161,11 +220,6 @@ class Run {
       // With a terminal, the program has got the signal of the keyboard itself.
       child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
     } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
-    const end = await child.exited
-    // What it started and left behind.
-    await child.stop()
-    await sidecar.idle(this.#flags.drainTime)
-    return this.#codeOf(end)
   }
 
   #codeOf({ code, problem }: ChildEnd): number {
@@ -177,6 +231,7 @@ class Run {
   async #ready(sidecar: RunningSidecar): Promise<undefined> {
     await sidecar.ready().catch((error: unknown) => {
       if (this.#signal !== undefined) return
+      if (this.#flags.as !== undefined) throw new UserError(`isthmus: cannot call as ${this.#flags.as}: ${messageOf(error)}`)
       this.#say(`the program starts when its sidecar is ready: ${messageOf(error)}`)
       return sidecar.serving()
     })

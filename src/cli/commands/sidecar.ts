@@ -9,10 +9,11 @@ import type { AgentClient } from '../../api-client/client.ts'
 import { agentCommand } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
+import { withNameFlags, type NameFlags } from '../name-flags.ts'
 import { withPlaceFlags } from '../place-flags.ts'
 import { sidecarsOf, type ServiceView } from '../../registration/sidecars-of.ts'
 
-interface SidecarFlags extends ProxyFlags, PlaceFlags {
+interface SidecarFlags extends ProxyFlags, PlaceFlags, NameFlags {
   service?: string
   for?: string
   id?: string
@@ -40,7 +41,19 @@ export function registerSidecar(program: Command, context: CliContext): void {
         const { startSidecar } = await import('../../proxy/sidecar.ts')
         const agent = registration?.agent ?? client.endpoint
         const onUnknown = registration && (() => registration.again())
-        return startSidecar({ proxyId, agent, admin, cacheDir, sockets, logger, report: registration?.report, onUnknown, refusesCallers })
+        const byName = { httpProxy: flags.httpProxy, localPorts: flags.upstream }
+        return startSidecar({
+          ...byName,
+          proxyId,
+          agent,
+          admin,
+          cacheDir,
+          sockets,
+          logger,
+          report: registration?.report,
+          onUnknown,
+          refusesCallers,
+        })
       },
     })
   })
@@ -51,7 +64,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
       '--service <file>',
       'register the service that this file defines, instead of --for: with the agent of this host, or at the server that --http-addr names',
     )
-  withProxyFlags(withPlaceFlags(command))
+  withProxyFlags(withPlaceFlags(withNameFlags(command, { hasChild: false })))
 }
 
 function oneOf(flags: SidecarFlags): SidecarFlags {

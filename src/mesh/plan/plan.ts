@@ -33,6 +33,7 @@ import {
   type Endpoint,
   type JwtProviderResource,
   type LinkedService,
+  type NameResource,
   type Intentions,
   type Resource,
   type ResourceKind,
@@ -127,6 +128,8 @@ export interface SidecarPlan {
   upstreams: ReadonlyMap<string, UpstreamPlan>
   /** By the name that the app dials. Their targets are in `upstreams`. */
   chains: ReadonlyMap<string, ChainPlan>
+  /** The names that the sidecar has subscribed to. */
+  names: ReadonlyMap<string, NameResource>
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
@@ -240,6 +243,7 @@ class Compiler {
       inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
+      names: new Map(allOf(this.#resources, 'name').map(({ name, value }) => [name, value])),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
       listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
       linked: this.#linked(),

@@ -18,6 +18,7 @@ import { Tracing } from '../records/tracing-settings.ts'
 import { RequestNormalization } from '../match/normalization.ts'
 
 export { JwtProviderResource }
+export { names } from './resource-names.ts'
 
 const address = z.object({ address: z.string(), port: z.number().int() })
 
@@ -77,6 +78,8 @@ export const Self = z.object({
   draining: z.boolean().default(false),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
   deregistered: z.boolean().optional(),
+  /** The app may call no host outside the mesh through this sidecar. */
+  meshDestinationsOnly: z.boolean().optional(),
   maxInboundConnections: z.number().int().default(0),
   localConnectTimeoutMs: z.number().default(5000),
   /** Timeout of requests to the app; 0 for none. */
@@ -150,7 +153,7 @@ export const UpstreamResource = z.object({
   /** With `partition`: the endpoints are mesh gateways, as they always are for a peer. */
   throughGateways: z.boolean().optional(),
   protocol: z.string(),
-  /** Absent if no app dials it directly: for targets of chains, and at gateways. */
+  /** Absent for targets of chains, for services that are only called by name, and at gateways. */
   listen: listen.optional(),
   sni: z.string(),
   /** Accepted identities of the server, compared byte for byte. */
@@ -187,6 +190,20 @@ export const ChainResource = z.object({
   targets: z.record(z.string(), z.string()),
 })
 export type ChainResource = z.infer<typeof ChainResource>
+
+/** `reason` is `unknown`, `unexported` or `unavailable`. */
+export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
+export type NameRefusal = z.infer<typeof NameRefusal>
+
+/** A name that a sidecar has subscribed to. Resource name: `names.of` in lower case, or a virtual address. */
+export const NameResource = z.object({
+  /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
+  upstream: z.string().optional(),
+  /** The virtual address. Services of other partitions have none. */
+  address: z.string().optional(),
+  refusal: NameRefusal.optional(),
+})
+export type NameResource = z.infer<typeof NameResource>
 
 export const Endpoint = z.object({
   id: z.string(),
@@ -271,6 +288,7 @@ const kinds = {
   intentions: Intentions,
   upstream: UpstreamResource,
   chain: ChainResource,
+  name: NameResource,
   'jwt-provider': JwtProviderResource,
   endpoints: Endpoints,
   exported: SniRoute,
@@ -310,28 +328,3 @@ export type Asks = z.infer<typeof Asks>
 export type SnapshotLine = Resource | SyncMarker
 
 export type UpstreamName = Pick<UpstreamResource, 'service' | 'peer' | 'partition'>
-
-/** Resource names. */
-export const names = {
-  /** Of an upstream that leads to a prepared query. Differs from the names of all services. */
-  queried: (query: string) => `query ${query}`,
-  /** Undefined for an upstream that leads to a service. */
-  queryOf: (upstream: string) => (upstream.startsWith('query ') ? upstream.slice('query '.length) : undefined),
-  upstream: (service: string, peer: string) => (peer === '' ? service : `${service}?peer=${peer}`),
-  /** Of a service in another partition. */
-  inPartition: (service: string, partition: string) => `${service}?partition=${partition}`,
-  /** Of a service here, at a peer or in another partition. */
-  of: ({ service, peer, partition }: UpstreamName): string =>
-    partition === undefined ? names.upstream(service, peer) : names.inPartition(service, partition),
-  /** The reverse of `of`. */
-  parse: (upstream: string): UpstreamName => {
-    const [, service = upstream, kind, place = ''] = /^(.*)\?(peer|partition)=(.*)$/.exec(upstream) ?? []
-    return kind === 'partition' ? { service, peer: '', partition: place } : { service, peer: place }
-  },
-  /** Cannot be the name of a peer. */
-  partitionSource: (partition: string) => `partition:${partition}`,
-  /** The name of a chain's target. */
-  target: (service: string, id: string) => `${service}/${id}`,
-  /** Cannot be the name of a peer. */
-  localRoots: '@local',
-} as const

@@ -6,15 +6,17 @@ import { abortAfter } from '../../lib/abort.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { PeerWay } from '../../mesh/peer-way.ts'
 import { compile, type Plan } from '../../mesh/plan/plan.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
-import { names, type Asks, type Resource, type Roots, type Self } from '../../mesh/plan/snapshot.ts'
+import { names, type Asks, type NameResource, type Resource, type Roots, type Self } from '../../mesh/plan/snapshot.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
 import { partitionOf } from '../../mesh/partition-name.ts'
 import { realmOf } from '../../mesh/spiffe.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { Subscriptions } from '../by-name/subscriptions.ts'
 import { DefaultCalls } from './default-calls.ts'
 import { ProxyCache } from './cache.ts'
 import { OwnCache } from './own-cache.ts'
@@ -54,6 +56,7 @@ export interface ControlOptions {
 const ownEndMs = 3000
 
 export class Control {
+  readonly subscriptions = new Subscriptions()
   readonly #options: ControlOptions
   readonly #agent: InternalClient
   readonly #client: SnapshotClient
@@ -92,6 +95,7 @@ export class Control {
       proxyId,
       logger,
       onSnapshot,
+      names: () => this.subscriptions.next(this.names),
       refuses: (resources, sync) =>
         this.#otherCluster(resources) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
@@ -115,6 +119,15 @@ export class Control {
 
   get plan(): Plan | undefined {
     return this.#plan
+  }
+
+  get names(): ReadonlyMap<string, NameResource> | undefined {
+    return this.#plan?.kind === 'sidecar' ? this.#plan.names : undefined
+  }
+
+  /** Resolves when the plan has the current `subscriptions`, or the agent has failed. */
+  resubscribe(): Promise<void> {
+    return this.#client.resubscribe()
   }
 
   get identity(): ProxyIdentity | undefined {
@@ -187,6 +200,7 @@ export class Control {
    */
   async announceReady(): Promise<void> {
     const { proxyId, logger } = this.#options
+    if (clientOnlyService(proxyId)) return
     try {
       const signal = abortAfter(this.#abort.signal, servingTimeoutMs)
       await this.#agent.put(internalApi.serving(proxyId), {}, signal)

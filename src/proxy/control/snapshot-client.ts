@@ -9,9 +9,11 @@ import { Backoff } from '../../lib/backoff.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { LineReader } from '../../lib/line-reader.ts'
 import type { Logger } from '../../lib/log.ts'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../../mesh/plan/snapshot.ts'
 import { internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { namesHeaders } from '../../wire/name-subscriptions.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 
 export const snapshotLimits = {
@@ -63,6 +65,8 @@ export interface SnapshotClientOptions {
   onRefused?: ((error: MeshError) => void) | undefined
   /** Logged when the connection is lost: until when the certificate of the proxy is valid. Undefined: the proxy has no plan. */
   validUntil?: (() => { certificateUntil?: string } | undefined) | undefined
+  /** The names to subscribe to. Called for each connection. */
+  names?: () => readonly string[]
   backoff?: Backoff
 }
 
@@ -81,6 +85,8 @@ function refusal(status: number | undefined, text: string, proxyId: string): { p
       problem: 'the agent is not an isthmus agent: run this proxy beside one, or an Envoy beside a Consul agent',
       code: 'unsupported',
     }
+  if (clientOnlyService(proxyId))
+    return { problem: 'the agent or its server runs a release without calls by name: upgrade it', code: 'unsupported' }
   return { problem: `${proxyId} is not registered with the agent: register it`, code: 'not-found' }
 }
 
@@ -94,6 +100,12 @@ export class SnapshotClient {
   readonly #options: SnapshotClientOptions
   readonly #backoff: Backoff
   #request: ClientRequest | undefined
+  /** The stream before `resubscribe`. It stays open until the next one has begun, because an agent takes the end of all streams for the end of the proxy. */
+  #replaced: ClientRequest | undefined
+  /** Resolves when the current request has brought its first snapshot, or has failed. */
+  #attempt: Promise<void> = Promise.resolve()
+  #settleAttempt: (() => void) | undefined
+  #resubscribed: Promise<void> | undefined
   #retry: NodeJS.Timeout | undefined
   #silence: NodeJS.Timeout | undefined
   #closed = false
@@ -118,17 +130,18 @@ export class SnapshotClient {
   }
 
   start(): void {
-    const { agent, proxyId, onUnknown, onRefused } = this.#options
+    const { agent, proxyId, onUnknown, onRefused, names } = this.#options
     const beganMs = performance.now()
     this.#retry = undefined
-    let over = false
+    this.#attempt = new Promise(resolve => (this.#settleAttempt = resolve))
     const end = (problem: string, code?: ErrorCode) => {
-      if (over) return
-      over = true
+      if (this.#request !== request) return
+      this.#request = undefined
       request.destroy()
       this.isReceiving = false
       this.permanentError = code && { error: new MeshError(code, problem), beganMs }
       this.#lost(problem)
+      this.#endAttempt()
     }
     const request = agent.stream(
       internalApi.snapshot(proxyId),
@@ -145,8 +158,29 @@ export class SnapshotClient {
         )
       },
       end,
+      namesHeaders(names?.() ?? []),
     )
     this.#request = request
+  }
+
+  /** Requests the snapshot again with the current names. Resolves when it was applied, or the request has failed. Concurrent calls share a request. */
+  resubscribe(): Promise<void> {
+    const next = (): Promise<void> => {
+      if (this.#settleAttempt) return this.#attempt.then(next)
+      this.#resubscribed = undefined
+      if (this.#closed) return this.#attempt
+      clearTimeout(this.#retry)
+      this.#replaced = this.#request
+      this.start()
+      return this.#attempt
+    }
+    return (this.#resubscribed ??= this.#attempt.then(next))
+  }
+
+  #endAttempt(): void {
+    this.#replaced?.destroy()
+    this.#settleAttempt?.()
+    this.#replaced = this.#settleAttempt = undefined
   }
 
   /** Makes the next attempt now instead of after the backoff. */
@@ -161,6 +195,7 @@ export class SnapshotClient {
     clearTimeout(this.#retry)
     clearTimeout(this.#silence)
     this.#request?.destroy()
+    this.#endAttempt()
   }
 
   #lost(problem: string): void {
@@ -184,6 +219,7 @@ export class SnapshotClient {
     answer.socket.setTimeout(0)
     this.isReceiving = true
     this.permanentError = undefined
+    const request = this.#request
     const set = new SnapshotBuilder()
     let refused: string | undefined
     const lines = new LineReader(snapshotLimits.maxLineLength, text => {
@@ -196,6 +232,7 @@ export class SnapshotClient {
     }
     dataReceived()
     answer.on('data', (chunk: Buffer) => {
+      if (this.#request !== request) return
       try {
         lines.push(chunk)
         if (refused !== undefined) end(refused)
@@ -216,7 +253,8 @@ export class SnapshotClient {
       set.put(line)
       return undefined
     }
-    const first = !this.connected
+    const first = this.#settleAttempt !== undefined
+    const wasLost = !this.connected
     const changed = set.complete()
     const refused = first ? this.#options.refuses?.(set.resources, line) : undefined
     if (refused !== undefined) return refused
@@ -229,10 +267,11 @@ export class SnapshotClient {
     this.problem = ''
     this.#backoff.reset()
     // The end of an outage has the level of its beginning.
-    if (first && this.#wasConnected) this.#options.logger.warn({ revision: line.revision }, 'following the agent again')
-    else if (first) this.#options.logger.info({ revision: line.revision }, 'following the agent')
+    if (wasLost && this.#wasConnected) this.#options.logger.warn({ revision: line.revision }, 'following the agent again')
+    else if (wasLost) this.#options.logger.info({ revision: line.revision }, 'following the agent')
     this.#wasConnected = true
     if (changed || first) this.#options.onSnapshot(set.resources, line.revision)
+    this.#endAttempt()
     this.#options.onSync?.(line.asks)
     if (wereServersAway && !this.#areServersAway) this.#options.onServersReturned?.()
     return undefined

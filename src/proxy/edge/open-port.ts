@@ -203,7 +203,7 @@ export class OpenPort implements EdgePort {
     }
     const record = recorder.connection('outbound', name, socket).recordAtClose()
     const unreachable = () => this.failures.report('info', name, `a connection to ${name} failed: no endpoint was reached`, record)
-    const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, metrics.unanswered(name))
+    const served = serveOutboundTcp(socket, this.service(name).router, record, unreachable, () => (metrics.unanswered(name).count += 1))
     const reauthorize = () => {
       if (tcpServiceOf(this.#plan!) !== name) retire(socket, served)
     }

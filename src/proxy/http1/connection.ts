@@ -70,6 +70,8 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   private heldData: Buffer | undefined
   private clientPaused = false
   private consuming = false
+  /** The next request is held until its handler is prepared. */
+  private preparing = false
   private tunnel: UpgradeTunnel | undefined
   /** When the current phase times out; 0 means never. */
   private deadline: number
@@ -108,7 +110,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
 
   closeWhenIdle(): void {
     this.closesWhenIdle = true
-    if (this.phase === idle) this.expire()
+    if (this.phase === idle && !this.preparing) this.expire()
   }
 
   close(): void {
@@ -199,7 +201,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     let at = start
     this.consuming = true
     // No further request is handled while the client does not read its responses.
-    while (at < end && (this.phase === readingHead || (this.phase === idle && !this.stream.writableNeedDrain))) {
+    while (at < end && (this.phase === readingHead || (this.phase === idle && !this.preparing && !this.stream.writableNeedDrain))) {
       at = this.readHead(buffer, at, end)
     }
     this.consuming = false
@@ -235,7 +237,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
       this.deadline = this.emptyLines = 0
       this.hasMoved = true
       if (this.pending.length > 0) this.pending.clear()
-      return this.exchange.begin(buffer, at, after, end)
+      const prepared = this.handler.prepare?.(request)
+      if (prepared === undefined) return this.exchange.begin(buffer, at, after, end)
+      this.holdUntil(prepared)
+      return at
     }
     if (after < 0) return this.malformed(after, end)
     if (this.phase === idle) {
@@ -246,6 +251,15 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
       this.headAt = 0
     } else this.headAt = at
     return end
+  }
+
+  private holdUntil(prepared: Promise<unknown>): void {
+    this.phase = idle
+    this.preparing = true
+    void prepared.then(() => {
+      this.preparing = false
+      this.drained()
+    })
   }
 
   /** Answers a malformed request and closes the connection. */

@@ -414,7 +414,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private connectionLost(): void {
     // New streams are retried as well: a gateway on the way may just have failed.
     if (!this.relay.hasData && this.mayRetry('broken')) this.retry()
-    else this.fail(503, resetText('connection termination'), 'upstream', 'upstream-reset')
+    else this.fail(503, this.opened?.unansweredBody ?? resetText('connection termination'), 'upstream', 'upstream-reset')
   }
 
   private mayRetry(end: AttemptEnd): boolean {

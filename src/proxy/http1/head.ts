@@ -79,6 +79,11 @@ export class RequestHead extends Fields {
     this.isStartLineUnchanged = false
   }
 
+  /** The target was received in absolute-form, with the scheme http. */
+  get isHttpUrl(): boolean {
+    return this.text.slice(this.targetAt, this.targetAt + 5).toLowerCase() === 'http:'
+  }
+
   /** The received bytes equal `forwarded()`. */
   get verbatim(): boolean {
     return this.isStartLineUnchanged && this.upgrade === '' && this.isUnchanged

@@ -10,6 +10,8 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
 
 export interface RequestHandler {
+  /** Called before `open`. If it returns a promise, the request waits for that and is prepared again. The promise must not reject. */
+  prepare?(head: RequestHead): Promise<unknown> | undefined
   /**
    * Authorizes and routes a request with the current plan. `head` contains exactly what will be forwarded, without hop-by-hop fields. It
    * may be edited (`remove`, `append`, `set`) and is valid until `finished`.
@@ -42,6 +44,8 @@ export interface Opened {
   attempts: RequestAttempts
   /** The client is an isthmus proxy. Responses report to it that no app was reached (app-unreached.ts). */
   reportUnreached?: boolean | undefined
+  /** Replaces the body of the 503 for a connection that closes without a response. */
+  unansweredBody?: string | undefined
 }
 
 export interface Refused {

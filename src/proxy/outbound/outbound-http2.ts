@@ -49,7 +49,7 @@ export class OutboundHttp2 {
       reportUnreached: isIsthmus,
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, this.#options, client),
       malformed: (status, reason) => connection.malformed(status, reason),
-      serveHttp1: raw => serveHttp1(raw, this.#http1(client), defaultHttp1Limits),
+      serveHttp1: raw => serveHttp1(raw, this.http1(client), defaultHttp1Limits),
       internalError: error => logInternalError(logger, error, 'forwarding a request', { upstream: name }),
     }
     return serveHttp2(socket, handler, xfcc === undefined ? this.#appLimits() : limits)
@@ -62,7 +62,7 @@ export class OutboundHttp2 {
   }
 
   /** Handles a client that speaks HTTP/1.1. Its requests are translated to HTTP/2. */
-  #http1(client: Client): OutboundHttp1 {
+  http1(client: Client): OutboundHttp1 {
     return new TranslatedHttp1(this.#options, client, connectTranslated)
   }
 }

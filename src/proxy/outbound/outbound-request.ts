@@ -24,7 +24,7 @@ export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no
 /** The failure that the server's sidecar reported. */
 const appUnreached: ConnectFailure = { reset: 'remote connection failure' }
 const appUnreachable: Cause = { reason: 'app-unreachable', detail: 'the sidecar of the server cannot reach its app' }
-const noUpstream: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
+export const noUpstream: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
 /** The outcome recorded for a target when the request fails over to another one. */
 const failedOver = { status: 503, source: 'upstream', grpcStatus: -1 } as const
 const settings: TimeSettings = {

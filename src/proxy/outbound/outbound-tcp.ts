@@ -5,9 +5,11 @@ import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { resetSocket } from '../io/socket-reset.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import type { Tally } from '../telemetry/metrics.ts'
+import type { ConnectFailure } from '../http1/request-handler.ts'
+import type { ByteStream } from '../io/byte-stream.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
+import { noUpstream } from './outbound-request.ts'
 import type { Router } from './router.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
@@ -25,7 +27,7 @@ export function serveOutboundTcp(
   router: Router,
   record: RequestRecord,
   unreachable: (record: RequestRecord) => void,
-  unanswered: Tally,
+  unanswered: () => void,
 ): ServedConnection {
   socket.pause()
   void dialFirstTarget(socket, router, record).then(found => {
@@ -50,8 +52,31 @@ export function serveOutboundTcp(
   return { drain: () => {}, reauthorize: () => {} }
 }
 
+/** Dials for the requests that `client` sends to the HTTP proxy port. */
+export async function dialForRequests(
+  client: Socket,
+  router: Router,
+  record: RequestRecord,
+  unreachable: (record: RequestRecord) => void,
+): Promise<ByteStream | ConnectFailure> {
+  const found = await dialFirstTarget(client, router, record)
+  if (found === undefined) {
+    record.cause ??= { reason: 'unreachable-target', detail: '' }
+    unreachable(record)
+    return noUpstream
+  }
+  const { upstream, dialled } = found
+  const { stream } = dialled
+  record.endpoint = dialled.endpoint
+  upstream.watchTunnel(dialled, verdict => {
+    if (verdict === 'close') stream.destroy()
+    else if (verdict === 'drain') setTimeout(() => stream.destroy(), retireLimits.requestsMs).unref()
+  })
+  return stream
+}
+
 /** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */
-function resetWhenHeard(socket: Socket): void {
+export function resetWhenHeard(socket: Socket): void {
   const reset = () => {
     clearTimeout(timer)
     resetSocket(socket)
@@ -61,11 +86,11 @@ function resetWhenHeard(socket: Socket): void {
 }
 
 /** A denial looks like this. A server that only receives does not: it waits for the end of the app's stream. */
-function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: Tally): void {
+function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: () => void): void {
   const stop = () => void server.off('data', stop).off('end', ended).off('error', ended).off('close', ended)
   const ended = () => {
     stop()
-    if (!app.destroyed && !app.readableEnded) unanswered.count += 1
+    if (!app.destroyed && !app.readableEnded) unanswered()
   }
   server.on('data', stop).on('end', ended).on('error', ended).on('close', ended)
 }

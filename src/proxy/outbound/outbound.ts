@@ -1,16 +1,17 @@
 /**
- * Accepts the connections of the app: one listener without TLS for each upstream of the plan. When an upstream leaves the plan, its
+ * Accepts the connections of the app: one listener without TLS for each listed upstream of the plan. When an upstream leaves the plan, its
  * listener is closed, and its connections once their requests have ended. When a name gains or loses a discovery chain, its connections
  * stay and their next requests use the new route.
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
-import { isHttp2 } from '../../mesh/protocol.ts'
+import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import type { ChainResource } from '../../mesh/plan/snapshot.ts'
+import { names, type ChainResource } from '../../mesh/plan/snapshot.ts'
+import { nameKey, shown } from '../../mesh/service-name.ts'
 import type { SidecarBinding } from '../control/binding.ts'
-import { serveHttp1 } from '../http1/connection.ts'
+import { serveHttp1, type RequestHandler } from '../http1/connection.ts'
 import { defaultHttp1Limits, type Http1Limits } from '../http1/limits.ts'
 import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.ts'
 import { Listener, type ListenAddress } from '../sockets/listener.ts'
@@ -21,7 +22,8 @@ import type { ProxyMetrics, Tally, Via } from '../telemetry/metrics.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Client } from './outbound-request.ts'
-import { serveOutboundTcp } from './outbound-tcp.ts'
+import { dialForRequests, serveOutboundTcp } from './outbound-tcp.ts'
+import { PlainHttp1 } from './plain-http1.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
 import { Upstreams } from './upstreams.ts'
@@ -40,11 +42,17 @@ export interface OutboundOptions {
   hasSpares?: boolean
 }
 
-/** The local address of an upstream, for an app in the same process. */
+export type ClientHandler = RequestHandler & { close?(): void }
+
+/** The ways into an upstream, for an app in the same process and for calls by name. */
 export interface UpstreamPort {
   readonly name: string
   readonly listen: ListenerPlan['listen']
   readonly protocol: string
+  /** It is not listed in the registration, and has no port until `bind` is called. */
+  readonly isOnDemand: boolean
+  /** Resolves after the first attempt to bind the port, and the spare one. */
+  bind(): Promise<void>
   /** The port of `listen`, or the one that the system has chosen. */
   port(): number | undefined
   isBound(): boolean
@@ -52,16 +60,18 @@ export interface UpstreamPort {
   spare(): ListenAddress | undefined
   /** Serves a connection that was made in memory, like one from the listener. */
   serve(socket: Socket): void
+  /** The same for a connection from another listener. It may be paused. */
+  adopt(socket: Socket): void
+  /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
+  http1(client: Socket): ClientHandler
 }
 
 /** An open listener and the connections accepted from it. */
 interface OpenListener extends UpstreamPort {
   router: Router
   realm: string
-  listener: Listener
+  listener?: Listener
   spareListener?: Listener
-  /** Resolves after the first attempt to bind the port, and the spare one. */
-  tried: Promise<void>
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
   connections: Map<Socket, ServedConnection>
@@ -75,7 +85,10 @@ interface ListenerPlan {
   realm: string
   listen: NonNullable<ChainResource['listen']>
   protocol: string
+  isOnDemand: boolean
 }
+
+const anyLocalPort = { address: '127.0.0.1', port: 0 }
 
 export class Outbound {
   readonly #options: OutboundOptions
@@ -83,6 +96,10 @@ export class Outbound {
   readonly #listeners = new Map<string, OpenListener>()
   /** Closed listeners whose connections may still end by themselves. */
   readonly #ending = new Set<OpenListener>()
+  /** See `track`. */
+  readonly #shared = new Map<Socket, ServedConnection | undefined>()
+  /** By the keys of by-name/name-resolver.ts. */
+  #named = new Map<string, OpenListener | undefined>()
   readonly #accepted: Tally
   readonly #limits: Http1Limits
   readonly #http2Limits: Http2Limits
@@ -97,7 +114,9 @@ export class Outbound {
     this.#http2Limits = { ...defaultHttp2Limits, appStreams, ...options.limits }
     this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger)
     this.#accepted = options.metrics.connections('outbound')
-    options.metrics.gauges.open.set('outbound', () => [...this.#listeners.values()].reduce((sum, open) => sum + open.connections.size, 0))
+    options.metrics.gauges.open.set('outbound', () =>
+      [...this.#listeners.values()].reduce((sum, open) => sum + open.connections.size, this.#shared.size),
+    )
   }
 
   get upstreams(): Upstream[] {
@@ -111,12 +130,24 @@ export class Outbound {
 
   /** Names of upstreams whose port is not bound. */
   get unbound(): string[] {
-    return [...this.#listeners].filter(([, open]) => !open.listener.listening).map(([name]) => name)
+    return [...this.#listeners].filter(([, open]) => !open.isOnDemand && !open.isBound()).map(([name]) => name)
   }
 
   /** The local port of an upstream. */
   port(name: string): number | undefined {
-    return this.#listeners.get(name)?.listener.port
+    return this.#listeners.get(name)?.listener?.port
+  }
+
+  named(key: string): UpstreamPort | undefined {
+    return this.#named.get(key)
+  }
+
+  /** Counts, drains and closes a connection of the app that belongs to no single upstream, until one adopts it. */
+  track(socket: Socket, served?: ServedConnection): void {
+    if (!this.#shared.has(socket)) socket.on('error', () => {}).once('close', () => this.#shared.delete(socket))
+    this.#shared.set(socket, served)
+    if (served) this.#accepted.count += 1
+    if (this.#draining) served?.drain()
   }
 
   /** Applies a new plan or certificate. Resolves after the first attempt to bind each new port. */
@@ -129,7 +160,7 @@ export class Outbound {
       this.#listeners.delete(name)
       stopListening(open)
       this.#ending.add(open)
-      if (next) continue
+      if (next || open.isOnDemand) continue
       const text =
         'closed the port of an upstream: it was removed from the registration, or its peer exports it no longer, or has no instance of it or no mesh gateway'
       this.#options.logger.warn({ upstream: name }, text)
@@ -141,8 +172,11 @@ export class Outbound {
         open.router = next.router
         open.realm = next.realm
         for (const connection of open.connections.values()) connection.reauthorize()
-      } else tried.push(this.#add(next).tried)
+      } else if (next.isOnDemand) this.#add(next)
+      else tried.push(this.#add(next).bind())
     }
+    this.#named = new Map([...this.#listeners].map(([name, open]) => [nameKey(name), open]))
+    for (const [key, { upstream }] of plan.names) if (upstream !== undefined) this.#named.set(key, this.#listeners.get(upstream))
     releaseOld()
     for (const open of this.#ending) {
       if (open.connections.size === 0) this.#ending.delete(open)
@@ -155,25 +189,30 @@ export class Outbound {
   /** Drains every connection of the app, also those that are accepted later. TCP tunnels stay until they end. */
   drain(): void {
     this.#draining = true
+    for (const served of this.#shared.values()) served?.drain()
     for (const { connections } of this.#listeners.values()) for (const connection of connections.values()) connection.drain()
   }
 
   close(): void {
     for (const open of this.#listeners.values()) stopListening(open)
     for (const open of [...this.#listeners.values(), ...this.#ending]) cut(open)
+    for (const socket of this.#shared.keys()) socket.destroy()
+    this.#named.clear()
     this.#listeners.clear()
     this.#ending.clear()
     this.#upstreams.close()
   }
 
   /** The listeners of a plan by the name of their upstream. */
-  #listenerPlans({ upstreams, chains, self }: SidecarPlan): Map<string, ListenerPlan> {
+  #listenerPlans({ upstreams, chains, self, names: subscribed }: SidecarPlan): Map<string, ListenerPlan> {
+    const called = new Set([...subscribed.values()].map(each => each.upstream))
     const planned = new Map<string, ListenerPlan>()
     for (const { name, resource } of [...upstreams.values(), ...chains.values()]) {
       const router = this.#upstreams.router(name)
       const { listen, protocol } = resource
       const realm = upstreams.get(name)?.realm ?? self.trustDomain
-      if (listen && router) planned.set(name, { name, router, realm, listen, protocol })
+      if (router && (listen || called.has(name)))
+        planned.set(name, { name, router, realm, listen: listen ?? anyLocalPort, protocol, isOnDemand: !listen })
     }
     return planned
   }
@@ -183,7 +222,7 @@ export class Outbound {
     const { name, protocol, listen } = planned
     const connections: OpenListener['connections'] = new Map()
     const http2 = isHttp2(protocol)
-    const serve = this.#serverFor(planned, () => open.router)
+    const { serve, http1 } = this.#serverFor(planned, () => open.router)
     const accept = (socket: Socket, via: Via) => {
       this.#accepted.count += 1
       countConnection?.(via)
@@ -196,44 +235,58 @@ export class Outbound {
     }
     const onConnection = (socket: Socket) => accept(socket, 'socket')
     const common = { logger, sockets, plain: !http2, onConnection }
-    const listener = new Listener({ ...common, at: listen, purpose: `upstream ${name}`, logsOnce: hasSpares })
     const spareAt = spareOf(listen)
-    const openSpare = async () => {
-      if (!hasSpares || listener.listening || this.#listeners.get(name) !== open) return
+    let bound: Promise<void> | undefined
+    const bind = async () => {
+      open.listener = new Listener({ ...common, at: listen, purpose: `upstream ${name}`, logsOnce: hasSpares })
+      await open.listener.firstAttempt()
+      if (!hasSpares || open.isBound() || this.#listeners.get(name) !== open) return
       open.spareListener = new Listener({ ...common, at: spareAt, purpose: `spare of upstream ${name}`, onFailure: () => false })
       await open.spareListener.firstAttempt()
     }
     const open: OpenListener = {
       ...planned,
-      listener,
+      http1,
       key: keyOf(planned),
       connections,
-      port: () => listen.port || listener.port,
-      tried: listener.firstAttempt().then(openSpare),
-      isBound: () => listener.listening,
+      port: () => listen.port || open.listener?.port,
+      bind: () => (bound ??= bind()),
+      isBound: () => open.listener?.listening === true,
       spare: () => (open.spareListener?.listening ? { ...spareAt, port: open.spareListener.port ?? 0 } : undefined),
       serve: socket => accept(socket, 'memory'),
+      adopt: socket => {
+        if (socket.destroyed) return
+        this.#shared.delete(socket)
+        accept(socket, 'socket')
+        if (isHttpLike(protocol)) socket.resume()
+      },
     }
     this.#listeners.set(name, open)
     return open
   }
 
-  /** Returns the function that serves the connections of a listener, by the protocol of its upstream. */
-  #serverFor({ name, protocol }: ListenerPlan, router: () => Router): (socket: Socket) => ServedConnection {
+  /** Returns the functions that serve an upstream, by its protocol. */
+  #serverFor(
+    { name, protocol, isOnDemand }: ListenerPlan,
+    router: () => Router,
+  ): { serve: (socket: Socket) => ServedConnection; http1: (client: Socket) => ClientHandler } {
     const { logger, metrics, recorder } = this.#options
     const recorded = (socket: Socket) => recorder.connection('outbound', name, socket)
+    const clientOf = (socket: Socket): Client => ({
+      address: socket.remoteAddress ?? '',
+      xfcc: undefined,
+      isIsthmus: false,
+      connection: recorded(socket),
+    })
     const requests = metrics.requests('outbound', name)
     const failures = this.#failures
     if (isHttp2(protocol)) {
       const handler = new OutboundHttp2({ name, router, requests, failures, limits: this.#http2Limits, logger })
-      return socket => handler.serve(socket, recorded(socket))
+      return { serve: socket => handler.serve(socket, recorded(socket)), http1: socket => handler.http1(clientOf(socket)) }
     }
     if (protocol === 'http') {
-      return socket => {
-        const client: Client = { address: socket.remoteAddress ?? '', xfcc: undefined, isIsthmus: false, connection: recorded(socket) }
-        const handler = new OutboundHttp1({ name, router, requests, failures, logger }, client)
-        return serveHttp1(socket, handler, this.#limits)
-      }
+      const http1 = (socket: Socket) => new OutboundHttp1({ name, router, requests, failures, logger }, clientOf(socket))
+      return { serve: socket => serveHttp1(socket, http1(socket), this.#limits), http1 }
     }
     // A warning, because the app sees only a reset.
     const unreachable = (record: RequestRecord) => {
@@ -243,8 +296,23 @@ export class Outbound {
         : 'no endpoint was reached; "isthmus why" tells the cause'
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
-    const unanswered = metrics.unanswered(name)
-    return socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered)
+    const tally = metrics.unanswered(name)
+    const denial = `${shown(names.parse(name))} closed the connection without a response: its intentions deny this caller, or its app is down`
+    const unanswered = () => {
+      tally.count += 1
+      // A short command exits before the warning from the traffic counts.
+      if (isOnDemand) failures.report('warn', name, denial)
+    }
+    return {
+      serve: socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered),
+      http1(socket) {
+        const record = recorded(socket).recordAtClose()
+        return new PlainHttp1({
+          dial: () => dialForRequests(socket, router(), record, unreachable),
+          unansweredBody: `isthmus: ${denial}\n`,
+        })
+      },
+    }
   }
 }
 
@@ -254,7 +322,7 @@ function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
 }
 
 function stopListening({ listener, spareListener }: OpenListener): void {
-  listener.close()
+  listener?.close()
   spareListener?.close()
 }
 
@@ -272,6 +340,6 @@ function cut({ connections }: OpenListener): void {
   for (const socket of connections.keys()) socket.destroy()
 }
 
-function keyOf({ listen, protocol }: ListenerPlan): string {
-  return JSON.stringify([listen, protocol])
+function keyOf({ listen, protocol, isOnDemand }: ListenerPlan): string {
+  return JSON.stringify([listen, protocol, isOnDemand])
 }

@@ -10,9 +10,11 @@ import type { Logger } from '../../../lib/log.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
 import { isGranted, refusalOf, type Permission } from '../../../mesh/acl/permission.ts'
 import { maxExtendedMs } from '../../../mesh/acl/settings.ts'
+import { clientOnlyService } from '../../../mesh/client-only.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { exposesChecksHeader, internalApi, proxyNode, registrationTokenHeader } from '../../../wire/internal-api.ts'
+import { namesHeader, namesHeaders, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import type { Resolver } from '../../acl/resolver.ts'
 import type { LocalAgent } from '../../local/local-agent.ts'
@@ -130,16 +132,17 @@ export class ProxySnapshots {
 
   async #answer(owner: SnapshotOwner, response: ServerResponse): Promise<void> {
     const { node, localAgent } = this.#options
-    const isOwn = isSameName(owner.node, node)
+    const isOwn = isSameName(owner.node, node) && clientOnlyService(owner.proxyId) === undefined
     const isRegisteredHere = () => isOwn && localAgent.services().has(owner.proxyId)
     if (isOwn && !isRegisteredHere()) {
       const text = `no proxy ${JSON.stringify(owner.proxyId)} is registered on this agent; register its service with a SidecarService first`
       return refuse(response, 404, text)
     }
     const feed = this.#feedOf(owner, isRegisteredHere)
-    const release = feed.hold()
+    const names = parseNames(response.req.headers[namesHeader]?.toString())
+    const release = feed.hold(names)
     response.once('close', release)
-    await feed.settled(patience)
+    await feed.settled(patience, names)
     const { snapshot, refusal } = feed
     if (!snapshot) {
       if (refusal) return refuse(response, refusal.status, refusal.text)
@@ -181,9 +184,10 @@ export class ProxySnapshots {
     const feed = new SnapshotFeed({
       ...this.#options,
       owner,
-      request: held => {
+      request: (held, names) => {
         const sent = request(path, {
           ...this.#registrationHeader(owner),
+          ...namesHeaders(names),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
           ...(held !== undefined && { [heldSnapshotHeader]: held }),
         })

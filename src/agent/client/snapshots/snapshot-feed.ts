@@ -11,6 +11,7 @@ import type { Logger } from '../../../lib/log.ts'
 import { isSameJson } from '../../../lib/same-json.ts'
 import type { Asks } from '../../../mesh/plan/snapshot.ts'
 import { snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
+import { withinNameLimits } from '../../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
 import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
@@ -27,7 +28,7 @@ export interface SnapshotFeedOptions {
   owner: SnapshotOwner
   link: ServerLink
   /** Asks a server for the stream. `held` is the digest of the snapshot that is kept. */
-  request: (held: string | undefined) => ClientRequest
+  request: (held: string | undefined, names: readonly string[]) => ClientRequest
   kept: SnapshotCache
   corrections: Corrections
   /** Whether the proxy is registered with this agent, so that a server which does not know it will hear of it soon. */
@@ -75,7 +76,12 @@ export class SnapshotFeed {
   #writtenMs = Number.NEGATIVE_INFINITY
   #timeSetMs = 0
   #closed = false
-  #holders = 0
+  /** Each with the names that it subscribes to. */
+  readonly #holders = new Set<{ names: readonly string[] }>()
+  /** The names of the last request that a server has answered. */
+  #answered: ReadonlySet<string> = new Set()
+  /** A stream with fewer names. It stays open until its replacement has begun, because a server takes the end of all streams for the end of the proxy. */
+  #replaced: ClientRequest | undefined
   /** Why the server sends no snapshot. */
   refusal: Refusal | undefined
 
@@ -105,11 +111,13 @@ export class SnapshotFeed {
   }
 
   /** Resolves when a server has sent the snapshot or refused it, when none can be asked, or after the time for a kept or a first snapshot. */
-  async settled({ keptMs, firstMs }: { keptMs: number; firstMs: number }): Promise<void> {
+  async settled({ keptMs, firstMs }: { keptMs: number; firstMs: number }, names: readonly string[] = []): Promise<void> {
     const { clock, link } = this.#options
     const sinceMs = clock.monotonicMs()
-    while (!this.#closed && !this.#isConfirmed && (link.isUp || !this.#isLoaded)) {
-      const leftMs = sinceMs + (this.#snapshot ? keptMs : firstMs) - clock.monotonicMs()
+    const isAnswered = () => this.#isConfirmed && names.every(name => this.#answered.has(name))
+    while (!this.#closed && !isAnswered() && (link.isUp || !this.#isLoaded)) {
+      const kept = this.#snapshot?.resources
+      const leftMs = sinceMs + (kept && names.every(name => kept.has(`name/${name}`)) ? keptMs : firstMs) - clock.monotonicMs()
       if (leftMs <= 0) return
       await this.#changed.within(leftMs)
     }
@@ -128,11 +136,13 @@ export class SnapshotFeed {
   }
 
   /** Keeps the feed open. The last holder that releases it closes it: a server takes the end of the stream for the end of the proxy. */
-  hold(): () => void {
-    this.#holders += 1
+  hold(names: readonly string[] = []): () => void {
+    const holder = { names }
+    this.#holders.add(holder)
+    this.#subscribe()
     return () => {
-      this.#holders -= 1
-      if (this.#holders === 0) this.#options.onEnd()
+      this.#holders.delete(holder)
+      if (this.#holders.size === 0) this.#options.onEnd()
     }
   }
 
@@ -143,6 +153,7 @@ export class SnapshotFeed {
     for (const each of this.#subscriptions) each.close()
     for (const timer of [this.#retry, this.#silence, this.#beat, this.#push, this.#write]) timer?.cancel()
     this.#request?.destroy()
+    this.#closeReplaced()
     this.#changed.tell()
     for (const reader of this.#readers) reader.end()
     this.#readers.clear()
@@ -151,22 +162,43 @@ export class SnapshotFeed {
     await (this.#unwritten ? kept.write(owner, this.#snapshot) : kept.confirm(owner, this.#snapshot))
   }
 
+  /** Those of all processes of the proxy, then those that earlier ones have used, so that they are still cached when an outage begins. */
+  #names(): string[] {
+    const used = [...(this.#snapshot?.resources ?? [])].filter(([, { kind, text }]) => kind === 'name' && text.includes('"upstream":'))
+    return withinNameLimits([
+      ...[...this.#holders].reverse().flatMap(each => each.names),
+      ...used.map(([key]) => key.slice('name/'.length)),
+    ])
+  }
+
+  /** Replaces the server's stream if it lacks a name. */
+  #subscribe(): void {
+    if (!this.#isConfirmed || this.#replaced || !this.#options.link.isUp || this.#names().every(name => this.#answered.has(name))) return
+    this.#replaced = this.#request
+    this.#request = undefined
+    this.#connect()
+  }
+
+  #closeReplaced(): void {
+    this.#replaced?.destroy()
+    this.#replaced = undefined
+  }
+
   #connect(): void {
     const { link, request } = this.#options
     if (this.#closed || this.#request || !link.isUp) return
     this.#retry?.cancel()
-    let isOver = false
     const end = (problem: string) => {
-      if (isOver) return
-      isOver = true
+      if (this.#request !== sent) return
       sent.destroy()
       this.#ended(problem)
     }
     const held = this.#snapshot?.resources
-    const sent = (this.#request = request(held && snapshotDigest([...held].map(([key, { version }]) => [key, version]))))
+    const names = new Set(this.#names())
+    const sent = (this.#request = request(held && snapshotDigest([...held].map(([key, { version }]) => [key, version])), [...names]))
     sent.on('error', error => end(messageOf(error)))
     sent.on('response', answer => {
-      if (answer.statusCode === 200) this.#receive(answer, end, held)
+      if (answer.statusCode === 200) this.#receive(answer, end, held, names)
       else this.#refused(answer, end)
     })
     sent.end()
@@ -177,6 +209,7 @@ export class SnapshotFeed {
     const { owner, clock, logger } = this.#options
     this.#silence?.cancel()
     this.#request = undefined
+    this.#closeReplaced()
     if (this.#closed) return
     logger.debug({ proxyId: owner.proxyId, problem }, 'no snapshots from a server; retrying')
     if (this.#isConfirmed) {
@@ -192,9 +225,23 @@ export class SnapshotFeed {
     this.#silence = this.#options.clock.after(silenceMs, () => end('the server is silent'))
   }
 
-  #receive(answer: IncomingMessage, end: (problem: string) => void, held: SnapshotText['resources'] | undefined): void {
-    const reader: SnapshotReader = new SnapshotReader((resources, revision) => this.#received(resources, revision, reader.asks), held)
+  #receive(
+    answer: IncomingMessage,
+    end: (problem: string) => void,
+    held: SnapshotText['resources'] | undefined,
+    names: ReadonlySet<string>,
+  ): void {
+    const request = this.#request
+    const reader: SnapshotReader = new SnapshotReader((resources, revision) => {
+      this.#received(resources, revision, reader.asks)
+      if (this.#answered === names) return
+      this.#answered = names
+      this.#closeReplaced()
+      this.#changed.tell()
+      this.#subscribe()
+    }, held)
     answer.on('data', (chunk: Buffer) => {
+      if (this.#request !== request) return
       try {
         this.#silentAfter(end)
         reader.push(chunk)
@@ -221,7 +268,6 @@ export class SnapshotFeed {
     const asksDiffer = !isSameJson(asks, this.#asks)
     this.#asks = asks
     if (isChanged || asksDiffer || !wasConfirmed) this.#send(this.#readers)
-    if (!wasConfirmed) this.#changed.tell()
   }
 
   /** A server that was restored or has just started may not know a proxy of this host yet. */

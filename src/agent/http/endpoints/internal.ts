@@ -10,6 +10,7 @@ import type { ZodType } from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { HealthCheck } from '../../../mesh/check.ts'
+import { clientOnlyService } from '../../../mesh/client-only.ts'
 import type { Asks, SnapshotLine } from '../../../mesh/plan/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
@@ -22,6 +23,7 @@ import {
   SignRequest,
   SignResponse,
 } from '../../../wire/internal-api.ts'
+import { namesHeader, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import { proxyKey, reportLimits, TrafficReport } from '../../../wire/traffic-report.ts'
 import { denyAllAuthorizer, eitherOf } from '../../../mesh/acl/authorizer.ts'
@@ -76,7 +78,7 @@ function unknownProxy(call: Call): MeshError {
 export function serviceOfProxy(asked: Asked): string | undefined {
   const { proxyId, node } = proxyOf(asked)
   const proxy = asked.unfiltered.serviceOf(node, proxyId)
-  return proxy && (proxy.proxy.destinationServiceName || proxy.service)
+  return clientOnlyService(proxyId) ?? (proxy && (proxy.proxy.destinationServiceName || proxy.service))
 }
 
 /**
@@ -125,11 +127,13 @@ function snapshot(call: Call): Reply {
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
         expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }
-      const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader) })
+      const names = parseNames(call.header(namesHeader))
+      const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names })
       // Deregistered since the check above: the proxy asks again and gets the error.
       if (!stream) return void response.end()
       const { socket } = response
-      const streaming = isOwn ? undefined : proxyNodes.streaming(node)
+      // Any service may ask for a client-only snapshot on any node, so its stream says nothing about that node.
+      const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
       const following = traffic.reports.follow(proxyKey(node, proxyId))
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined

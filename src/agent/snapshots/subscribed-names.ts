@@ -1,0 +1,86 @@
+/** Adds the names that a sidecar has subscribed to: each with its upstream, or with the reason why it has none. The called sidecar applies the intentions. */
+import { isIP } from 'node:net'
+import { hostOf } from '../../mesh/mesh-names.ts'
+import { hasEnded } from '../../mesh/peering.ts'
+import { names, type NameResource, type UpstreamName } from '../../mesh/plan/snapshot.ts'
+import { nameKey, shown } from '../../mesh/service-name.ts'
+import { leadsToService, type Upstream } from '../../mesh/service.ts'
+import { nameOwner } from '../catalog/name-owner.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+
+type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
+
+/** A name that is also `listed` keeps the settings of the registration. */
+export function addSubscribedNames(
+  listed: readonly Upstream[],
+  add: AddUpstream,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
+  if (!context.names?.length) return
+  const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
+  const resolve = (key: string, part: SnapshotBuilder): NameResource => {
+    const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : part.read(context.tables.virtualIpOwner(key))
+    if (name === undefined) return refused('unknown', `${key} is not the virtual address of a service`)
+    const given = listedByName.get(nameKey(names.of(name)))
+    const address = name.partition === undefined ? part.read(context.tables.virtualIp(name.service, name.peer)) : undefined
+    const refusal = refusalOf(name, address !== undefined, part, context)
+    if (refusal) return refusal
+    const upstream = given ?? upstreamTo(name, part, context)
+    add(upstream, part)
+    const added = resourceName(upstream)
+    if (part.get('upstream', added) ?? part.get('chain', added)) return { upstream: added, address }
+    const cause = name.peer
+      ? 'the peer has no mesh gateway, or the service has no sidecar'
+      : 'it redirects to a service that is not imported'
+    return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
+  }
+  for (const key of context.names) builder.part(part => part.add('name', key, resolve(key, part)))
+}
+
+function refusalOf(
+  name: UpstreamName,
+  hasAddress: boolean,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): NameResource | undefined {
+  const { service, peer, partition } = name
+  if (partition !== undefined) {
+    const isExported = partition !== tables.partitionName && builder.read(tables.foreign(partition).exports(service))
+    return isExported ? undefined : refused('unexported', `the partition ${partition} does not export ${service} to this partition`)
+  }
+  if (peer !== '') {
+    const peering = builder.read(tables.peering(peer))
+    if (peering === undefined) return refused('unknown', `this cluster has no peer named ${peer}`)
+    if (hasEnded(peering)) return refused('unexported', `the peering with ${peer} has ended`)
+  }
+  if (hasAddress || builder.read(tables.connectInstances(service, peer)).length > 0) return undefined
+  const hasInstances = builder.read(tables.instances(service, peer)).length > 0
+  if (peer !== '')
+    return hasInstances
+      ? undefined
+      : refused('unexported', `the peer ${peer} does not export ${service} to this cluster, or has no instance of it`)
+  if (hasInstances) return refused('unavailable', `${service} is registered without a sidecar`)
+  const exporter = builder.read(tables.peerings()).find(each => builder.read(tables.virtualIp(service, each.name)))
+  const hint = exporter ? ` (that of the peer ${exporter.name} is ${hostOf({ service, peer: exporter.name })})` : ''
+  return refused('unknown', `this cluster has no service named ${service}, or the token may not read it${hint}`)
+}
+
+function refused(reason: string, text: string): NameResource {
+  return { refusal: { reason, text } }
+}
+
+function upstreamTo({ service, peer, partition }: UpstreamName, builder: SnapshotBuilder, { tables }: SnapshotContext): Upstream {
+  const spelling = peer === '' && !partition ? nameOwner(builder.read(tables.connectInstances(service))).spelling : undefined
+  return {
+    destinationType: 'service',
+    destinationName: spelling ?? service,
+    destinationPeer: peer,
+    destinationPartition: partition,
+    meshGateway: {},
+  }
+}
+
+function resourceName({ destinationName: service, destinationPeer: peer = '', destinationPartition }: Upstream): string {
+  return names.of({ service, peer, partition: destinationPartition || undefined })
+}

@@ -1,0 +1,7 @@
+/** `isthmus run` preloads this into Node programs, most of whose clients ignore `http_proxy`. Their connections to mesh names go to its sidecar. */
+import { inheritedPorts } from './inherited-ports.ts'
+import { hookConnections, hookLookups } from './node-hooks.ts'
+
+const ports = inheritedPorts('the sidecar runs in "isthmus run"')
+hookConnections(ports)
+hookLookups(ports)

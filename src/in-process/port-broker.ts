@@ -1,0 +1,43 @@
+/**
+ * Gives child processes and worker threads a loopback port for any name, so that their sockets stay real ones. Each connection carries one line,
+ * `SECRET KEY`, and one JSON response. The secret is in the environment, so other users cannot open ports.
+ */
+import { randomUUID, timingSafeEqual } from 'node:crypto'
+import { once } from 'node:events'
+import { createServer, type AddressInfo, type Socket } from 'node:net'
+import { LineReader } from '../lib/line-reader.ts'
+import type { NameResolver } from '../proxy/by-name/name-resolver.ts'
+import { brokerVariable, rowOf } from './inherited-ports.ts'
+
+const limits = { lineLength: 1024, timeoutMs: 30_000 } as const
+
+export interface PortBroker {
+  env: Record<string, string>
+  close(): void
+}
+
+export async function startPortBroker(resolver: NameResolver): Promise<PortBroker> {
+  const secret = Buffer.from(`${randomUUID()} `)
+  const respond = async (socket: Socket, line: Buffer) => {
+    if (line.length < secret.length || !timingSafeEqual(line.subarray(0, secret.length), secret)) return void socket.destroy()
+    const found = await resolver.resolve(line.subarray(secret.length).toString())
+    if (!('reason' in found)) await found.bind()
+    socket.end(JSON.stringify('reason' in found ? found.text : rowOf(found)))
+  }
+  const server = createServer(socket => {
+    const close = () => socket.destroy()
+    const lines = new LineReader(limits.lineLength, line => void respond(socket, Buffer.from(line)))
+    socket.unref().setTimeout(limits.timeoutMs, close).on('error', close)
+    socket.on('data', (chunk: Buffer) => {
+      try {
+        lines.push(chunk)
+      } catch {
+        close()
+      }
+    })
+  })
+  await once(server.listen({ port: 0, host: '127.0.0.1', exclusive: true }), 'listening')
+  server.unref().on('error', () => {})
+  const { port } = server.address() as AddressInfo
+  return { env: { [brokerVariable]: `${port} ${secret.toString().trim()}` }, close: () => void server.close() }
+}

@@ -1,0 +1,124 @@
+/** The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. They lend the sidecar's identity, so they are on loopback only. */
+import type { Socket } from 'node:net'
+import { isLoopbackHost, type HostPort } from '../../lib/address.ts'
+import { readProxySettings, type ProxySettings } from '../../lib/dial/proxy-settings.ts'
+import { MeshError } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { serveHttp1 } from '../http1/connection.ts'
+import { defaultHttp1Limits } from '../http1/limits.ts'
+import { localReply } from '../http1/writer.ts'
+import { resetWhenHeard } from '../outbound/outbound-tcp.ts'
+import type { Outbound } from '../outbound/outbound.ts'
+import { Listener } from '../sockets/listener.ts'
+import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+import { openTunnel } from '../sockets/tunnel.ts'
+import { readConnect } from './connect-request.ts'
+import type { NameResolver } from './name-resolver.ts'
+import { passConnection } from './pass-through.ts'
+import { keyOfHost, ProxyRequests, refusedName, refusedOutside, refusedWith } from './proxy-requests.ts'
+
+export interface NameListenerOptions {
+  /** A loopback address for an HTTP proxy, through which the app calls any service by name. Port 0 selects a free port. */
+  httpProxy?: HostPort | undefined
+  /** Ports on 127.0.0.1 for services that the registration does not list, by upstream name (`db?peer=west`). */
+  localPorts?: ReadonlyMap<string, number> | undefined
+}
+
+interface Parts {
+  resolver: NameResolver
+  outbound: Outbound
+  logger: Logger
+  sockets: ListeningSockets
+}
+
+const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
+
+export class NameListeners {
+  readonly #options: NameListenerOptions
+  readonly #parts: Parts
+  readonly #listeners = new Map<string, Listener>()
+  readonly #formerProxy: ProxySettings | undefined
+
+  constructor(options: NameListenerOptions, parts: Parts) {
+    const { httpProxy } = options
+    if (httpProxy && !isLoopbackHost(httpProxy.host))
+      throw new MeshError('bad-request', `the HTTP proxy at ${httpProxy.host} would let other hosts call as this service: use 127.0.0.1`)
+    this.#options = options
+    this.#parts = parts
+    const former = httpProxy && readProxySettings(process.env, ['http_proxy', 'HTTP_PROXY'])
+    const isThis = former?.server !== undefined && former.server.port === httpProxy?.port && isLoopbackHost(former.server.host)
+    this.#formerProxy = isThis ? undefined : former
+  }
+
+  /** That of `http proxy`, or of a name in `localPorts`. */
+  port(name: string): number | undefined {
+    return this.#listeners.get(name)?.port
+  }
+
+  /** Resolves after the first attempt to bind each port. */
+  async open(): Promise<void> {
+    const { httpProxy, localPorts = [] } = this.#options
+    if (httpProxy) this.#listen('http proxy', httpProxy, socket => this.#serveProxyClient(socket))
+    for (const [key, port] of localPorts) this.#listen(key, { host: '127.0.0.1', port }, socket => void this.#serveName(socket, key))
+    await Promise.all([...this.#listeners.values()].map(each => each.firstAttempt()))
+  }
+
+  close(): void {
+    for (const listener of this.#listeners.values()) listener.close()
+  }
+
+  #listen(name: string, { host, port }: HostPort, serve: (socket: Socket) => void): void {
+    if (this.#listeners.has(name)) return
+    const { logger, sockets, outbound } = this.#parts
+    const onConnection = (socket: Socket) => {
+      outbound.track(socket)
+      serve(socket)
+    }
+    const purpose = `the port of ${name}`
+    this.#listeners.set(name, new Listener({ at: { address: host, port }, purpose, logger, sockets, plain: true, onConnection }))
+  }
+
+  async #serveName(socket: Socket, key: string): Promise<void> {
+    const { resolver } = this.#parts
+    const found = await resolver.resolve(key)
+    if (!('reason' in found)) return found.adopt(socket)
+    resolver.logRefusal(key, found)
+    resetWhenHeard(socket)
+  }
+
+  #serveProxyClient(socket: Socket): void {
+    const { resolver, outbound } = this.#parts
+    readConnect(socket, request => {
+      if (request === 'malformed') return refuse(socket, refusedWith(400, 'malformed request: send CONNECT HOST:PORT HTTP/1.1'))
+      if (request !== 'other') return void this.#tunnel(socket, request)
+      outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, this.#formerProxy), defaultHttp1Limits))
+      socket.resume()
+    })
+  }
+
+  async #tunnel(socket: Socket, to: HostPort): Promise<void> {
+    const { resolver } = this.#parts
+    const key = keyOfHost(to.host, resolver)
+    if (key === undefined) {
+      const server = refusedOutside(to, resolver) ?? (await passConnection(to, this.#formerProxy))
+      if (!('write' in server)) return refuse(socket, server)
+      if (socket.destroyed) return void server.destroy()
+      socket.write(established)
+      return void openTunnel(socket, server, { idleMs: Infinity, lingers: true })
+    }
+    const found = await resolver.resolve(key)
+    if ('reason' in found) {
+      // Most clients do not show the body of a response to CONNECT.
+      resolver.logRefusal(key, found)
+      return refuse(socket, refusedName(found))
+    }
+    socket.write(established)
+    found.adopt(socket)
+  }
+}
+
+function refuse(socket: Socket, { status = 502, body = '' }: { status?: number; body?: string }): void {
+  socket.end(localReply(status, body, 'connection: close\r\n', false), 'latin1')
+  socket.resume()
+  setTimeout(() => socket.destroy(), defaultHttp1Limits.lingerMs).unref()
+}

@@ -1,0 +1,76 @@
+/**
+ * Finds the upstream for a name, and subscribes to it at its first use. A key is `names.of` in lower case, or a virtual address. Listed upstreams and
+ * names that were used before need no agent.
+ */
+import { isIP } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { Logger } from '../../lib/log.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { hostOf } from '../../mesh/mesh-names.ts'
+import { names, type NameRefusal, type NameResource, type Self } from '../../mesh/plan/snapshot.ts'
+import { nameLimits } from '../../wire/name-subscriptions.ts'
+import type { Control } from '../control/control.ts'
+import type { Outbound, UpstreamPort } from '../outbound/outbound.ts'
+import { FailureLog } from '../telemetry/failure-log.ts'
+
+export const resolverLimits = { timeoutMs: 5000 }
+
+export class NameResolver {
+  readonly #control: Control
+  readonly #outbound: Outbound
+  readonly #failures: FailureLog
+
+  constructor(control: Control, outbound: Outbound, logger: Logger) {
+    this.#control = control
+    this.#outbound = outbound
+    this.#failures = new FailureLog(logger)
+  }
+
+  get self(): Self | undefined {
+    return this.#control.plan?.self
+  }
+
+  /** The upstream, if the current plan has it. */
+  find(key: string): UpstreamPort | undefined {
+    const upstream = this.#outbound.named(key)
+    // A client agent also sends the names that other processes of this proxy have asked for.
+    if (upstream?.isOnDemand && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
+    return upstream
+  }
+
+  async resolve(key: string): Promise<UpstreamPort | NameRefusal> {
+    const known = this.find(key)
+    if (known) return known
+    const { refusal } = await this.lookUp(key)
+    return this.find(key) ?? refusal ?? { reason: 'unavailable', text: 'the sidecar has no certificate from the agent yet' }
+  }
+
+  /** What the agent says about the name. */
+  async lookUp(key: string): Promise<NameResource> {
+    if (key.length > nameLimits.nameLength) return { refusal: { reason: 'unknown', text: 'the name is too long for a service' } }
+    const control = this.#control
+    const isNew = control.subscriptions.use(key)
+    if (!control.names?.has(key)) {
+      // The timer also keeps the process of an app alive while it waits.
+      const answered = new AbortController()
+      await Promise.race([control.resubscribe(), delay(resolverLimits.timeoutMs, undefined, answered).catch(() => {})])
+      answered.abort()
+    } else if (isNew) void control.resubscribe()
+    const found = control.names?.get(key)
+    if (found === undefined) return { refusal: { reason: 'unavailable', text: this.#whyUnanswered() } }
+    if (found.refusal === undefined || isIP(key) !== 0) return found
+    const why = [this.self!.service, `http://${hostOf(names.parse(key))}`].map(shellWord).join(' ')
+    return { refusal: { ...found.refusal, text: `${found.refusal.text}; see: isthmus why ${why}` } }
+  }
+
+  /** For protocols that cannot carry the reason to the app. */
+  logRefusal(key: string, { text }: NameRefusal): void {
+    this.#failures.report('warn', key, `refused a connection: ${text}`)
+  }
+
+  #whyUnanswered(): string {
+    const { problem } = this.#control
+    const cause = problem ? `the agent is unavailable (${problem})` : 'no server responds, or an agent runs a release without calls by name'
+    return `the first call to a name needs the control plane, but ${cause}`
+  }
+}

@@ -1,0 +1,107 @@
+/** Handles the requests of one connection to the HTTP proxy port. Each is routed by its own host, because clients send all hosts over one connection. */
+import type { Socket } from 'node:net'
+import { splitHostPort, type HostPort } from '../../lib/address.ts'
+import type { ProxySettings } from '../../lib/dial/proxy-settings.ts'
+import { parseMeshName } from '../../mesh/mesh-names.ts'
+import { names, type NameRefusal } from '../../mesh/plan/snapshot.ts'
+import type { RequestHead, ResponseHead } from '../http1/head.ts'
+import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-handler.ts'
+import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
+import type { NameResolver } from './name-resolver.ts'
+import { passRequests } from './pass-through.ts'
+
+/** Destinations whose handler and connection one client keeps. */
+const maxHandlers = 16
+
+export function refusedWith(status: number, text: string): Refused {
+  return { ok: false, status, body: `isthmus: ${text}\n`, reason: 'no-route' }
+}
+
+/** Never 404, which the app would take for a response of the service. */
+export function refusedName({ reason, text }: NameRefusal): Refused {
+  return refusedWith(reason === 'unavailable' ? 503 : 502, text)
+}
+
+/** Undefined for a host outside the mesh. */
+export function keyOfHost(host: string, resolver: NameResolver): string | undefined {
+  const name = parseMeshName(host, resolver.self)
+  return name && names.of(name)
+}
+
+export function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | undefined {
+  if (!self?.meshDestinationsOnly) return undefined
+  return refusedWith(403, `${host} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
+}
+
+export class ProxyRequests implements RequestHandler {
+  readonly #socket: Socket
+  readonly #resolver: NameResolver
+  readonly #formerProxy: ProxySettings | undefined
+  readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
+  /** Of the last request, so that the next one to the same host parses nothing. */
+  #authority = ''
+  #address: HostPort | undefined
+  #key: string | undefined
+  #resolved: UpstreamPort | NameRefusal | undefined
+  #current: RequestHandler | undefined
+
+  constructor(socket: Socket, resolver: NameResolver, formerProxy: ProxySettings | undefined) {
+    this.#socket = socket
+    this.#resolver = resolver
+    this.#formerProxy = formerProxy
+    socket.once('close', () => this.#closeHandlers())
+  }
+
+  prepare({ host }: RequestHead): Promise<unknown> | undefined {
+    if (host !== this.#authority) {
+      this.#authority = host
+      this.#address = splitHostPort(host) ?? splitHostPort(`${host}:80`)
+      this.#key = this.#address && keyOfHost(this.#address.host, this.#resolver)
+    }
+    if (this.#key === undefined || (this.#resolved ??= this.#resolver.find(this.#key))) return undefined
+    return this.#resolver.resolve(this.#key).then(found => (this.#resolved = found))
+  }
+
+  open(head: RequestHead, startedMs: number): Opened | Refused {
+    const resolved = this.#resolved
+    this.#resolved = this.#current = undefined
+    if (resolved === undefined) return this.#pass(head, startedMs)
+    if ('reason' in resolved) return refusedName(resolved)
+    this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
+    return this.#current.open(head, startedMs)
+  }
+
+  editResponse(head: ResponseHead): void {
+    this.#current?.editResponse?.(head)
+  }
+
+  finished(outcome: Outcome): void {
+    this.#current?.finished(outcome)
+  }
+
+  internalError(error: unknown): void {
+    this.#current?.internalError?.(error)
+  }
+
+  #pass(head: RequestHead, startedMs: number): Opened | Refused {
+    const address = this.#address
+    // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
+    if (address === undefined || !head.isHttpUrl)
+      return refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
+    const refused = refusedOutside(address, this.#resolver)
+    if (refused) return refused
+    this.#current = this.#handlers.get(head.host) ?? this.#keep(head.host, passRequests(address, this.#formerProxy))
+    return this.#current.open(head, startedMs)
+  }
+
+  #keep(destination: UpstreamPort | string, handler: ClientHandler): ClientHandler {
+    if (this.#handlers.size >= maxHandlers) this.#closeHandlers()
+    this.#handlers.set(destination, handler)
+    return handler
+  }
+
+  #closeHandlers(): void {
+    for (const handler of this.#handlers.values()) handler.close?.()
+    this.#handlers.clear()
+  }
+}

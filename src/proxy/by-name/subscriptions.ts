@@ -1,0 +1,36 @@
+/**
+ * The names that a sidecar asks its agent for. Refused names stay, too, so that repeated calls fail without a request and succeed as soon as the service
+ * appears. At the limit, the least recently used names are dropped.
+ */
+import type { NameResource } from '../../mesh/plan/snapshot.ts'
+import { withinNameLimits } from '../../wire/name-subscriptions.ts'
+
+const maxRefused = 64
+
+export class Subscriptions {
+  readonly #lastUse = new Map<string, number>()
+  #uses = 0
+
+  /** Returns true if the name is new. */
+  use(name: string): boolean {
+    const { size } = this.#lastUse
+    return this.#lastUse.set(name, ++this.#uses).size > size
+  }
+
+  /** The names for the next snapshot request. Those of the current plan stay, which may come from a cache. */
+  next(known: ReadonlyMap<string, NameResource> = new Map()): string[] {
+    const recent = [...this.#lastUse].sort((a, b) => b[1] - a[1]).map(([name]) => name)
+    const all = [...new Set([...recent, ...known.keys()])]
+    const fresh = all.filter(name => !known.has(name))
+    // A burst of wrong names must not displace the upstreams that are in use.
+    const kept = withinNameLimits([
+      ...fresh.slice(0, maxRefused),
+      ...all.filter(name => known.get(name)?.upstream !== undefined),
+      ...fresh,
+      ...recent.filter(name => known.get(name)?.refusal).slice(0, maxRefused),
+    ])
+    const isKept = new Set(kept)
+    for (const name of recent) if (!isKept.has(name)) this.#lastUse.delete(name)
+    return kept
+  }
+}

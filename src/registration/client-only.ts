@@ -1,0 +1,22 @@
+/** Stands in for the registration of a client-only sidecar, which has none (mesh/client-only.ts). */
+import type { AgentClient } from '../api-client/client.ts'
+import { UserError } from '../lib/user-error.ts'
+import { clientOnlyId, clientOnlyService } from '../mesh/client-only.ts'
+import type { Registration } from './registration.ts'
+
+export function clientOnly(service: string, client: AgentClient): Registration {
+  const proxyId = clientOnlyId(service)
+  if (clientOnlyService(proxyId) === undefined)
+    throw new UserError(`${JSON.stringify(service)} is not the name of a local service: use letters, digits, "-", "_" and "."`)
+  const nothing = () => Promise.resolve(undefined)
+  return {
+    proxyId,
+    place: client.address,
+    app: undefined,
+    agent: client.endpoint,
+    begin: nothing,
+    problem: nothing,
+    again() {},
+    end: nothing,
+  }
+}

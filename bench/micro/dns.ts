@@ -1,7 +1,7 @@
 /** Cached DNS answers, without their sockets: on a server, and on another host, whose names come from a server. */
 import { namesFor } from '../../src/agent/dns/catalog-names.ts'
 import { DnsViewer } from '../../src/agent/dns/dns-viewer.ts'
-import { Recursors } from '../../src/agent/dns/recursors.ts'
+import { Recursors } from '../../src/wire/dns/recursors.ts'
 import { createResponder, type Responder } from '../../src/agent/dns/responder.ts'
 import { WholeCatalog } from '../../src/agent/dns/whole-catalog.ts'
 import { RemoteNames } from '../../src/agent/client/dns/names.ts'

@@ -27,7 +27,6 @@ const absent: Readonly<Record<string, string>> = {
   troubleshoot: 'use isthmus why to find out why a call fails',
   'connect expose': 'write an ingress-gateway entry and an intention with isthmus config write',
   'connect proxy': 'run isthmus sidecar',
-  'connect redirect-traffic': 'applications connect to the local ports of their upstreams',
 }
 
 /** The reason why a command of `consul` is missing here; undefined for any other command. */

@@ -43,7 +43,7 @@ export const ProxyConfig = z.object({
   upstreams: z.array(Upstream).optional(),
   meshGateway: MeshGatewayMode.default({}),
   expose: Expose.default({}),
-  /** Stored and shown only. Consul's clients send both, empty, with every proxy. */
+  /** Consul's clients send this and the next, empty, with every proxy. */
   transparentProxy: TransparentProxy.meta({ sparse: true }).optional(),
   accessLogs: AccessLogs.meta({ sparse: true }).optional(),
   /** For Envoy; stored and shown only. */

@@ -2,10 +2,13 @@
  * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
  * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
+import type { Socket } from 'node:net'
+import { messageOf } from '../lib/errors.ts'
 import { clientOnlyService } from '../mesh/client-only.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
 import { NameListeners, type NameListenerOptions } from './by-name/name-listeners.ts'
 import { NameResolver } from './by-name/name-resolver.ts'
+import type { Capture } from './capture/capture.ts'
 import { bindSidecar, type SidecarBinding } from './control/binding.ts'
 import { Expose } from './inbound/expose.ts'
 import type { Http1Limits } from './http1/limits.ts'
@@ -55,6 +58,9 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly resolver: NameResolver
   readonly #nameListeners: NameListeners
   readonly #isClientOnly: boolean
+  #capture: Capture | undefined
+  /** Set once the plan has been transparent. */
+  #captureLoaded: Promise<void> | undefined
   readonly #inbound: Inbound
   readonly #outbound: Outbound
   readonly #expose: Expose
@@ -101,6 +107,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     const { appPool } = this.#inbound
     // An app in this process needs no port.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound
+    // Nor is it captured: its calls by name are made in memory.
+    else this.#captureLoaded = Promise.resolve()
     const { pool } = metrics.gauges
     const sum = (count: (upstream: Upstream) => number) => this.#outbound.upstreams.reduce((total, upstream) => total + count(upstream), 0)
     pool.idle = () => appPool.idleCount + sum(upstream => upstream.idleStreams)
@@ -148,6 +156,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#keys.close()
     this.#publicListener?.listener.close()
     this.#inbound.close()
+    this.#capture?.close()
     this.#nameListeners.close()
     this.#outbound.close()
     this.#expose.close()
@@ -167,12 +176,24 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
         this.#awaitsKeys || this.#listen(plan),
         this.#outbound.update(binding),
         this.#nameListeners.open(),
+        this.#updateCapture(plan),
         this.#expose.update(plan.self),
       ])
     } finally {
       allowFetch()
     }
     this.#applied = true
+  }
+
+  async #updateCapture({ self }: SidecarPlan): Promise<void> {
+    const { resolver, logger, sockets } = this
+    if (self.transparent) {
+      this.#captureLoaded ??= import('./capture/capture.ts')
+        .then(loaded => void (this.#capture = new loaded.Capture({ resolver, outbound: this.#outbound, logger, sockets })))
+        .catch((error: unknown) => logger.error(`${messageOf(error)}; only listed upstreams can be called`))
+    }
+    await this.#captureLoaded
+    if (!this.closed) await this.#capture?.update(this.#binding!.plan.self)
   }
 
   /** Also authorizes open tunnels and streams again. */
@@ -202,7 +223,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     const address = `${self.listen.address}:${self.listen.port}`
     if (this.#publicListener?.address !== address) {
       this.#publicListener?.listener.close()
-      const onConnection = this.#inbound.accept.bind(this.#inbound)
+      const onConnection = (socket: Socket) => void (this.#capture?.takesPlaintext(socket) || this.#inbound.accept(socket))
       const { logger, sockets } = this
       const listener = new Listener({ at: self.listen, purpose: 'public', logger, sockets, onConnection })
       this.#publicListener = { listener, address }

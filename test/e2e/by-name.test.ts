@@ -161,6 +161,15 @@ t.test('an app with the mesh inside calls by name, and so does its child', async
   t.strictSame(await node(['--import', join(cliPath, '../in-process/register.js'), file], env), { code: 0, output: called + called })
 })
 
+t.test('why explains a URL, also for a caller that is not registered', async t => {
+  const steps = async (...args: string[]) =>
+    JSON.parse((await east.cli('why', ...args, '--format', 'json')).stdout).Steps as { State: string }[]
+  const failed = async (...args: string[]) => (await steps(...args)).filter(each => each.State === 'failed')
+  t.strictSame(await failed('job', 'POST', 'http://api.virtual.west.consul/orders'), [])
+  t.strictSame(await failed('unregistered', 'postgres://me@db.virtual.west.consul:5432/shop'), [])
+  t.match(await failed('job', 'http://none.virtual.west.consul'), [{ Step: 'import' }])
+})
+
 t.test('used names survive a restart of the sidecar without its agent', async t => {
   await east.killAgent()
   await east.proxies.get('job')!.stop('SIGKILL')

@@ -14,6 +14,7 @@ import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './com
 import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
+import { captureMark, hasCaptureSettings } from '../../mesh/transparent.ts'
 import { VirtualIps } from './virtual-ips.ts'
 import { wireName } from '../../lib/shape.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
@@ -196,7 +197,11 @@ export class ConfigEntries {
 }
 
 function storedForm(normal: ConfigEntry): ConfigEntry {
-  return normal.kind === 'service-defaults' && !normal.protocol ? { ...normal, ...saysTcp } : normal
+  return {
+    ...normal,
+    ...(normal.kind === 'service-defaults' && !normal.protocol && saysTcp),
+    ...(hasCaptureSettings(normal) && captureMark),
+  }
 }
 
 /** The JWT providers that an entry names, without duplicates. */

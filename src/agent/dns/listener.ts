@@ -10,9 +10,9 @@ import type { Logger } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
 import type { AgentConfig } from '../config/load.ts'
 import { dnsMetrics } from './metrics.ts'
-import { Recursors } from './recursors.ts'
+import { Recursors } from '../../wire/dns/recursors.ts'
 import type { Responder } from './responder.ts'
-import { createTcpServer } from './tcp.ts'
+import { createTcpServer } from '../../wire/dns/tcp.ts'
 
 export type DnsSettings = Pick<AgentConfig, 'domain' | 'altDomain' | 'recursors' | 'dnsConfig'> & { translateWanAddrs?: boolean }
 

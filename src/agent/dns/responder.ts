@@ -16,7 +16,7 @@ import type { DnsSettings } from './listener.ts'
 import { Lookup } from './lookup.ts'
 import { NameAwaited, type Names } from './names.ts'
 import { isReverse, matchZone, reverseAddress, zonesOf, type ZoneMatch } from './question.ts'
-import type { Recursors } from './recursors.ts'
+import type { Recursors } from '../../wire/dns/recursors.ts'
 import { fitReply, roomFor, type Transport, withAliases } from './trim.ts'
 import { maxChasedRecords, withinTtl, Zone, type Chase, type ZoneAnswer } from './zone.ts'
 

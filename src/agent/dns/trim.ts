@@ -2,11 +2,12 @@
  * Makes a reply fit its transport: over plain UDP by number of answers and bytes, with EDNS or over TCP by bytes. A shortened SRV reply
  * keeps only the addresses of its remaining targets. CNAME records do not count as answers: a chain is useless without the address at its end.
  */
+import type { Transport } from '../../wire/dns/recursors.ts'
 import type { Query } from '../../wire/dns/query.ts'
 import { rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
 import { replyBytes, writeReply, type Reply } from '../../wire/dns/writer.ts'
 
-export type Transport = 'udp' | 'tcp'
+export type { Transport }
 
 /** RFC 1035, section 4.2.1: accepted by every client. */
 const plainUdpBytes = 512

@@ -14,6 +14,7 @@ import { numberOf, type ExposePath } from '../../mesh/proxy-settings.ts'
 import { listenAddress, type CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import type { Intentions, Self } from '../../mesh/plan/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
+import { captureSettings } from '../../mesh/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { callersOf, exportVersionsOf, peerRoutesOf } from './exports.ts'
@@ -56,7 +57,15 @@ export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuild
   builder.part(part => {
     const self = sidecarSelf(instance, service, [], part, context)
     const accessLogs = self.accessLogs && (self.accessLogs.type === 'file' ? self.accessLogs : { ...self.accessLogs, type: 'stderr' })
-    part.add('self', self.proxyId, { ...self, expose: [], exposedChecks: undefined, metrics: undefined, draining: false, accessLogs })
+    part.add('self', self.proxyId, {
+      ...self,
+      expose: [],
+      exposedChecks: undefined,
+      metrics: undefined,
+      transparent: undefined,
+      draining: false,
+      accessLogs,
+    })
   })
   builder.add('intentions', service, { sources: [] })
   addUpstreams(instance, builder, context)
@@ -111,6 +120,7 @@ function sidecarSelf(
     localRequestTimeoutMs: timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs) ?? 15_000,
     ...(localIdleTimeoutMs === undefined ? {} : { localIdleTimeoutMs }),
     ...(builder.read(tables.configEntry('mesh', 'mesh'))?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
+    ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),

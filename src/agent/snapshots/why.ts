@@ -30,7 +30,7 @@ import { instanceName, isDown, servingStatus, wanEndpoints } from './endpoints.t
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
-import { addSidecar } from './sidecar.ts'
+import { addSidecar, clientOnlyInstance } from './sidecar.ts'
 import { addTerminatingGateway } from './terminating-gateway.ts'
 import { certificatesOf, edgeFacts } from './why-edge.ts'
 import { relativeTo } from '../../mesh/config/entry-partition.ts'
@@ -52,13 +52,17 @@ export interface PeeringFacts {
 export type Entering = (partition: string) => SnapshotTables | undefined
 
 export function whyScene(
-  { source, destination, origin }: Question,
+  { source, destination, origin, isByName }: Question,
   context: SnapshotContext,
   peerings: PeeringFacts,
   enter?: Entering,
 ): WhyScene {
   const isLocal = source.peer === '' && !source.partition
-  const caller = !isLocal ? undefined : origin ? gatewayOf(source.service, context) : callerOf(source.service, destination, context)
+  const caller = !isLocal
+    ? undefined
+    : origin
+      ? gatewayOf(source.service, context)
+      : callerOf(source.service, destination, context, isByName)
   return { ...sceneOf(context, peerings, enter), caller }
 }
 
@@ -148,14 +152,14 @@ export function asRegistered(question: Question, context: SnapshotContext): Ques
   const namesakes = upstreams.filter(each => isUpstreamTo({ ...each, destinationPartition: undefined }, asked))
   const [only, ...more] = new Set(namesakes.map(each => each.destinationPartition))
   const destination = relativeTo(
-    only && more.length === 0 && !asked.partition ? { ...asked, partition: only } : asked,
+    only && more.length === 0 && !asked.partition && !question.isByName ? { ...asked, partition: only } : asked,
     context.tables.partitionName,
   )
   const registered = (name: string) => nameOwner(context.tables.connectInstances(name).value).spelling ?? name
   const caller = isLocal ? { ...source, service: registered(source.service) } : source
   const dialled = upstreams.find(each => isUpstreamTo(each, destination))?.destinationName
   const service = dialled ?? (destination.peer === '' && !destination.partition ? registered(destination.service) : destination.service)
-  return { source: caller, destination: { ...destination, service }, request }
+  return { ...question, source: caller, destination: { ...destination, service }, request }
 }
 
 function indexOf({ tables }: SnapshotContext, kind: ConfigEntryKind, name: string): number | undefined {
@@ -184,10 +188,11 @@ function compiled(instance: CheckServiceNode, gather: typeof addSidecar, context
   return { plan: compile(byKey)!, resources }
 }
 
-function callerOf(service: string, destination: Question['destination'], context: SnapshotContext): WhyScene['caller'] {
+function callerOf(service: string, destination: Question['destination'], context: SnapshotContext, isByName = false): WhyScene['caller'] {
   const { tables } = context
   const instances = tables.instances(service).value.length
   const sidecars = sidecarsOf(service, context)
+  if (isByName && sidecars.length === 0) sidecars.push(clientOnlyInstance(service, new SnapshotBuilder(), context))
   const proxies = sidecars.length > 0 ? sidecars : edgeGatewaysOf(service, context)
   const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination, context)
   // Prefer a sidecar that has the upstream.

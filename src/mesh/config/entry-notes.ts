@@ -75,23 +75,13 @@ export function notesOfRows(rows: readonly Row[]): string[] {
   return rows.flatMap(([name, value, instead]) => (isSet(value) ? [`${name} changes nothing here: ${instead}`] : []))
 }
 
-const noTransparent = 'there is no transparent proxy; the app calls its upstreams at the ports of their listeners'
-
 /** What entries with defaults and registrations of proxies have in common. */
-export function sharedRows(settings: Partial<Pick<ProxyDefaults, 'mode' | 'transparentProxy'>> & { envoyExtensions?: unknown }): Row[] {
-  const { mode, transparentProxy, envoyExtensions } = settings
-  return [
-    ['Mode', mode === 'direct' ? '' : mode, noTransparent],
-    ['TransparentProxy', transparentProxy, noTransparent],
-    ['EnvoyExtensions', envoyExtensions, notForEnvoys],
-  ]
+export function sharedRows({ envoyExtensions }: { envoyExtensions?: unknown }): Row[] {
+  return [['EnvoyExtensions', envoyExtensions, notForEnvoys]]
 }
 
-function meshNotes({ transparentProxy, validateClusters }: Mesh): Row[] {
-  return [
-    ['TransparentProxy', transparentProxy.meshDestinationsOnly, noTransparent],
-    ['ValidateClusters', validateClusters, 'a proxy always gets a cluster before the routes that lead to it'],
-  ]
+function meshNotes({ validateClusters }: Mesh): Row[] {
+  return [['ValidateClusters', validateClusters, 'a proxy always gets a cluster before the routes that lead to it']]
 }
 
 /** The keys of `Config` in proxy-defaults that take effect, beside those for metrics and traces. */
@@ -107,11 +97,7 @@ const centralKeys = new Set([
 const notCentral = 'proxies do not read this key from proxy-defaults'
 
 function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
-  const { mutualTlsMode } = entry
-  const shared: Row[] = [
-    ...sharedRows(entry),
-    ['MutualTLSMode', mutualTlsMode === 'permissive' ? mutualTlsMode : '', 'callers always prove themselves by a certificate'],
-  ]
+  const shared = sharedRows(entry)
   if (entry.kind === 'proxy-defaults') {
     const names = Object.keys(entry.config ?? {}).filter(
       name => !centralKeys.has(name) && !Object.hasOwn(metricsKeys, name) && !isTracingKey(name, entry.config!),

@@ -23,6 +23,8 @@ import { explainRoute, leadsTo, type ReachedTarget } from './why-route.ts'
 import { endpointViews, explainTarget, trustStep } from './why-target.ts'
 import { explainForeignTarget, explainWay, exportStep, protocolAt } from './why-partitions.ts'
 import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from './why-scene.ts'
+import { clientOnlyService } from '../client-only.ts'
+import { hostOf } from '../mesh-names.ts'
 import { partitionOf } from '../partition-name.ts'
 
 export interface Question {
@@ -32,6 +34,8 @@ export interface Question {
   request: RouteFacts
   /** Set for a client's request to the gateway `source`. Its rules choose the service, and `destination` is not used. */
   origin?: Origin
+  /** The destination was given as a URL, so the source needs no upstream, nor a registration. */
+  isByName?: boolean | undefined
 }
 
 const outgoingWays = {
@@ -102,7 +106,13 @@ class Explanation {
     const many = proxies.length > 1 ? `, one of ${proxies.length} ${edge ? 'gateways' : 'sidecars'}` : ''
     const text = `${source.service} has ${instances} instance${instances === 1 ? '' : 's'}; its calls go through ${proxyId}${many}`
     const from = [{ entry: `service/${proxyId}`, index }]
-    if (isDown) {
+    if (clientOnlyService(proxyId)) {
+      this.#add({
+        step: 'source',
+        state: 'ok',
+        text: `${source.service} has no registered sidecar; assuming isthmus run --as ${source.service}`,
+      })
+    } else if (isDown) {
       const next = edge
         ? 'start it: isthmus gateway'
         : `start it on the host of the app: isthmus sidecar --for ${shellWord(source.service)}`
@@ -196,7 +206,7 @@ class Explanation {
     if (missing === 'gateway') {
       const kind = this.#scene.indexOf('ingress-gateway', service) === undefined ? 'api' : 'ingress'
       const next = `check the name, or start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
-      const text = `no ingress or API gateway ${service} is registered, and only these take a URL`
+      const text = `no ingress or API gateway ${service} is registered, and the URL has no mesh name such as api.virtual.consul`
       return this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, next })
     }
     const text = missing === 'service' ? `no service ${service} is registered` : `${service} is registered, but has no sidecar`
@@ -206,6 +216,12 @@ class Explanation {
 
   #upstream({ upstream, proxyId, index, plan, dialled }: CallerFacts): void {
     const { destination, source } = this.#question
+    if (upstream === undefined && (this.#question.isByName || plan.self.transparent)) {
+      const how = plan.self.transparent
+        ? 'its sidecar is transparent'
+        : 'that needs isthmus run --as, --http-proxy, or the mesh inside the app'
+      return this.#add({ step: 'upstream', state: 'ok', text: `the app calls ${hostOf(destination)} by name; ${how}` })
+    }
     const queried = plan.upstreams.get(names.queried(destination.service))?.resource
     if (upstream === undefined && queried !== undefined) {
       const found = { service: queried.service, peer: queried.peer, partition: queried.partition }
@@ -241,7 +257,8 @@ class Explanation {
       const add = `add ${JSON.stringify(row)}, with a port, to Proxy.Upstreams in the registration of ${source.service}'s sidecar; in HCL: ${block}`
       const meant = probablyMeant(destination, dialled)
       const next = meant ? `${source.service} has the upstream ${shown(meant)}: if you meant it, ask with that name; otherwise ${add}` : add
-      return this.#add({ step: 'upstream', state: 'failed', code: 'upstream-missing', text, next })
+      const details = [`for a call by name, ask: isthmus why ${shellWord(source.service)} ${shellWord(`http://${hostOf(destination)}`)}`]
+      return this.#add({ step: 'upstream', state: 'failed', code: 'upstream-missing', text, details, next })
     }
     const name = resourceName(destination)
     const listen = plan.upstreams.get(name)?.resource.listen ?? plan.chains.get(name)?.resource.listen

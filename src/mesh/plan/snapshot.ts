@@ -78,6 +78,8 @@ export const Self = z.object({
   draining: z.boolean().default(false),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
   deregistered: z.boolean().optional(),
+  /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS. */
+  transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
   maxInboundConnections: z.number().int().default(0),

@@ -24,7 +24,7 @@ export interface NameListenerOptions {
   localPorts?: ReadonlyMap<string, number> | undefined
 }
 
-interface Parts {
+export interface ByNameParts {
   resolver: NameResolver
   outbound: Outbound
   logger: Logger
@@ -35,11 +35,11 @@ const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
 
 export class NameListeners {
   readonly #options: NameListenerOptions
-  readonly #parts: Parts
+  readonly #parts: ByNameParts
   readonly #listeners = new Map<string, Listener>()
   readonly #formerProxy: ProxySettings | undefined
 
-  constructor(options: NameListenerOptions, parts: Parts) {
+  constructor(options: NameListenerOptions, parts: ByNameParts) {
     const { httpProxy } = options
     if (httpProxy && !isLoopbackHost(httpProxy.host))
       throw new MeshError('bad-request', `the HTTP proxy at ${httpProxy.host} would let other hosts call as this service: use 127.0.0.1`)
@@ -59,7 +59,8 @@ export class NameListeners {
   async open(): Promise<void> {
     const { httpProxy, localPorts = [] } = this.#options
     if (httpProxy) this.#listen('http proxy', httpProxy, socket => this.#serveProxyClient(socket))
-    for (const [key, port] of localPorts) this.#listen(key, { host: '127.0.0.1', port }, socket => void this.#serveName(socket, key))
+    for (const [key, port] of localPorts)
+      this.#listen(key, { host: '127.0.0.1', port }, socket => void serveName(socket, key, this.#parts.resolver))
     await Promise.all([...this.#listeners.values()].map(each => each.firstAttempt()))
   }
 
@@ -76,14 +77,6 @@ export class NameListeners {
     }
     const purpose = `the port of ${name}`
     this.#listeners.set(name, new Listener({ at: { address: host, port }, purpose, logger, sockets, plain: true, onConnection }))
-  }
-
-  async #serveName(socket: Socket, key: string): Promise<void> {
-    const { resolver } = this.#parts
-    const found = await resolver.resolve(key)
-    if (!('reason' in found)) return found.adopt(socket)
-    resolver.logRefusal(key, found)
-    resetWhenHeard(socket)
   }
 
   #serveProxyClient(socket: Socket): void {
@@ -115,6 +108,14 @@ export class NameListeners {
     socket.write(established)
     found.adopt(socket)
   }
+}
+
+/** Hands a connection to the upstream of a name, or resets it. */
+export async function serveName(socket: Socket, key: string, resolver: NameResolver): Promise<void> {
+  const found = resolver.find(key) ?? (await resolver.resolve(key))
+  if (!('reason' in found)) return found.adopt(socket)
+  resolver.logRefusal(key, found)
+  resetWhenHeard(socket)
 }
 
 function refuse(socket: Socket, { status = 502, body = '' }: { status?: number; body?: string }): void {

@@ -65,7 +65,7 @@ export class NameResolver {
 
   /** For protocols that cannot carry the reason to the app. */
   logRefusal(key: string, { text }: NameRefusal): void {
-    this.#failures.report('warn', key, `refused a connection: ${text}`)
+    this.#failures.report('warn', key, `a call by name failed: ${text}`)
   }
 
   #whyUnanswered(): string {

@@ -176,7 +176,9 @@ export class Outbound {
       else tried.push(this.#add(next).bind())
     }
     this.#named = new Map([...this.#listeners].map(([name, open]) => [nameKey(name), open]))
-    for (const [key, { upstream }] of plan.names) if (upstream !== undefined) this.#named.set(key, this.#listeners.get(upstream))
+    for (const [key, { upstream, address = key }] of plan.names) {
+      if (upstream !== undefined) for (const each of [key, address]) this.#named.set(each, this.#listeners.get(upstream))
+    }
     releaseOld()
     for (const open of this.#ending) {
       if (open.connections.size === 0) this.#ending.delete(open)

@@ -28,6 +28,8 @@ export interface ListenerOptions {
   onConnection: (socket: Socket) => void
   /** The proxy can do without the port, so only the first failure is logged, as a warning. */
   logsOnce?: boolean
+  /** The proxy is also ready without the port. The first failure is logged at this level. */
+  optional?: 'warn' | 'debug'
   /** The address may be a name that only others can resolve. The proxy is ready without the port, which is bound if the name resolves later. */
   mayNotResolve?: boolean
   /** Called for each failed attempt, with the IP address if there was one. Returning false stops the retries. */
@@ -101,7 +103,17 @@ export class Listener {
   }
 
   async #listen(): Promise<void> {
-    const { at, purpose, logger, plain = false, onConnection, onFailure, logsOnce, mayNotResolve = false } = this.#options
+    const {
+      at,
+      purpose,
+      logger,
+      plain = false,
+      onConnection,
+      onFailure,
+      optional,
+      logsOnce = optional,
+      mayNotResolve = false,
+    } = this.#options
     this.#retry = undefined
     if (this.#sockets.stopped) return this.#attempted()
     const { address, port, socketPath: path, socketMode } = at
@@ -120,13 +132,13 @@ export class Listener {
       this.#isUnresolved = mayNotResolve && syscall === 'getaddrinfo'
       const waitMs = Math.round(this.#backoff.nextMs())
       const next = code === 'ENAMETOOLONG' ? shortenPath : 'free the address or register another one'
-      const level = !logsOnce && !this.#isUnresolved ? 'error' : this.#hasFailed ? 'debug' : 'warn'
+      const level = !logsOnce && !this.#isUnresolved ? 'error' : this.#hasFailed ? 'debug' : (optional ?? 'warn')
       this.#hasFailed = true
       const text = this.#isUnresolved ? 'the name does not resolve here, so it is only advertised' : `cannot listen: ${next}`
       logger[level]({ ...fields, code, retryMs: waitMs }, `${text}; retrying`)
       this.#retry = setTimeout(() => void this.#listen(), waitMs)
       this.#retry.unref()
-      if (this.#isUnresolved) return this.#sockets.report(this, undefined)
+      if (this.#isUnresolved || optional) return this.#sockets.report(this, undefined)
       const where = path ?? `${isIP(address) === 6 ? `[${address}]` : address}:${port}`
       const problem = new MeshError('unavailable', `cannot listen on ${where} for ${purpose} (${code}): ${next}`)
       this.#sockets.report(this, { error: problem, beganMs, retryNow: () => this.#retryNow() })

@@ -1,6 +1,6 @@
 /** Recursors that cannot be asked: the next one answers, and the agent goes on. */
 import t from 'tap'
-import { Recursors } from '../../../src/agent/dns/recursors.ts'
+import { Recursors } from '../../../src/wire/dns/recursors.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { startRecursor } from './recursor.ts'
 

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import t, { type Test } from 'tap'
-import { createTcpServer, tcpLimits, type Respond } from '../../../src/agent/dns/tcp.ts'
+import { createTcpServer, tcpLimits, type Respond } from '../../../src/wire/dns/tcp.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
 

@@ -1,4 +1,4 @@
-/** `isthmus connect`: runs an Envoy or a gRPC client, and reads and changes the CA configuration. */
+/** `isthmus connect`: runs an Envoy or a gRPC client, sets up transparent proxying, and reads and changes the CA configuration. */
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { messageOf } from '../../../lib/errors.ts'
@@ -9,6 +9,8 @@ import { readText } from '../../../lib/user-input.ts'
 import { agentCommand, say } from '../../command.ts'
 import { registerEnvoy } from './envoy.ts'
 import { registerGrpc } from './grpc.ts'
+import { registerDnsConfig } from './dns-config.ts'
+import { registerRedirectTraffic } from './redirect-traffic.ts'
 import type { CliContext } from '../../context.ts'
 
 const configuration = '/v1/connect/ca/configuration'
@@ -17,6 +19,8 @@ export function registerConnect(program: Command, context: CliContext): void {
   const connect = program.command('connect').description('Manage the mesh')
   registerEnvoy(connect, context)
   registerGrpc(connect, context)
+  registerRedirectTraffic(connect, context)
+  registerDnsConfig(connect, context)
   const ca = connect.command('ca').description("Manage the cluster's CA")
   agentCommand(ca, 'get-config', 'Show the CA configuration', context, async call => {
     const found = await doing('querying CA configuration', call.client.json<unknown>('GET', configuration))

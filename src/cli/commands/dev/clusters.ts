@@ -2,11 +2,15 @@
  * Starts the two clusters of `isthmus dev` in one process: east with web, west with api behind a mesh gateway. Each has an agent with its own
  * CA and store. Sidecars and gateway listen on loopback, and everything is set up by the HTTP API.
  */
+import { once } from 'node:events'
+import { get, type IncomingMessage } from 'node:http'
 import { createServer } from 'node:net'
+import { text } from 'node:stream/consumers'
 import { flagsFor } from '../../../api-client/settings.ts'
 import { startAgent, startGateway, startSidecar, type Agent } from '../../../index.ts'
-import type { Logger } from '../../../lib/log.ts'
+import { createLogger, type Logger } from '../../../lib/log.ts'
 import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
+import { clientOnlyId } from '../../../mesh/client-only.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import type { CliContext } from '../../context.ts'
 import { startApi, startWeb } from './apps.ts'
@@ -193,6 +197,24 @@ export const peeringSteps = {
 export async function ask(port: number, path = '/'): Promise<{ status: number; text: string }> {
   const answer = await fetch(`http://127.0.0.1:${port}${path}`, { signal: AbortSignal.timeout(5000) })
   return { status: answer.status, text: (await answer.text()).trim() }
+}
+
+/** Requests a URL as `isthmus run --as web -- curl URL` does. */
+export async function askByName({ east }: DevClusters, url: string): Promise<string> {
+  const httpProxy = { host: '127.0.0.1', port: 0 }
+  const sidecar = await startSidecar({
+    proxyId: clientOnlyId('web'),
+    agent: east.agent.address,
+    httpProxy,
+    logger: createLogger({ level: 'error' }),
+  })
+  try {
+    await sidecar.ready()
+    const [response] = await once(get({ ...httpProxy, port: sidecar.port('http proxy'), path: url, agent: false }), 'response')
+    return (await text(response as IncomingMessage)).trim()
+  } finally {
+    await sidecar.close()
+  }
 }
 
 /** Calls `probeOnce` until it returns true, for at most 15 s. */

@@ -1,6 +1,8 @@
 /** The demo: runs and prints the four steps of cluster peering, then denies a call between the clusters and allows it again. */
 import type { Agent } from '../../../index.ts'
-import { ask, eastOfWest, peeringSteps, until, westOfEast, type DevClusters } from './clusters.ts'
+import { ask, askByName, eastOfWest, peeringSteps, until, westOfEast, type DevClusters } from './clusters.ts'
+
+const apiUrl = `http://api.virtual.${westOfEast}.consul/`
 
 export async function walkThrough(clusters: DevClusters, say: (line: string) => void, isthmus: string): Promise<void> {
   const { webPort } = clusters
@@ -29,6 +31,9 @@ export async function walkThrough(clusters: DevClusters, say: (line: string) => 
   await peeringSteps.authorize(clusters, 'allow')
   say('   web -> sidecar -> mTLS -> gateway of west -> sidecar -> api:')
   await call(200)
+
+  say('Call it by name, from any program: no root, no file, no port')
+  say(`   $ ${byName(clusters, isthmus)}\n   ${await askByName(clusters, apiUrl)}\n`)
 
   say('Deny it: the next request on the open connections is refused')
   await peeringSteps.authorize(clusters, 'deny')
@@ -59,6 +64,7 @@ Web UI of west: ${uiText(west.agent)}
 Try it:
   curl http://127.0.0.1:${webPort}/                                    web of east calls api of west
   curl -i http://127.0.0.1:${upstreamPort}/                                 the same, from the sidecar's own port
+  ${byName(clusters, isthmus)}      the same, by name
   dig @127.0.0.1 -p ${east.agent.dnsPort ?? 0} api.service.${westOfEast}.peer.consul SRV    find it by DNS
   curl ${credentials(east.agent)}"${east.agent.address.url}/v1/health/service/api?peer=${westOfEast}"      or by the API
   ${isthmus} peering list --http-addr ${eastApi}
@@ -73,6 +79,10 @@ Your own app in place of web: have it call http://127.0.0.1:${upstreamPort}/
 Metrics, readiness and plan of the proxies (/metrics, /ready, /plan):
   sidecar of web http://127.0.0.1:${adminPorts.web}   sidecar of api http://127.0.0.1:${adminPorts.api}   gateway http://127.0.0.1:${adminPorts.gateway}
 East: ${east.agent.address.url}   West: ${west.agent.address.url}   Ctrl-C ends both and leaves nothing behind.`
+}
+
+function byName({ east }: DevClusters, isthmus: string): string {
+  return `${isthmus} run --as web --http-addr ${address(east.agent.address.url)} -- curl ${apiUrl}`
 }
 
 function uiText({ address: { url, tokenFile } }: Agent): string {

@@ -23,7 +23,10 @@ export function registerWhy(program: Command, context: CliContext): void {
     const { flags, client } = call
     const format = checkFormat(flags.format)
     const url = urlQuestionOf(call.args)
-    if (url && flags.live) throw new UserError('--live sends through a sidecar only: send the request to the gateway with curl')
+    if (url && flags.live)
+      throw new UserError(
+        '--live sends through a sidecar only: send the request to the gateway with curl, or to a mesh name with: isthmus run --as SRC -- curl URL',
+      )
     const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
     const answer = await doing('asking why', client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query }))
     const decoded = decode(WhyReport, answer)
@@ -38,14 +41,14 @@ export function registerWhy(program: Command, context: CliContext): void {
     if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live)}`)
     const { verdict, next, probe: facts, source } = decoded.value
-    if (verdict === 'allow' && next === undefined && facts !== undefined)
+    if (verdict === 'allow' && next === undefined && facts !== undefined && !url)
       say(context, `next: if the call fails nevertheless, test it with --live, on the host of the sidecar of ${source}`)
   })
   // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
   withFormat(command.allowUnknownOption())
     .argument(
       '[call...]',
-      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or GATEWAY [METHOD] URL',
+      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or SRC [METHOD] URL, with a mesh name or for a gateway',
     )
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
@@ -57,7 +60,7 @@ function urlQuestionOf([source, ...rest]: readonly string[]): { source: string; 
   const url = rest.find(each => /^[a-z]+:\/\//i.test(each))
   if (source === undefined || url === undefined) return undefined
   const [method = 'GET', ...more] = rest.filter(each => each !== url && each !== '->')
-  if (more.length > 0 || !/^[a-z]+$/i.test(method)) throw new UserError('With a URL, write: isthmus why GATEWAY [METHOD] URL')
+  if (more.length > 0 || !/^[a-z]+$/i.test(method)) throw new UserError('With a URL, write: isthmus why SRC [METHOD] URL')
   return { source, url, method: method.toUpperCase() }
 }
 

@@ -8,10 +8,11 @@ import { createSocket } from 'node:dgram'
 import { connect, isIP } from 'node:net'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import type { Query } from '../../wire/dns/query.ts'
-import { rcodes, rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
-import { questionBytes, writeQuery } from '../../wire/dns/writer.ts'
-import type { Transport } from './trim.ts'
+import type { Query } from './query.ts'
+import { rcodes, rrTypes, type DnsRecord } from './records.ts'
+import { questionBytes, writeQuery } from './writer.ts'
+
+export type Transport = 'udp' | 'tcp'
 
 export interface RecursorOptions {
   /** `ip`, `ip:port` or `[ip]:port`. */

@@ -1,0 +1,57 @@
+/** `isthmus connect dns-config`: prints or installs the snippet with which the host's resolver forwards `.consul`. */
+import { Argument, Option, type Command } from 'commander'
+import { spawnSync } from 'node:child_process'
+import { mkdirSync } from 'node:fs'
+import { isIP } from 'node:net'
+import { dirname } from 'node:path'
+import { hostPort, type HostPort } from '../../../lib/address.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { replaceFile } from '../../../lib/replace-file.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { captureAddress, capturePorts } from '../../../mesh/transparent.ts'
+import { parseHostPort } from '../../address.ts'
+import { say } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+
+/** By the name of their systemd unit. */
+const resolvers = {
+  'systemd-resolved': {
+    file: '/etc/systemd/resolved.conf.d/isthmus.conf',
+    snippet: ({ host, port }: HostPort) => `[Resolve]\nDNS=${hostPort(host, port)}\nDomains=~consul\n`,
+  },
+  dnsmasq: { file: '/etc/dnsmasq.d/isthmus.conf', snippet: ({ host, port }: HostPort) => `server=/consul/${host}#${port}\n` },
+}
+
+interface Flags {
+  service?: string
+  server?: HostPort
+  install?: boolean
+}
+
+export function registerDnsConfig(connect: Command, context: CliContext): void {
+  connect
+    .command('dns-config')
+    .description("Make the host's resolver forward names in .consul")
+    .addArgument(new Argument('<resolver>', 'the resolver of this host').choices(Object.keys(resolvers)))
+    .addOption(
+      new Option('--service <name>', 'forward to the transparent sidecar of this service, which needs no DNS token').conflicts('server'),
+    )
+    .option('--server <address>', "ip:port of the agent's DNS; default: 127.0.0.1:8600", parseHostPort)
+    .option('--install', 'write the file and restart the resolver, instead of printing it')
+    .action((name: keyof typeof resolvers, { service, server = { host: '127.0.0.1', port: 8600 }, install }: Flags) => {
+      if (isIP(server.host) === 0) throw new UserError('--server must be an IP address with a port')
+      const { file, snippet } = resolvers[name]
+      const text = snippet(service === undefined ? server : { host: captureAddress(service), port: capturePorts.dns })
+      if (!install) return void context.stdout.write(`# ${file}\n${text}`)
+      try {
+        mkdirSync(dirname(file), { recursive: true })
+        replaceFile(file, text, 0o644)
+      } catch (error) {
+        throw new UserError(`cannot write ${file} (${messageOf(error)}): run this as root`, 1, { cause: error })
+      }
+      const { status, stderr } = spawnSync('systemctl', ['restart', name], { encoding: 'utf8' })
+      if (status !== 0)
+        throw new UserError(`wrote ${file}, but cannot restart ${name} (${stderr?.trim() ?? 'no systemctl'}): restart it yourself`)
+      say(context, `Wrote ${file} and restarted ${name}. To undo this, delete the file and restart it again.`)
+    })
+}

@@ -1,0 +1,68 @@
+/**
+ * The nftables rules of `connect redirect-traffic`. Each set is one table, which is replaced or deleted in one transaction, so no other rule is touched.
+ * All values were parsed as numbers or addresses.
+ */
+import { hostPort, type HostPort } from '../../../lib/address.ts'
+import { virtualNetwork } from '../../../mesh/transparent.ts'
+
+export interface Redirection {
+  /** On a shared host: only this user's connections to virtual addresses are captured, at `address`. Otherwise all TCP of the network namespace. */
+  app?: { uid: number; address: string } | undefined
+  outboundPort: number
+  inboundPort: number
+  dns: HostPort | undefined
+  /** That of the proxy among them. */
+  excludedUids: number[]
+  /** Ports may be ranges: `8000-8010`. */
+  excludedInboundPorts: string[]
+  excludedOutboundPorts: string[]
+  excludedNetworks: string[]
+}
+
+const tableOf = (appUid: number | undefined) => `table inet isthmus${appUid === undefined ? '' : `_uid_${appUid}`}`
+
+/** Deleting fails without the table, so it is declared first. */
+export function undoRules(appUid: number | undefined): string {
+  return `${tableOf(appUid)}\ndelete ${tableOf(appUid)}\n`
+}
+
+export function redirectRules(redirection: Redirection): string {
+  const { app, inboundPort, excludedInboundPorts } = redirection
+  const inbound = [...excludedInboundPorts.map(port => `tcp dport ${port} return`), `meta l4proto tcp redirect to :${inboundPort}`]
+  const chains = [chain('output', outboundRules(redirection)), app ? '' : chain('prerouting', inbound)]
+  return `${undoRules(app?.uid)}${tableOf(app?.uid)} {\n${chains.join('')}}\n`
+}
+
+function outboundRules({ app, outboundPort, dns, excludedUids, excludedOutboundPorts, excludedNetworks }: Redirection): string[] {
+  // A positive match: packets of the kernel have no user.
+  const ofApp = (rule: string) => (app ? `meta skuid ${app.uid} ${rule}` : rule)
+  return [
+    ...excludedUids.map(uid => `meta skuid ${uid} return`),
+    ...excludedOutboundPorts.map(port => `tcp dport ${port} return`),
+    ...excludedNetworks.map(network => `${familyOf(network)} daddr ${network} return`),
+    ...(dns ? dnsRules(dns).map(ofApp) : []),
+    ...(app
+      ? [ofApp(`ip daddr ${virtualNetwork} meta l4proto tcp dnat ip to ${app.address}:${outboundPort}`)]
+      : [
+          `ip daddr ${virtualNetwork} meta l4proto tcp redirect to :${outboundPort}`,
+          'oifname "lo" return',
+          `meta l4proto tcp redirect to :${outboundPort}`,
+        ]),
+  ]
+}
+
+/** A query to a name server of the other IP version goes to that version's loopback address. */
+function dnsRules({ host, port }: HostPort): string[] {
+  const query = 'meta l4proto { tcp, udp } th dport 53'
+  const toHost = `${query} dnat ${familyOf(host)} to ${hostPort(host, port)}`
+  return host.startsWith('127.') ? [toHost, `${query} redirect to :${port}`] : [toHost]
+}
+
+function familyOf(address: string): string {
+  return address.includes(':') ? 'ip6' : 'ip'
+}
+
+/** Before the usual priority of -100, at which Docker and kube-proxy translate addresses. */
+function chain(hook: string, rules: string[]): string {
+  return `  chain ${hook} {\n${[`type nat hook ${hook} priority -101; policy accept;`, ...rules].map(rule => `    ${rule}\n`).join('')}  }\n`
+}

@@ -1,0 +1,149 @@
+/**
+ * Serves the connections that firewall rules redirect to a transparent sidecar, by their original destination. Its ports are on loopback, and a connection
+ * that no rule has redirected is refused: only the captured app calls with this identity. A port that cannot be bound never keeps the sidecar from serving.
+ */
+import type { Socket as UdpSocket } from 'node:dgram'
+import type { Socket } from 'node:net'
+import { hostPort, type HostPort } from '../../lib/address.ts'
+import { systemClock } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import { logInternalError } from '../../lib/internal-error.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
+import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/transparent.ts'
+import type { Transport } from '../../wire/dns/recursors.ts'
+import { createTcpServer } from '../../wire/dns/tcp.ts'
+import { serveName, type ByNameParts } from '../by-name/name-listeners.ts'
+import { resetWhenHeard } from '../outbound/outbound-tcp.ts'
+import { Listener } from '../sockets/listener.ts'
+import { openTunnel } from '../sockets/tunnel.ts'
+import { FailureLog } from '../telemetry/failure-log.ts'
+import { dialPlain } from '../upstream/dial.ts'
+import { MeshDns } from './mesh-dns.ts'
+import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
+
+const passTimeoutMs = 30_000
+
+export class Capture {
+  readonly #parts: ByNameParts
+  readonly #failures: FailureLog
+  readonly #dns: MeshDns
+  /** Connections to hosts outside the mesh, and from callers without mTLS. They are closed when their permission is revoked. */
+  readonly #outside = new Set<Socket>()
+  readonly #plaintext = new Set<Socket>()
+  /** The local address and destination of this sidecar's own connections to hosts outside the mesh. */
+  readonly #ownFlows = new Set<string>()
+  #listeners: Listener[] = []
+  #udp: UdpSocket[] = []
+  #listensAt = ''
+  #self: Self | undefined
+
+  /** Throws if this host cannot capture. */
+  constructor(parts: ByNameParts) {
+    loadSystemCalls()
+    this.#parts = parts
+    this.#failures = new FailureLog(parts.logger)
+    this.#dns = new MeshDns(parts.resolver)
+  }
+
+  /** Resolves after the first attempt to bind each port. */
+  async update(self: Self): Promise<void> {
+    const { transparent, meshDestinationsOnly, service } = (this.#self = self)
+    if (meshDestinationsOnly) for (const socket of this.#outside) socket.destroy()
+    if (!transparent?.isPermissive) for (const socket of this.#plaintext) socket.destroy()
+    const own = captureAddress(service)
+    const listensAt = transparent ? hostPort(own, transparent.outboundPort) : ''
+    if (listensAt !== this.#listensAt) {
+      this.#stopListening()
+      this.#listensAt = listensAt
+      if (transparent) for (const host of [own, '127.0.0.1', '::1']) this.#listen(host, transparent.outboundPort, host === own)
+    }
+    await Promise.all(this.#listeners.map(each => each.firstAttempt()))
+  }
+
+  /** Takes a connection of the public port if it was made to the app's own port, and MutualTLSMode is permissive. */
+  takesPlaintext(socket: Socket): boolean {
+    const { transparent, app, localConnectTimeoutMs = 0 } = this.#self ?? {}
+    if (!transparent?.isPermissive || app === undefined || originalDestination(socket)?.port !== app.port) return false
+    this.#parts.outbound.track(socket)
+    void forward(socket, this.#plaintext, dialPlain(app, localConnectTimeoutMs))
+    return true
+  }
+
+  #stopListening(): void {
+    for (const each of [...this.#listeners, ...this.#udp]) each.close()
+    this.#listeners = []
+    this.#udp = []
+  }
+
+  close(): void {
+    this.#stopListening()
+    this.#dns.close()
+  }
+
+  /** The usual loopback addresses are for a network namespace with one sidecar. On a shared host another one may have them. */
+  #listen(host: string, outboundPort: number, isOwn: boolean): void {
+    const { logger, sockets } = this.#parts
+    const listen = (what: string, port: number, onConnection: (socket: Socket) => void) => {
+      const options = { logger, sockets, plain: true, optional: isOwn ? 'warn' : 'debug', onConnection } as const
+      const listener = new Listener({ ...options, at: { address: host, port }, purpose: `${what} at ${host.replace('::1', 'IPv6')}` })
+      this.#listeners.push(listener)
+      return listener
+    }
+    listen('capture', outboundPort, socket => this.#serve(socket))
+    const respond = (message: Buffer, transport: Transport) =>
+      this.#dns.respond(message, transport, isOwn).catch((error: unknown) => void logInternalError(logger, error, 'answering a DNS query'))
+    const { server } = createTcpServer({ respond: message => respond(message, 'tcp'), clock: systemClock, onConnections() {} })
+    // Whoever has the TCP port serves UDP, too.
+    listen('DNS', capturePorts.dns, socket => server.emit('connection', socket)).whenListening(() => {
+      try {
+        const udp = bindSharedUdp({ host, port: capturePorts.dns }).on('error', () => {})
+        this.#udp.push(udp)
+        udp.on('message', (message, { address, port }) => {
+          void respond(message, 'udp').then(reply => reply && port > 0 && this.#udp.includes(udp) && udp.send(reply, port, address))
+        })
+      } catch (error) {
+        logger.warn(
+          { address: hostPort(host, capturePorts.dns), code: messageOf(error) },
+          'cannot serve DNS over UDP: free the port, then restart',
+        )
+      }
+    })
+  }
+
+  #serve(socket: Socket): void {
+    const { outbound, resolver } = this.#parts
+    outbound.track(socket)
+    const to = originalDestination(socket)
+    if (to === undefined)
+      return this.#refuse(socket, 'it was made directly to the capture port; see: isthmus connect redirect-traffic --help')
+    if (isVirtualAddress(to.host)) return void serveName(socket, to.host, resolver)
+    if (this.#self!.meshDestinationsOnly)
+      return this.#refuse(socket, `${hostPort(to.host, to.port)} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
+    if (this.#ownFlows.has(flowOf(socket.remotePort, to)))
+      return this.#refuse(socket, `the sidecar's own connections are captured; run redirect-traffic with --proxy-uid ${process.getuid!()}`)
+    // Node binds the local port in the next tick.
+    const noteFlow = (own: Socket) =>
+      process.nextTick(() => {
+        const flow = flowOf(own.localPort, to)
+        this.#ownFlows.add(flow)
+        own.once('close', () => this.#ownFlows.delete(flow))
+      })
+    void forward(socket, this.#outside, dialPlain({ address: to.host, port: to.port }, passTimeoutMs, noteFlow))
+  }
+
+  #refuse(socket: Socket, reason: string): void {
+    this.#failures.report('warn', '', `refused a connection: ${reason}`)
+    resetWhenHeard(socket)
+  }
+}
+
+function flowOf(sourcePort: number | undefined, { host, port }: HostPort): string {
+  return `${sourcePort} ${host} ${port}`
+}
+
+async function forward(socket: Socket, open: Set<Socket>, dialing: ReturnType<typeof dialPlain>): Promise<void> {
+  open.add(socket.once('close', () => open.delete(socket)))
+  const dialled = await dialing
+  if (dialled.ok) openTunnel(socket, dialled.stream, { idleMs: Infinity, lingers: true })
+  else resetWhenHeard(socket)
+}

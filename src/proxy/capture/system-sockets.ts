@@ -1,0 +1,85 @@
+/** The socket calls of Linux that Node lacks, through the optional dependency koffi. It is loaded at the first use. */
+import { createSocket, type Socket as UdpSocket } from 'node:dgram'
+import { createRequire } from 'node:module'
+import { SocketAddress, type Socket } from 'node:net'
+import { getSystemErrorName } from 'node:util'
+import type { HostPort } from '../../lib/address.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+
+type Call = (...args: unknown[]) => number
+interface Koffi {
+  load(path: null): { func(declaration: string): Call }
+  errno(): number
+}
+
+const levels = { ip: 0, socket: 1, ipv6: 41 }
+const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80 }
+const families = { ipv4: 2, ipv6: 10 }
+const datagramCloseOnExec = 2 | 0o2_000_000
+
+let loaded: Record<'getsockopt' | 'setsockopt' | 'socket' | 'bind' | 'close' | 'errno', Call> | undefined
+
+/** Throws with the remedy. */
+export function loadSystemCalls(): NonNullable<typeof loaded> {
+  if (loaded) return loaded
+  if (process.platform !== 'linux')
+    throw new MeshError('unsupported', 'transparent proxying needs Linux: use "isthmus run --as" or --http-proxy')
+  try {
+    const koffi = createRequire(import.meta.url)('koffi') as Koffi
+    const libc = koffi.load(null)
+    return (loaded = {
+      getsockopt: libc.func('int getsockopt(int, int, int, void *, void *)'),
+      setsockopt: libc.func('int setsockopt(int, int, int, void *, unsigned int)'),
+      socket: libc.func('int socket(int, int, int)'),
+      bind: libc.func('int bind(int, void *, unsigned int)'),
+      close: libc.func('int close(int)'),
+      errno: () => koffi.errno(),
+    })
+  } catch (error) {
+    const text = `transparent proxying needs the optional dependency koffi (${messageOf(error).split('\n')[0]})`
+    throw new MeshError('unsupported', `${text}: install isthmus again without --omit=optional`, { cause: error })
+  }
+}
+
+/** A `sockaddr_in` or `sockaddr_in6`, and its length. */
+const address = Buffer.alloc(28)
+const length = new Uint32Array(1)
+
+/** Where the client connected to. Undefined unless a firewall rule has redirected the connection. */
+export function originalDestination(socket: Socket): HostPort | undefined {
+  const fd = (socket as unknown as { _handle: { fd: number } | null })._handle?.fd ?? -1
+  const local = socket.localAddress?.replace(/^::ffff:/, '') ?? ''
+  const isIpv6 = local.includes(':')
+  length[0] = address.length
+  if (loadSystemCalls().getsockopt(fd, isIpv6 ? levels.ipv6 : levels.ip, options.originalDestination, address, length) !== 0)
+    return undefined
+  const host = isIpv6
+    ? new SocketAddress({ family: 'ipv6', address: address.toString('hex', 8, 24).replaceAll(/.{4}(?!$)/g, '$&:') }).address
+    : `${address[4]}.${address[5]}.${address[6]}.${address[7]}`
+  const port = address.readUInt16BE(2)
+  return host === local && port === socket.localPort ? undefined : { host, port }
+}
+
+/**
+ * Binds a UDP port that workers and successors can bind, too, but no other user: with Node's `reuseAddr`, anyone could take the queries over. `host` is an
+ * IPv4 address or ::1.
+ */
+export function bindSharedUdp({ host, port }: HostPort): UdpSocket {
+  const system = loadSystemCalls()
+  const isIpv6 = host === '::1'
+  const family = isIpv6 ? families.ipv6 : families.ipv4
+  address.fill(0).set(new Uint8Array(Uint16Array.of(family).buffer))
+  address.writeUInt16BE(port, 2)
+  address.set(isIpv6 ? [1] : host.split('.').map(Number), isIpv6 ? 23 : 4)
+  const fd = system.socket(family, datagramCloseOnExec, 0)
+  const set = (option: number, value: number) => system.setsockopt(fd, levels.socket, option, Int32Array.of(value), 4)
+  if (fd < 0 || set(options.reusePort, 1) !== 0 || system.bind(fd, address, address.length) !== 0) {
+    const code = getSystemErrorName(-system.errno())
+    if (fd >= 0) system.close(fd)
+    throw new Error(code)
+  }
+  const socket = createSocket(isIpv6 ? 'udp6' : 'udp4').bind({ fd, exclusive: true })
+  // libuv has set it.
+  set(options.reuseAddress, 0)
+  return socket
+}

@@ -290,6 +290,7 @@ t.test('every source file is reached from an entry', t => {
         'src/cli/launcher.ts',
         'src/cli/main.ts',
         'src/in-process/register.ts',
+        'src/in-process/child-hook.ts',
         'src/in-process/mesh.ts',
         'src/in-process/real-time.ts',
         'src/ui/main.tsx',

@@ -43,7 +43,8 @@ export type Taken = undefined | 'taken' | Destination
 /** A `.service.` name is one of the mesh only if it is that of an upstream in another partition. Otherwise DNS answers it. */
 export function meshNameIn(host: string, ports: UpstreamPorts): UpstreamName | undefined {
   const foreign = parseForeignServiceName(host, ports.place)
-  return foreign && ports.named(foreign) ? foreign : parseMeshName(host, ports.place)
+  const listed = foreign && ports.named(foreign)
+  return listed && !listed.isOnDemand ? foreign : parseMeshName(host, ports.place)
 }
 
 export function takeConnection(socket: Socket, destination: Destination, ports: UpstreamPorts): Taken {

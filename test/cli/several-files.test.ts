@@ -44,10 +44,7 @@ void t.test('services register: settings without effect are named', async t => {
   const dir = t.testdir({ 'far.json': JSON.stringify(definition) })
   const { code, stderr } = await run(['services', 'register', join(dir, 'far.json')])
   t.equal(code, 0)
-  t.match(
-    stderr,
-    /^far: Connect\.SidecarService\.Proxy\.Mode changes nothing here: .*Upstreams\["b"\] has a listener only if the datacenter here is dc2/,
-  )
+  t.match(stderr, /^far: Connect\.SidecarService\.Proxy\.Upstreams\["b"\] has a listener only if the datacenter here is dc2/)
 })
 
 void t.test('config write: several entries are written in the order in which they depend on each other', async t => {

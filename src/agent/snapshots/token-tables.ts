@@ -52,7 +52,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
     preparedQueries: () => tables.preparedQueries(),
-    virtualIp: (service, peer = '') => ifVisible(tables.virtualIp(service, peer), { service, peer }),
+    virtualIp: (service, peer?: string) => ifVisible(tables.virtualIp(service, peer), { service, peer: peer ?? '' }),
     virtualIpOwner(address) {
       const owner = tables.virtualIpOwner(address)
       return ifVisible(owner, owner.value)

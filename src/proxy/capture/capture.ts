@@ -91,7 +91,10 @@ export class Capture {
     }
     listen('capture', outboundPort, socket => this.#serve(socket))
     const respond = (message: Buffer, transport: Transport) =>
-      this.#dns.respond(message, transport, isOwn).catch((error: unknown) => void logInternalError(logger, error, 'answering a DNS query'))
+      this.#dns.respond(message, transport, isOwn).catch((error: unknown) => {
+        logInternalError(logger, error, 'answering a DNS query')
+        return undefined
+      })
     const { server } = createTcpServer({ respond: message => respond(message, 'tcp'), clock: systemClock, onConnections() {} })
     // Whoever has the TCP port serves UDP, too.
     listen('DNS', capturePorts.dns, socket => server.emit('connection', socket)).whenListening(() => {

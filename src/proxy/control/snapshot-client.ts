@@ -165,8 +165,8 @@ export class SnapshotClient {
 
   /** Requests the snapshot again with the current names. Resolves when it was applied, or the request has failed. Concurrent calls share a request. */
   resubscribe(): Promise<void> {
-    const next = (): Promise<void> => {
-      if (this.#settleAttempt) return this.#attempt.then(next)
+    const reopen = (): Promise<void> => {
+      if (this.#settleAttempt) return this.#attempt.then(reopen)
       this.#resubscribed = undefined
       if (this.#closed) return this.#attempt
       clearTimeout(this.#retry)
@@ -174,7 +174,7 @@ export class SnapshotClient {
       this.start()
       return this.#attempt
     }
-    return (this.#resubscribed ??= this.#attempt.then(next))
+    return (this.#resubscribed ??= this.#attempt.then(reopen))
   }
 
   #endAttempt(): void {

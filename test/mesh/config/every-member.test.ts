@@ -17,7 +17,7 @@ const headerEdits = under('requestHeaders responseHeaders', 'add set remove')
 const httpMatch = `pathExact pathPrefix pathRegex methods ${under('header', 'name present exact prefix suffix regex invert')}`
 const jwt = under('jwt.providers', 'name verifyClaims.path verifyClaims.value')
 const tls = 'tlsMinVersion tlsMaxVersion cipherSuites'
-const proxy = `meshGateway.mode expose.checks ${under('expose.paths', 'listenerPort path localPathPort protocol')}`
+const proxy = `mode mutualTlsMode ${under('transparentProxy', 'outboundListenerPort dialedDirectly')} meshGateway.mode expose.checks ${under('expose.paths', 'listenerPort path localPathPort protocol')}`
 const outliers = under('passiveHealthCheck', 'intervalMs maxFailures enforcingConsecutive5xx maxEjectionPercent baseEjectionTimeMs')
 const retries = 'numRetries retryOnConnectFailure retryOn retryOnStatusCodes'
 const filters = `headers urlRewrite ${under('retryFilter', retries)} ${under('timeoutFilter', 'requestTimeoutMs idleTimeoutMs')}`
@@ -29,7 +29,7 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('upstreamConfig.overrides', 'name peer partition')}
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
   'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
-  mesh: `allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways
+  mesh: `transparentProxy.meshDestinationsOnly allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways
     ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
   'exported-services': 'services.name services.consumers.peer services.consumers.partition',
   'service-intentions': `${jwt} ${under('sources', `name peer partition action ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,

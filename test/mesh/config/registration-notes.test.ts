@@ -46,7 +46,6 @@ t.test('misspelt, invalid and foreign members are named with their path', async 
 
 t.test('members beside Config that have no effect are named, and their empty forms are not', async t => {
   const path = 'Connect.SidecarService.Proxy'
-  const noTransparent = 'there is no transparent proxy; the app calls its upstreams at the ports of their listeners'
   t.same(
     notesOf({
       Mode: 'transparent',
@@ -55,11 +54,7 @@ t.test('members beside Config that have no effect are named, and their empty for
       EnvoyExtensions: [{ Name: 'builtin/lua' }],
       Expose: { Checks: true, Paths: [{ Path: '/x', ListenerPort: 1, LocalPathPort: 2 }] },
     }),
-    [
-      `${path}.Mode changes nothing here: ${noTransparent}`,
-      `${path}.TransparentProxy changes nothing here: ${noTransparent}`,
-      `${path}.EnvoyExtensions changes nothing here: neither the proxies of isthmus nor Envoys get it`,
-    ],
+    [`${path}.EnvoyExtensions changes nothing here: neither the proxies of isthmus nor Envoys get it`],
   )
   t.same(notesOf({ Mode: 'direct', TransparentProxy: {}, AccessLogs: {}, EnvoyExtensions: [], Expose: { Checks: false } }), [])
 })

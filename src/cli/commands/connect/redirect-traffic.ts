@@ -171,7 +171,7 @@ function nft(args: string[], input: string, flags: Flags, context: CliContext): 
   if (process.platform !== 'linux') throw new UserError('transparent proxying needs Linux: use "isthmus run --as" or --http-proxy')
   const { status, stdout, stderr, error } = run(['nft', ...args], input, flags, context)
   if (status === 0) return stdout
-  const isMissing = (error as NodeJS.ErrnoException | undefined)?.code === 'ENOENT'
+  const isMissing = error !== undefined && 'code' in error && error.code === 'ENOENT'
   if (isMissing && flags.netns !== undefined) throw new UserError('--netns needs nsenter: install the package util-linux')
   if (isMissing || status === 127) throw new UserError('nft was not found: install the package nftables')
   if (/not permitted|Permission denied/.test(stderr))

@@ -181,7 +181,7 @@ t.test('an intention counts for the next request of an open connection', async t
   await allow('api')
 })
 
-t.test('a name that is no upstream, and TLS to one, fail at once and say why', async t => {
+t.test('an unknown name, and TLS to an upstream, fail at once and say why', async t => {
   const lines = await apps.output(
     `${helpers}
     import { lookup } from 'node:dns/promises'
@@ -191,8 +191,8 @@ t.test('a name that is no upstream, and TLS to one, fail at once and say why', a
     web,
   )
   t.match(lines, [
-    /^ENOTFOUND other.virtual.consul: other is no upstream of web: add it to the upstreams of its registration/,
-    /api@west is no upstream of web: call api.virtual.consul if you mean that; .* isthmus why web api@west$/,
+    /^ENOTFOUND other.virtual.consul: this cluster has no service named other/,
+    /no peer named west; see: isthmus why web http:..api.virtual.west.consul$/,
     'EPROTO api is called with TLS, which the mesh adds by itself: call http://api.virtual.consul',
   ])
 })
@@ -223,8 +223,8 @@ t.test('worker threads, children and sockets with a handle reach the ports', asy
     web,
   )
   t.match(lines, [
-    /^for web \| for web \| ENOTFOUND no.virtual.consul: it was no upstream at the start; this is a worker thread/,
-    /^for web \| for web \| ENOTFOUND no.virtual.consul: .* the mesh of web runs in process \d+, which started this one/,
+    /^for web \| for web \| ENOTFOUND no.virtual.consul: this cluster has no service named no,/,
+    /^for web \| for web \| ENOTFOUND no.virtual.consul: this cluster has no service named no,/,
     'hello web 5',
   ])
 })

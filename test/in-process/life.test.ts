@@ -265,7 +265,7 @@ t.test('an app starts while the agent is away: from its cache, or without the me
     t.match(await says(app, /./), /^api.virtual.consul: the mesh has no plan from the agent yet \(.*ECONNREFUSED/)
     t.match(app.log(), /the app starts without the mesh/)
   }
-  t.equal(await says(primary, /^api/), 'api.virtual.consul: the mesh has no plan from the agent yet')
+  t.match(await says(primary, /^api/), /^api.virtual.consul: .* the agent is unavailable .*ECONNREFUSED/)
   await cluster.restartAgent()
   for (const app of [...late, primary]) t.same([await app.ended(), app.lines().at(-1)], [0, 'reached'])
   t.equal(stays.child.exitCode, null)

@@ -1,9 +1,11 @@
 /** Runs a test file again in namespaces of its own, and gives it pods there. Needs root, because apps and sidecars have different users. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import t from 'tap'
 import { Namespace } from '../nat/site.ts'
 import { start } from '../support/processes.ts'
+
+/** On demand, because benchmarks use this file, too. */
+const tap = async () => (await import('tap')).default
 
 /** The test's own addresses on the bridge of the pods. */
 export const router = { ipv4: '10.9.0.1', ipv6: 'fd09::1' }
@@ -21,11 +23,12 @@ export function enterNetwork(): boolean {
   const probe = `ip link add br0 type bridge; ip addr add fd09::1/64 dev br0; ip link add v0 type veth; setpriv --reuid 1001 curl -V; dig -v
     nft 'add table inet t; add chain inet t c { type nat hook output priority -101; }; add rule inet t c meta skuid 1 tcp dport 1 redirect'`
   if (spawnSync('unshare', [...unshare, 'sh', '-ec', probe]).status !== 0) {
-    t.pass('transparent proxying', { skip: 'it needs root, network namespaces with IPv6 and NAT, ip, nft, curl and dig' })
+    const skip = 'it needs root, network namespaces with IPv6 and NAT, ip, nft, curl and dig'
+    void tap().then(t => t.pass('transparent proxying', { skip }))
     return false
   }
   const env = { ...process.env, ISTHMUS_TEST_NETWORK: '1', http_proxy: '', HTTP_PROXY: '' }
-  const command = ['sh', '-c', '"$@"; exit', 'sh', process.execPath, ...process.execArgv, process.argv[1]!]
+  const command = ['sh', '-c', '"$@"; exit', 'sh', process.execPath, ...process.execArgv, ...process.argv.slice(1)]
   process.exit(spawnSync('unshare', [...unshare, ...command], { stdio: 'inherit', env }).status ?? 1)
 }
 
@@ -47,6 +50,7 @@ export async function makePod(number: number): Promise<Pod> {
   namespace.sh(
     `ip addr add ${ipv4}/24 dev eth0; ip addr add ${ipv6}/64 dev eth0 nodad; ip link set eth0 up; ip route add default via ${router.ipv4}`,
   )
+  const t = await tap()
   t.teardown(() => void process.kill(Number(namespace.pid)))
   return { ipv4, ipv6, netns, enter: ['nsenter', `--net=${netns}`] }
 }

@@ -10,7 +10,8 @@ export interface Redirection {
   app?: { uid: number; address: string } | undefined
   outboundPort: number
   inboundPort: number
-  dns: HostPort | undefined
+  /** `changesOnlyPort`: only queries that are already addressed to `host` are redirected. */
+  dns: (HostPort & { changesOnlyPort?: boolean }) | undefined
   /** That of the proxy among them. */
   excludedUids: number[]
   /** Ports may be ranges: `8000-8010`. */
@@ -52,9 +53,10 @@ function outboundRules({ app, outboundPort, dns, excludedUids, excludedOutboundP
 }
 
 /** A query to a name server of the other IP version goes to that version's loopback address. */
-function dnsRules({ host, port }: HostPort): string[] {
+function dnsRules({ host, port, changesOnlyPort }: NonNullable<Redirection['dns']>): string[] {
   const query = 'meta l4proto { tcp, udp } th dport 53'
   const toHost = `${query} dnat ${familyOf(host)} to ${hostPort(host, port)}`
+  if (changesOnlyPort) return [`${familyOf(host)} daddr ${host} ${toHost}`]
   return host.startsWith('127.') ? [toHost, `${query} redirect to :${port}`] : [toHost]
 }
 

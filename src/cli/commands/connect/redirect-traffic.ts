@@ -83,7 +83,11 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
       ]),
     )
     .option('--consul-dns-ip <ip>', 'instead of --dns: redirect DNS queries to this address', parseIp)
-    .option('--consul-dns-port <port>', 'instead of --dns: redirect DNS queries to this port', parsePort)
+    .option(
+      '--consul-dns-port <port>',
+      'instead of --dns: redirect only queries to --consul-dns-ip (default: 127.0.0.1), to this port',
+      parsePort,
+    )
     .option('--exclude-inbound-port <port>', 'port or range FIRST:LAST that stays open; repeatable', many(parsePorts))
     .option('--exclude-outbound-port <port>', 'destination port or range that is not captured; repeatable', many(parsePorts))
     .option('--exclude-outbound-cidr <cidr>', 'destination address or network that is not captured; repeatable', many(parseCidr))
@@ -106,7 +110,9 @@ async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirec
   if (appUid === undefined && inboundPort === undefined) throw new UserError('either -proxy-id or -proxy-inbound-port are required')
   const app = appUid === undefined ? undefined : { uid: appUid, address: captureAddress(service!) }
   const otherDns =
-    (consulDnsIp ?? consulDnsPort) === undefined ? undefined : { host: consulDnsIp ?? '127.0.0.1', port: consulDnsPort ?? 53 }
+    (consulDnsIp ?? consulDnsPort) === undefined
+      ? undefined
+      : { host: consulDnsIp ?? '127.0.0.1', port: consulDnsPort ?? 53, changesOnlyPort: consulDnsPort !== undefined }
   return {
     app,
     inboundPort: inboundPort ?? 0,

@@ -51,7 +51,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   /** Restores the set-up and starts a POST and an event stream. */
   async function begin(Protocol = 'http'): Promise<{ results: Promise<string[]> }> {
     held.length = 0
-    await Promise.all([protocol(Protocol), upstreamAt(apiPort), scene.export(['api']), scene.allow('web', 'v2')])
+    await Promise.all([protocol(Protocol), upstreamAt(apiPort), scene.export(['api', 'db']), scene.allow('web', 'v2')])
     await write('service-resolver', 'api', { Redirect: { Service: 'v2' } })
     await callerHas(Protocol)
     await leadsTo('v2')
@@ -65,13 +65,14 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   }
 
   const changes = {
-    async 'the redirect is deleted, and then an unrelated intention is added'() {
+    async 'the redirect is deleted, and then unrelated intentions and exports change'() {
       await unredirect()
       await leadsTo('{')
       await scene.intentions(
         'v2',
         ['web', 'job'].map(Name => ({ Name, Peer: eastName, Action: 'allow' })),
       )
+      await scene.export(['api', 'added'])
       // Beyond the time in which new requests are still accepted.
       await delay(2500)
     },
@@ -91,7 +92,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   }
 
   const overTcp = await begin('tcp')
-  await changes['the redirect is deleted, and then an unrelated intention is added']()
+  await changes['the redirect is deleted, and then unrelated intentions and exports change']()
   await delay(holdMs)
   held.find(each => !each.headersSent)!.end('done')
   await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
@@ -100,6 +101,8 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
 
   const withoutInstance = await begin('tcp')
   await west.api('PUT', '/v1/agent/service/deregister/v2')
+  await leadsTo('closed')
+  await scene.export(['api', 'added'])
   // Longer than the time that a gateway gives a connection whose export may be gone.
   await delay(11_000)
   held.find(each => !each.headersSent)!.end('done')

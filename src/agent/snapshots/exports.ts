@@ -1,7 +1,8 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
+import type { ExportedServices } from '../../mesh/config/config-entry.ts'
 import { hasEnded } from '../../mesh/peering.ts'
-import { consumersIn, leadsTo, neverExported, partitionConsumersIn, readsRequests } from '../../mesh/routing/exported.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
+import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
@@ -59,38 +60,56 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
   return routes.length === 0 ? undefined : versionOf(routes)
 }
 
-/** See `Self.exportVersions`. */
-export function exportVersionsOf(service: string, builder: SnapshotBuilder, { tables }: SnapshotContext): Self['exportVersions'] {
-  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
-  if (entry === undefined) return undefined
+/** `Self.consumerExports` of a sidecar. */
+export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
+  const { tables } = context
+  const consumers = allConsumers(builder, context)
+  if (consumers.length === 0) return undefined
   const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
-  const direct = new Set([
-    ...consumersIn(entry, service),
-    ...partitionConsumersIn(entry, service).map(each => resourceNames.partitionSource(each)),
-  ])
-  const keys = new Set(sources.flatMap(({ peer }) => (peer && !direct.has(peer) ? peer : [])))
-  const versions = [...keys].flatMap(key => {
-    const exported = entry.services
-      .filter(({ consumers }) => consumers.some(({ peer, partition = '' }) => (peer || resourceNames.partitionSource(partition)) === key))
-      .map(({ name }) => name)
-    if (exported.length === 0) return []
-    const roots = isLive(builder.read(tables.peering(key))) && builder.read(tables.trustBundle(key))?.rootPems
-    return [[key, versionOf([exported.sort(), roots])] as const]
+  const found = consumers.flatMap(([key, { isPeer, digests }]) => {
+    if (digests.has('*') || digests.has(nameKey(service)) || !sources.some(({ peer }) => peer === key)) return []
+    if (isPeer && !isLive(builder.read(tables.peering(key)))) return []
+    const via = builder.read(namesLeadingTo(tables, service)).flatMap(name => digests.get(nameKey(name)) ?? [])
+    const roots = builder.read(tables.trustBundle(key))?.rootPems.map(pem => versionOf([pem]))
+    return [[key, { names: [...digests.values()], ...(via.length > 0 && { via }), ...(roots && { roots }) }] as const]
   })
-  return versions.length > 0 ? Object.fromEntries(versions) : undefined
+  return found.length > 0 ? Object.fromEntries(found) : undefined
 }
 
-/** `Self.exportVersions` of a mesh gateway. */
-export function gatewayExportVersions(builder: SnapshotBuilder, { tables }: SnapshotContext): Self['exportVersions'] {
-  const byConsumer = new Map<string, string[]>()
-  for (const { name, consumers } of builder.read(tables.configEntry('exported-services', tables.partitionName))?.services ?? []) {
-    for (const { peer = '', partition = '' } of consumers) {
-      if (!byConsumer.has(peer)) byConsumer.set(peer, [])
-      byConsumer.get(peer)!.push(`${partition}/${name}`)
+/** `Self.consumerExports` of a mesh gateway. */
+export function gatewayExports(builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
+  const found = allConsumers(builder, context)
+    .filter(([key, { isPeer }]) => !isPeer || isLive(builder.read(context.tables.peering(key))))
+    .map(([key, { digests }]) => [key, { names: [...digests.keys()] }] as const)
+  return found.length > 0 ? Object.fromEntries(found) : undefined
+}
+
+interface Consumer {
+  isPeer: boolean
+  /** Of the names that are exported to it, by name key. */
+  digests: Map<string, string>
+}
+
+const consumersByEntry = new WeakMap<ExportedServices, Map<string, Consumer>>()
+
+function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): [string, Consumer][] {
+  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
+  if (entry === undefined) return []
+  if (!consumersByEntry.has(entry)) consumersByEntry.set(entry, indexConsumers(entry))
+  return [...consumersByEntry.get(entry)!]
+}
+
+function indexConsumers({ services }: ExportedServices): Map<string, Consumer> {
+  const index = new Map<string, Consumer>()
+  for (const { name, consumers } of services) {
+    const digest = versionOf([nameKey(name)])
+    for (const { peer, partition = '' } of consumers) {
+      const key = peer || resourceNames.partitionSource(partition)
+      if (!index.has(key)) index.set(key, { isPeer: Boolean(peer), digests: new Map() })
+      index.get(key)!.digests.set(nameKey(name), digest)
     }
   }
-  const live = [...byConsumer].filter(([peer]) => peer === '' || isLive(builder.read(tables.peering(peer))))
-  return live.length > 0 ? Object.fromEntries(live.map(([peer, exported]) => [peer, versionOf(exported.sort())])) : undefined
+  return index
 }
 
 /** False for peerings that are being deleted or that the peer has terminated. */

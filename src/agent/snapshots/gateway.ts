@@ -20,7 +20,7 @@ import { passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
-import { consumersOf, exportableNames, gatewayExportVersions } from './exports.ts'
+import { consumersOf, exportableNames, gatewayExports } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
@@ -56,7 +56,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
   const { service } = instance
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
   const unreachable = unreachableServices(builder, context)
-  const exportVersions = builder.part(part => gatewayExportVersions(part, context))
+  const consumerExports = builder.part(part => gatewayExports(part, context))
   return {
     proxyId: service.id,
     kind: 'mesh-gateway',
@@ -77,7 +77,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     localConnectTimeoutMs: 5000,
     localRequestTimeoutMs: 15_000,
     ...(metrics && { metrics }),
-    ...(exportVersions && { exportVersions }),
+    ...(consumerExports && { consumerExports }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),

@@ -17,7 +17,7 @@ import { serviceId } from '../../mesh/spiffe.ts'
 import { captureSettings } from '../../mesh/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { isDown, servingStatus } from './endpoints.ts'
-import { callersOf, exportVersionsOf, peerRoutesOf } from './exports.ts'
+import { callersOf, sidecarExports, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
@@ -90,7 +90,7 @@ function sidecarSelf(
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
   const metrics = metricsSettings(proxy.config, global?.config)
   const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
-  const exportVersions = exportVersionsOf(service, builder, context)
+  const consumerExports = sidecarExports(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   return {
@@ -113,7 +113,7 @@ function sidecarSelf(
     inboundPeers,
     ...(inboundPartitions.length > 0 && { inboundPartitions }),
     ...(peerRoutes !== undefined && { peerRoutes }),
-    ...(exportVersions && { exportVersions }),
+    ...(consumerExports && { consumerExports }),
     draining: isDraining(instance, service, builder, tables),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,
     localConnectTimeoutMs: setting('local_connect_timeout_ms', defaults?.localConnectTimeoutMs) ?? 5000,

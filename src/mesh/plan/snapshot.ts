@@ -16,6 +16,7 @@ import { peerWays } from '../peer-way.ts'
 import { Locality } from '../node.ts'
 import { Tracing } from '../records/tracing-settings.ts'
 import { RequestNormalization } from '../match/normalization.ts'
+import { ConsumerExports } from './consumer-exports.ts'
 
 export { JwtProviderResource }
 export { names } from './resource-names.ts'
@@ -67,11 +68,10 @@ export const Self = z.object({
    */
   peerRoutes: z.string().optional(),
   /**
-   * For each peer and partition that has an intention but no export of this service itself: a digest of its exports and roots. If it loses its
-   * access while this stays the same, only a route has changed. Keyed like `peer` in the sources of intentions.
-   * A mesh gateway has a digest of the exports to each peer, and under the empty name one for all partitions.
+   * Keyed like `peer` in the sources of intentions. A mesh gateway has all peers and partitions; a sidecar has those with an intention but no
+   * export of its service itself.
    */
-  exportVersions: z.record(z.string(), z.string()).optional(),
+  consumerExports: z.record(z.string(), ConsumerExports).optional(),
   /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */
   refusesCallers: z.boolean().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */

@@ -5,6 +5,8 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
+import { keepsExports } from '../../mesh/plan/consumer-exports.ts'
+import { nameKey } from '../../mesh/service-name.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/plan/snapshot.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
@@ -75,13 +77,14 @@ interface ForwardedConnection {
   lookUp: LookUp
   sni: string
   scope: GatewayRoute['scope']
+  service: string
   peer: string
   hasRequests: boolean
   endpoint: Endpoint | undefined
   tunnel: Tunnel
   /** The name has left the plan, and the connection will be drained. */
   isEnding: boolean
-  /** The name has left the plan while the exports stayed the same: it has lost its last instance, or a route. */
+  /** The name has left the plan while its export stayed: it has lost its last instance, or a route. */
   isStillExported?: boolean
 }
 
@@ -155,7 +158,7 @@ export class Gateway {
    * is bound.
    */
   async update(plan: GatewayPlan, onListening: () => void, identity?: ProxyIdentity): Promise<void> {
-    const [before, now] = [this.#plan?.self.exportVersions, plan.self.exportVersions]
+    const before = this.#plan
     this.#plan = plan
     this.#terminator.update(plan, identity)
     this.#reverse.update(plan, identity)
@@ -168,9 +171,9 @@ export class Gateway {
     else this.#stop('wan')
     for (const connection of this.#forwarded) {
       const route = connection.lookUp(connection.sni)
-      const { scope, peer, hasRequests, isStillExported: was } = connection
+      const { scope, hasRequests, isStillExported: was } = connection
       const isOrphan = !route && scope === 'exported' && !hasRequests
-      connection.isStillExported = isOrphan && now?.[peer] !== undefined && now[peer] === before?.[peer]
+      connection.isStillExported = isOrphan && keepsExport(connection, before, plan)
       if (connection.isStillExported) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
       else if (isOrphan && was) connection.tunnel.destroy()
       else if (!route && scope === 'server') this.#drainLater(connection)
@@ -320,6 +323,7 @@ export class Gateway {
       lookUp,
       sni,
       scope: now.scope,
+      service: now.service,
       peer: now.peer,
       hasRequests: now.hasRequests === true,
       endpoint,
@@ -368,10 +372,17 @@ export class Gateway {
   #drainConnection({ tunnel, hasRequests, scope, lookUp, sni }: ForwardedConnection): void {
     const { drainQuietMs, drainLimitMs, requestsLimitMs } = this.#limits
     const isToServer = scope === 'server' || scope === 'peer-server'
-    // The exports have changed too, or the agent is too old to say. An Envoy sidecar would not enforce a removed export.
+    // An export was removed too, or the agent is too old to say. An Envoy sidecar would not enforce a removed export.
     const mayBeRevoked = scope === 'exported' && !hasRequests && !lookUp(sni)
     tunnel.drain(isToServer ? drainQuietMs : Infinity, isToServer || mayBeRevoked ? drainLimitMs : requestsLimitMs)
   }
+}
+
+function keepsExport({ service, peer }: ForwardedConnection, before: GatewayPlan | undefined, { self }: GatewayPlan): boolean {
+  if (peer !== '') return keepsExports({ names: [nameKey(service)] }, self.consumerExports?.[peer])
+  // The server name identifies neither the calling partition nor the exported name that led to it.
+  const partitions = Object.entries(before?.self.consumerExports ?? {}).filter(([key]) => key.startsWith(names.partitionSource('')))
+  return partitions.length > 0 && partitions.every(([key, exports]) => keepsExports(exports, self.consumerExports?.[key]))
 }
 
 /** The name is gone although its endpoint is not: it may be called no longer. Otherwise its last endpoint is leaving, and calls may end there. */

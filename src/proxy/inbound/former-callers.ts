@@ -1,8 +1,9 @@
 /**
  * Peers and partitions that reached this service only by a route of another exported name, after that route was removed. Nothing was revoked, so
- * their in-flight requests may finish under the present intentions. A change of their exports or roots ends that.
+ * their in-flight requests may finish under the present intentions. Removing that export or one of their roots revokes this.
  */
 import { compileIntentions, type Authorizer } from '../../mesh/authorize.ts'
+import { keepsExports, type ConsumerExports } from '../../mesh/plan/consumer-exports.ts'
 import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
 import { retireLimits } from '../io/retire.ts'
@@ -14,7 +15,7 @@ interface Former {
   /** Those of this cluster for a partition. */
   roots: RootsPlan
   partition?: string
-  version: string
+  exports: ConsumerExports
   mayBegin: boolean
   timer: NodeJS.Timeout
 }
@@ -23,7 +24,7 @@ export class FormerCallers {
   /** Decide about their open and their new requests. Undefined while no such caller may have any. */
   ofOpen: Authorizer | undefined
   ofNew: Authorizer | undefined
-  /** Keyed like `Self.exportVersions`. */
+  /** Keyed like `Self.consumerExports`. */
   readonly #callers = new Map<string, Former>()
   readonly #onChange: () => void
   #plan: SidecarPlan | undefined
@@ -36,16 +37,16 @@ export class FormerCallers {
   update(plan: SidecarPlan): void {
     const before = this.#plan
     this.#plan = plan
-    if (before?.self.exportVersions === undefined) return
+    if (before?.self.consumerExports === undefined) return
     const present = callersOf(plan)
     for (const [key, caller] of callersOf(before)) {
-      const version = before.self.exportVersions[key]
-      if (version === undefined || present.has(key)) continue
-      this.#callers.set(key, { ...caller, version, mayBegin: true, timer: setTimeout(() => this.#expire(key), arrivalMs).unref() })
+      const exports = before.self.consumerExports[key]
+      if (exports === undefined || present.has(key)) continue
+      this.#callers.set(key, { ...caller, exports, mayBegin: true, timer: setTimeout(() => this.#expire(key), arrivalMs).unref() })
     }
-    for (const [key, { version, roots }] of this.#callers) {
-      const hasOtherRoots = roots.peer === '' && plan.roots.get(roots.realm)?.version !== roots.version
-      if (present.has(key) || plan.self.exportVersions?.[key] !== version || hasOtherRoots) this.#forget(key)
+    for (const [key, { exports, roots }] of this.#callers) {
+      const hasLostRoot = roots.peer === '' && roots.pems.some(pem => !plan.roots.get(roots.realm)?.pems.includes(pem))
+      if (present.has(key) || !keepsExports(exports, plan.self.consumerExports?.[key]) || hasLostRoot) this.#forget(key)
     }
     this.#compile()
   }

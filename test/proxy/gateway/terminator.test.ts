@@ -243,12 +243,12 @@ t.test('when the last route goes, open connections are served by it for 2 s, unl
     for (let step = 0; step < 15; step += 1) await new Promise(resolve => setTimeout(resolve, 10))
   }
   const [scene, staleGateway] = await Promise.all([startEnding(t), startEnding(t)])
-  const exportVersions = { 'partner-east': 'unchanged' }
-  for (const each of [scene, staleGateway]) self(each, { peerRoutes: 'a router', exportVersions })
+  const consumerExports = { 'partner-east': { names: ['unchanged'] } }
+  for (const each of [scene, staleGateway]) self(each, { peerRoutes: 'a router', consumerExports })
   const [late, denied, idle] = await Promise.all([startSessionless(scene), startSessionless(scene), startSessionless(scene)])
   const idleEnded = idle('')
   await pause()
-  for (const each of [scene, staleGateway]) self(each, { inboundPeers: [], exportVersions })
+  for (const each of [scene, staleGateway]) self(each, { inboundPeers: [], consumerExports })
   scene.west.tell('gateway', [
     ['exported', apiSni, passing],
     ['upstream', 'api', null],

@@ -1,0 +1,19 @@
+/** What is exported to one peer or partition. A proxy compares two of these to tell a revoked export from a changed route. */
+import * as z from 'zod'
+
+export const ConsumerExports = z.object({
+  /** Name keys, and `*`. A sidecar gets digests of the names, because they are those of other services. */
+  names: z.array(z.string()).readonly(),
+  /** The exported names whose routes lead to the service of a sidecar. If absent, any of them may. */
+  via: z.array(z.string()).readonly().optional(),
+  /** Digests of the CA roots of a peer. */
+  roots: z.array(z.string()).optional(),
+})
+export type ConsumerExports = z.infer<typeof ConsumerExports>
+
+/** True if no name or root that a caller may have used is removed. Additions revoke nothing. */
+export function keepsExports({ names, via = names, roots = [] }: ConsumerExports, now: ConsumerExports | undefined): boolean {
+  if (now === undefined) return false
+  const exported = new Set(now.names)
+  return (exported.has('*') || via.every(name => exported.has(name))) && roots.every(root => now.roots?.includes(root))
+}

@@ -44,6 +44,7 @@ import type { Call, Method, Route } from './route.ts'
 import { readBody } from './request-body.ts'
 import { Ending, headerOf, RequestCall } from './request-call.ts'
 import { urlForLog } from './request-log.ts'
+import { markEarlierCommand } from './earlier-command.ts'
 import { guardedReply } from './while-allowed.ts'
 import { parseTarget, Router, type Target } from './router.ts'
 import { allowSlowUpload, continuesUpload } from './slow-uploads.ts'
@@ -322,6 +323,7 @@ class ApiServer {
     if (target.path === '/') return plain(text(uiDisabled, 200))
     if (!this.#ui && (target.path === '/ui' || target.path === '/ui/'))
       return plain(text(`${uiDisabled}\nThis is isthmus; its flag for that is: isthmus agent --ui\n`, 404))
+    markEarlierCommand(request, origin)
     const routed = this.#router.route(request.method ?? '', target)
     if (routed.kind === 'answer') return plain({ kind: 'bytes', status: routed.status, headers: routed.headers, body: routed.body })
     await this.#serveRoute(request, response, target, { ...routed, origin })

@@ -3,6 +3,7 @@
  * secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
  */
 import { pipeline } from 'node:stream'
+import { isEarlierCommand } from '../earlier-command.ts'
 import { empty, json, metaHeaders, text, type Reply } from '../reply.ts'
 import { refusePeer } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -17,14 +18,13 @@ function isManagement({ agent, caller }: Call): boolean {
   return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
 }
 
-/** The commands of releases before `?without-key` tell their user that the archive is sealed, so it has to be. Their headers identify them. */
-function isEarlierCommand({ rawHeaders }: Call): boolean {
-  return /^connection (?:x-consul-token )?(?:authorization )?Host$/.test(rawHeaders.filter((_, i) => i % 2 === 0).join(' '))
-}
-
 async function save(call: Call): Promise<Reply> {
   refusePeer(call, shared)
-  const secrets = call.query.has('without-key') ? 'sealed' : isManagement(call) && !isEarlierCommand(call) ? 'opened' : 'withheld'
+  const secrets = call.query.has('without-key')
+    ? 'sealed'
+    : isManagement(call) && !isEarlierCommand(call.rawHeaders, call.origin)
+      ? 'opened'
+      : 'withheld'
   const { archive, revision } = await call.agent.backup.save(secrets)
   return {
     kind: 'stream',

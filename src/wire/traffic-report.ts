@@ -113,6 +113,8 @@ export const HeardProxies = z.object({
   reports: z.array(z.object({ proxy: z.string(), ageMs: z.number(), report: TrafficReport })),
   /** Those with a snapshot stream from this server. */
   following: z.array(z.string()),
+  /** Those of them that are of a release without `RequestNormalization`, or whose client agent is. */
+  outdated: z.array(z.string()).optional(),
   /** When the last certificate that this server signed for each expires, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** Those whose token it refuses. */

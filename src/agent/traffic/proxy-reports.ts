@@ -35,6 +35,7 @@ export class ProxyReports {
   readonly #signed = new LRUCache<string, number>({ maxSize: keptReportLimits.certificates, sizeCalculation: () => 1 })
   /** Open snapshot streams by proxy. */
   readonly #streams = new Map<string, number>()
+  readonly #outdated = new Set<{ proxy: string }>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
 
   constructor(clock: Clock) {
@@ -47,10 +48,13 @@ export class ProxyReports {
   }
 
   /** Counts a snapshot stream of the proxy until it is closed. */
-  follow(proxy: string): { close(): void } {
+  follow(proxy: string, { isOutdated = false } = {}): { close(): void } {
+    const stream = { proxy }
+    if (isOutdated) this.#outdated.add(stream)
     this.#streams.set(proxy, (this.#streams.get(proxy) ?? 0) + 1)
     return {
       close: () => {
+        this.#outdated.delete(stream)
         const left = this.#streams.get(proxy)! - 1
         if (left > 0) return void this.#streams.set(proxy, left)
         this.#streams.delete(proxy)
@@ -90,7 +94,8 @@ export class ProxyReports {
     // A proxy is asked with one heartbeat. If reports are spread over the interval, it answers with a later one.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
     const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs
-    return { complete, reports, following: [...this.#streams.keys()], signed: [...this.#signed] }
+    const outdated = [...this.#outdated].map(({ proxy }) => proxy)
+    return { complete, reports, following: [...this.#streams.keys()], signed: [...this.#signed], ...(outdated.length > 0 && { outdated }) }
   }
 
   /** Ends the reports until the next `read`. */

@@ -170,7 +170,7 @@ function viewOf({ scene, servers, left, backup }: Round, by: Authorizer): View {
     ...ofServers,
     ...ofBackups,
     ...leftSidecarProblems(left, by),
-    ...unenforcedProblems(scene.tables, by),
+    ...unenforcedProblems(scene.tables, by, new Set(scene.heard.flatMap(each => each.outdated ?? []))),
   ])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(

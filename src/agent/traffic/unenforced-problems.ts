@@ -5,6 +5,8 @@ import { configEntryName } from '../../mesh/config/config-entry-check.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
+import { isHttpLike } from '../../mesh/protocol.ts'
+import { proxyKey } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
 
@@ -17,7 +19,8 @@ const noEgressLimit: Unenforced = {
 /** Saves compiling the regexes of routes for each summary. */
 const known = new WeakMap<ConfigEntry, Unenforced | undefined>()
 
-export function* unenforcedProblems(tables: Tables, by: Authorizer): Generator<Found> {
+export function* unenforcedProblems(tables: Tables, by: Authorizer, outdated: ReadonlySet<string>): Generator<Found> {
+  yield* skippedNormalization(tables, by, outdated)
   const gateways = tables.configEntries('api-gateway').value
   for (const entry of tables.configEntries().value) {
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
@@ -31,6 +34,25 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer): Generator<F
     const instance = tables.instances(name).value.find(({ service }) => unenforcedOfProxy(service.proxy))
     if (instance && by.allows('service', 'read', name))
       yield problemOf(`the registration of ${name}`, unenforcedOfProxy(instance.service.proxy)!)
+  }
+}
+
+/** `outdated`: see `HeardProxies`. */
+function* skippedNormalization(tables: Tables, by: Authorizer, outdated: ReadonlySet<string>): Generator<Found> {
+  if (outdated.size === 0 || !tables.configEntry('mesh', 'mesh').value?.http?.incoming?.requestNormalization) return
+  for (const name of tables.services().value.keys()) {
+    const isAffected = tables.instances(name).value.some(({ node, service: { id, kind, proxy } }) => {
+      if (!outdated.has(proxyKey(node.node, id))) return false
+      return (
+        kind === 'terminating-gateway' ||
+        (kind === 'connect-proxy' && isHttpLike(tables.protocol(proxy.destinationServiceName ?? '').value))
+      )
+    })
+    if (isAffected && by.allows('service', 'read', name))
+      yield problemOf('mesh/mesh', {
+        text: `earlier releases ignore RequestNormalization, and an instance of ${name} or its client agent runs one`,
+        advice: 'upgrade and restart both',
+      })
   }
 }
 

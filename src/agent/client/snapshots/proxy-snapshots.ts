@@ -138,7 +138,7 @@ export class ProxySnapshots {
       const text = `no proxy ${JSON.stringify(owner.proxyId)} is registered on this agent; register its service with a SidecarService first`
       return refuse(response, 404, text)
     }
-    const feed = this.#feedOf(owner, isRegisteredHere)
+    const feed = this.#feedOf(owner, exposesChecksHeader in response.req.headers, isRegisteredHere)
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     const release = feed.hold(names)
     response.once('close', release)
@@ -175,8 +175,9 @@ export class ProxySnapshots {
     })
   }
 
-  #feedOf(owner: SnapshotOwner, isRegisteredHere: () => boolean): SnapshotFeed {
-    const key = keyOf(owner)
+  /** Processes of an earlier release have a separate feed, so that the server knows of them. */
+  #feedOf(owner: SnapshotOwner, isCurrent: boolean, isRegisteredHere: () => boolean): SnapshotFeed {
+    const key = `${keyOf(owner)}${isCurrent}`
     const known = this.#feeds.get(key)
     if (known) return known
     const { request, localAgent } = this.#options
@@ -189,6 +190,7 @@ export class ProxySnapshots {
           ...this.#registrationHeader(owner),
           ...namesHeaders(names),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
+          ...(isCurrent && { [exposesChecksHeader]: '1' }),
           ...(held !== undefined && { [heldSnapshotHeader]: held }),
         })
         const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
@@ -197,14 +199,13 @@ export class ProxySnapshots {
         return sent.once('close', () => watch?.close())
       },
       isRegisteredHere,
-      onEnd: () => this.#end(owner, feed),
+      onEnd: () => this.#end(key, feed),
     })
     this.#feeds.set(key, feed)
     return feed
   }
 
-  #end(owner: SnapshotOwner, feed: SnapshotFeed): void {
-    const key = keyOf(owner)
+  #end(key: string, feed: SnapshotFeed): void {
     if (this.#feeds.get(key) === feed) this.#feeds.delete(key)
     const ended = feed.close().finally(() => this.#ended.delete(ended))
     this.#ended.add(ended)

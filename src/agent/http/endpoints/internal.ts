@@ -135,7 +135,7 @@ function snapshot(call: Call): Reply {
       // Any service may ask for a client-only snapshot on any node, so its stream says nothing about that node.
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
-      const following = traffic.reports.follow(proxyKey(node, proxyId))
+      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated: call.header(exposesChecksHeader) === undefined })
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close: its health checks run at once.
       const onClose = () => {

@@ -1,0 +1,49 @@
+// Requests of the command and the proxies of an earlier release, through a client agent.
+import { get, type IncomingMessage } from 'node:http'
+import { buffer } from 'node:stream/consumers'
+import t from 'tap'
+import { readArchive } from '../../src/agent/backup/archive-with-key.ts'
+import { exposesChecksHeader, internalApi } from '../../src/wire/internal-api.ts'
+import { ClusterProcess, until } from '../support/processes.ts'
+
+t.setTimeout(120_000)
+const root = '11111111-2222-4333-8444-555555555555'
+const encrypt = Buffer.alloc(32, 7).toString('base64')
+const acl = { enabled: true, default_policy: 'deny', tokens: { default: root, agent: root } }
+const server = await ClusterProcess.start('dc1', { encrypt, acl: { ...acl, tokens: { ...acl.tokens, initial_management: root } } })
+t.teardown(() => server.stop())
+const host = await ClusterProcess.start('dc1', {
+  node_name: 'host',
+  server: false,
+  encrypt,
+  acl,
+  retry_join: [`127.0.0.1:${server.ports.server}`],
+})
+t.teardown(() => host.stop())
+const ask = (path: string, headers: object) =>
+  new Promise<IncomingMessage>((resolve, reject) => {
+    get({ host: '127.0.0.1', port: host.ports.http, path, agent: false, headers: { ...headers, 'x-consul-token': root } }, resolve).on(
+      'error',
+      reject,
+    )
+  })
+
+t.test('only the earlier command gets a sealed backup', async t => {
+  const hasKey = async (headers: object) =>
+    (await readArchive(await buffer(await ask('/v1/snapshot', headers)))).saved.some(({ value }) => value.includes('PRIVATE KEY'))
+  t.same([await hasKey({ connection: 'close' }), await hasKey({})], [false, true])
+})
+
+t.test('a proxy that ignores RequestNormalization is a problem while it is connected', async t => {
+  await server.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
+  await server.api('PUT', '/v1/config', { Kind: 'mesh', HTTP: { Incoming: { RequestNormalization: { MergeSlashes: true } } } })
+  await host.api('PUT', '/v1/agent/service/register', { Name: 'api', Port: 9, Connect: { SidecarService: {} } })
+  await until('the server has it', async () => (await server.api('GET', '/v1/catalog/services')).text.includes('api-sidecar-proxy'))
+  const path = internalApi.snapshot('api-sidecar-proxy')
+  const [current, earlier] = [await ask(path, { [exposesChecksHeader]: '1' }), await ask(path, {})]
+  t.teardown(() => void current.destroy())
+  const isReported = async () => (await server.cli('top', '--once')).stdout.includes('RequestNormalization')
+  t.ok(await until('it is reported', isReported))
+  earlier.destroy()
+  t.ok(await until('it is resolved', async () => !(await isReported())))
+})

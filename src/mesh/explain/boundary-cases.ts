@@ -52,13 +52,16 @@ export interface CaseScope {
   maxCases: number
 }
 
-/** `services`: names in addition to those in the entries. */
-export function boundaryCases(sets: readonly EntrySet[], services: readonly string[], scope?: CaseScope): BoundaryCases {
+/** `services`: names in addition to those in the entries. Yields where a server may do other work. */
+export function* boundaryCases(sets: readonly EntrySet[], services: readonly string[], scope?: CaseScope): Generator<void, BoundaryCases> {
   const unsampled = new Set<string>()
   const cases: BoundaryCase[] = []
   let cut = false
+  const keyOf = ({ source, destination }: CallEnds) => nameKey(`${shown(source)}\0${shown(destination)}`)
+  const covered = new Set<string>()
   const all = scope ? [] : sourcesOf(sets, services)
   for (const service of destinationsOf(sets, services)) {
+    yield
     const reached = sets.flatMap(set => [...reachedFrom(set, service).names])
     if (scope?.names && !reached.some(name => scope.names!.has(nameKey(name)))) continue
     const sources = scope ? sourcesOf(sets, scope.callersOf(service), [...reached, '*']) : all
@@ -66,15 +69,16 @@ export function boundaryCases(sets: readonly EntrySet[], services: readonly stri
     cut ||= requests.length > boundaryLimits.requestsPerName
     for (const source of sources) {
       if (source.service === service && source.peer === '' && !source.partition) continue
+      yield
+      if (scope?.calls?.length) covered.add(keyOf({ source, destination: { service, peer: '' } }))
       for (const request of requests.slice(0, boundaryLimits.requestsPerName)) {
         if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
         cases.push({ source, destination: { service, peer: '' }, ...request })
       }
     }
   }
-  const keyOf = ({ source, destination }: CallEnds) => nameKey(`${shown(source)}\0${shown(destination)}`)
-  const covered = new Set(scope?.calls?.length ? cases.map(keyOf) : [])
   for (const call of scope?.calls?.filter(each => !covered.has(keyOf(each))) ?? []) {
+    yield
     const { service, peer, partition } = call.destination
     for (const request of requestsOf(peer || partition ? [] : rulesOf(sets, service), unsampled)) {
       if (cases.length >= scope!.maxCases) return { cases, unsampled: [...unsampled], cut: true }

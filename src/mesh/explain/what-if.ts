@@ -67,7 +67,7 @@ export function* whatIf(
     }
     if (found.cut) break
   }
-  const inMesh = boundaryCases(sets, [...new Set([...services, ...linked.flatMap(each => [...each.values()])])], scope)
+  const inMesh = yield* boundaryCases(sets, [...new Set([...services, ...linked.flatMap(each => [...each.values()])])], scope)
   for (const call of inMesh.cases) {
     // Lets a server do other work between two calls.
     yield

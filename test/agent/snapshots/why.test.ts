@@ -2,6 +2,7 @@
 import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { asRegistered, whyScene } from '../../../src/agent/snapshots/why.ts'
+import { runInSlices } from '../../../src/lib/slices.ts'
 import { boundaryCases } from '../../../src/mesh/explain/boundary-cases.ts'
 import { EntrySet } from '../../../src/mesh/explain/entry-set.ts'
 import { requestFacts } from '../../../src/mesh/routing/forwarded.ts'
@@ -291,7 +292,7 @@ t.test('what entries alone decide is what the plans decide', async t => {
   await world.service({ service: 'gw', kind: 'mesh-gateway', port: 8443 })
   for (const name of ['api', 'api2', 'db']) await world.meshService(name)
   for (const name of ['web', 'cron']) await world.meshService(name, upstreams('api', 'api2', 'db', 'split'))
-  const { cases, unsampled, cut } = boundaryCases([new EntrySet(entries)], ['web', 'cron'])
+  const { cases, unsampled, cut } = await runInSlices(boundaryCases([new EntrySet(entries)], ['web', 'cron']))
   t.same([unsampled, cut], [[], false])
   const outcomes = new Outcomes(new EntrySet(entries), { datacenter: 'dc1', defaultAction: 'deny' })
   const seen: Record<string, number> = {}

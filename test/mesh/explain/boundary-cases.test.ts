@@ -12,7 +12,10 @@ function casesOf(permissions: object[]) {
     { Kind: 'service-defaults', Name: 'api', Protocol: 'http' },
     { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions: permissions }] },
   ].map(entryOf)
-  const found = boundaryCases([new EntrySet(entries)], [])
+  const steps = boundaryCases([new EntrySet(entries)], [])
+  let step = steps.next()
+  while (!step.done) step = steps.next()
+  const found = step.value
   const [source] = entries.flatMap(entry => (entry.kind === 'service-intentions' ? entry.sources : []))
   return { ...found, permissions: source!.permissions! }
 }
@@ -50,4 +53,8 @@ t.test('a claim may be called anything', async t => {
   ])
   t.ok(cases.some(({ claims }) => Object.keys(claims).length > 0))
   t.equal(({} as { polluted?: string }).polluted, undefined)
+})
+
+t.test('a server may pause between any two pairs of services', async t => {
+  t.ok([...boundaryCases([new EntrySet([])], ['a', 'b', 'c'])].length >= 6)
 })

@@ -101,7 +101,9 @@ export class AgentClient {
     this.#target = targetOf(flags, this.#context)
     const { token, file } = tokenOf(flags, this.#context)
     this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
-    this.#token = this.#tokenFile === undefined ? token : readToken(this.#tokenFile)
+    this.#token = token
+    // Fails early for an unreadable file.
+    if (this.#tokenFile !== undefined) readToken(this.#tokenFile)
     if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
   }
 

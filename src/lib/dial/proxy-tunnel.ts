@@ -1,11 +1,12 @@
 /** Opens a tunnel through an HTTP proxy with CONNECT (RFC 9110 9.3.6). Of a response, only the status code is ever reported. */
 import { once } from 'node:events'
-import { ClientRequest, STATUS_CODES, type IncomingMessage } from 'node:http'
+import { STATUS_CODES, type IncomingMessage } from 'node:http'
 import { isIP, type Socket } from 'node:net'
 import { hostPort } from '../address.ts'
 import { messageOf } from '../errors.ts'
 import { nodeTls } from '../node-on-demand.ts'
 import { withTrust } from '../tls-trust.ts'
+import { ownRequest } from './http-agent.ts'
 import type { ProxyServer, ProxySettings } from './proxy-settings.ts'
 import type { Connected } from './race.ts'
 
@@ -68,7 +69,7 @@ async function sendConnect(socket: Socket, authority: string, { authorization }:
     'User-Agent': 'isthmus',
     ...(authorization && { 'Proxy-Authorization': authorization }),
   }
-  const sent = new ClientRequest({ method: 'CONNECT', path: authority, headers, createConnection: () => socket })
+  const sent = ownRequest({ method: 'CONNECT', path: authority, headers, createConnection: () => socket })
   sent.on('error', () => {}).end()
   const [response, , rest] = (await once(sent, 'connect', { signal })) as [IncomingMessage, Socket, Buffer]
   if (rest.length > 0) socket.unshift(rest)

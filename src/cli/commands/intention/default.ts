@@ -6,16 +6,10 @@ import { shellWord } from '../../../lib/shell-word.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { AgentCall } from '../../command.ts'
 import { defaultPartition, partitionOf } from '../../../mesh/partition-name.ts'
+import type { IntentionView } from './intention-view.ts'
 
 interface Listed {
-  found: readonly {
-    SourceName: string
-    SourcePeer?: string
-    SourcePartition?: string
-    DestinationPartition?: string
-    DestinationName: string
-    Action?: string
-  }[]
+  found: readonly IntentionView[]
   /** The caller or called service that the list was filtered by; undefined for a full list. */
   source?: string
   destination?: string

@@ -12,27 +12,13 @@ import { warnOfDetached } from '../../detached-proxies.ts'
 import { field, parseDocument } from '../../../lib/document.ts'
 import { hiddenRecords } from '../../hidden-records.ts'
 import { printDefaultPolicy } from './default.ts'
+import type { IntentionView } from './intention-view.ts'
 import { warnAboutPeerCallers, warnAboutPeerNamesakes } from './same-names.ts'
 import { printIntentionNotes } from './notes.ts'
 import { noteMissingPeerings, warnOfExposedPaths } from './reach.ts'
 import { registerIntentionTest } from './test-cases.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { atDestination, noteMissingExport, splitPartition } from './partitions.ts'
-
-interface IntentionView {
-  ID?: string
-  SourceName: string
-  SourcePeer?: string
-  SourcePartition?: string
-  DestinationPartition?: string
-  DestinationName: string
-  Action?: string
-  Permissions?: unknown[] | null
-  Precedence: number
-  Description?: string
-  Meta?: Record<string, string> | null
-  CreatedAt?: string
-}
 
 const base = '/v1/connect/intentions'
 

@@ -13,6 +13,7 @@ const files =
   extensions/access_loggers/file/v3/file extensions/access_loggers/stream/v3/stream extensions/clusters/aggregate/v3/cluster
   extensions/filters/http/jwt_authn/v3/config extensions/filters/http/lua/v3/lua extensions/filters/http/rbac/v3/rbac
   extensions/filters/http/router/v3/router extensions/filters/listener/tls_inspector/v3/tls_inspector
+  extensions/filters/listener/original_dst/v3/original_dst extensions/matching/common_inputs/network/v3/network_inputs
   extensions/filters/network/connection_limit/v3/connection_limit extensions/filters/network/http_connection_manager/v3/http_connection_manager
   extensions/filters/network/rbac/v3/rbac extensions/filters/network/tcp_proxy/v3/tcp_proxy extensions/transport_sockets/tls/v3/tls
   extensions/transport_sockets/tls/v3/tls_spiffe_validator_config extensions/upstreams/http/v3/http_protocol_options`.split(/\s+/)

@@ -138,6 +138,7 @@ export const problemKinds = [
   'store-member-down',
   'server-silent',
   'backup-partial',
+  'entry-dormant',
 ] as const
 export type ProblemKind = (typeof problemKinds)[number]
 

@@ -357,6 +357,10 @@ export class Tables {
     return holder ? { ...this.virtualIp(holder.service, holder.peer), value: holder } : this.#topics.read(undefined, 'virtual-ip')
   }
 
+  virtualIpOwners(): Reading<{ peer: string; service: string }[]> {
+    return this.#topics.read(this.virtualIps(), 'virtual-ip')
+  }
+
   /** All virtual addresses in use, or those of one peer. */
   virtualIps(peer?: string): { peer: string; service: string; address: string }[] {
     const all = [...this.#addresses.values()]

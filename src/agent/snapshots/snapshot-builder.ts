@@ -31,6 +31,7 @@ export type SnapshotTables = Pick<
   | 'preparedQueries'
   | 'virtualIp'
   | 'virtualIpOwner'
+  | 'virtualIpOwners'
 >
 
 /** Values shared by all proxies of this agent. */

@@ -4,20 +4,22 @@ import { hostOf } from '../../mesh/mesh-names.ts'
 import { hasEnded } from '../../mesh/peering.ts'
 import { names, type NameResource, type UpstreamName } from '../../mesh/plan/snapshot.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
-import { leadsToService, type Upstream } from '../../mesh/service.ts'
+import { leadsToService, type NodeService, type Upstream } from '../../mesh/service.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
+import { callableNames } from './callable-names.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
 /** A name that is also `listed` keeps the settings of the registration. */
 export function addSubscribedNames(
+  { kind, proxy }: NodeService,
   listed: readonly Upstream[],
   add: AddUpstream,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
-  if (!context.names?.length) return
+  if (!context.names?.length || kind !== 'connect-proxy') return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {
     const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : part.read(context.tables.virtualIpOwner(key))
@@ -35,7 +37,11 @@ export function addSubscribedNames(
       : 'it redirects to a service that is not imported'
     return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
   }
-  for (const key of context.names) builder.part(part => part.add('name', key, resolve(key, part)))
+  for (const key of context.names) if (key !== names.allCallable) builder.part(part => part.add('name', key, resolve(key, part)))
+  if (!context.names.includes(names.allCallable)) return
+  const callable = builder.part(part => callableNames(proxy, part, context)).map(key => builder.part(part => resolve(key, part)))
+  const byAddress = callable.flatMap(({ address, upstream }) => (address && upstream ? [[address, upstream] as const] : []))
+  builder.add('name', names.allCallable, { byAddress: Object.fromEntries(byAddress) })
 }
 
 function refusalOf(

@@ -27,6 +27,7 @@ import { serverProblems, serverProblemsForTeams, type ServerFacts, type ServersH
 import { trafficRows, type TrafficRows, type TrafficScene } from './traffic-rows.ts'
 import { Taps } from './taps.ts'
 import type { WriteFailures } from './write-failures.ts'
+import { dormantProblems } from './dormant-entries.ts'
 import { unenforcedProblems } from './unenforced-problems.ts'
 
 export interface TrafficOptions {
@@ -168,6 +169,7 @@ function viewOf({ scene, servers, left, backup }: Round, by: Authorizer): View {
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
   const problems = problemsOf(rows, clusterFacts(scene, by), [
     ...ofServers,
+    ...dormantProblems(scene.tables, by),
     ...ofBackups,
     ...leftSidecarProblems(left, by),
     ...unenforcedProblems(scene.tables, by, new Set(scene.heard.flatMap(each => each.outdated ?? []))),

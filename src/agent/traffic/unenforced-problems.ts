@@ -6,14 +6,15 @@ import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
+import { captureSettings } from '../../mesh/transparent.ts'
 import { proxyKey } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
 
-/** Its write is accepted: it restricts only transparent proxies, and no proxy is one. */
+/** Its write is accepted, so that it can be in place before the first transparent sidecar. */
 const noEgressLimit: Unenforced = {
   text: 'MeshDestinationsOnly needs a transparent proxy, so apps can still dial any address',
-  advice: 'restrict egress with a firewall, and remove the setting',
+  advice: 'set Mode = "transparent" and run isthmus connect redirect-traffic, or remove the setting',
 }
 
 /** Saves compiling the regexes of routes for each summary. */
@@ -26,7 +27,7 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, outdated: Re
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
     let found = known.get(entry)
     if (entry.kind === 'http-route') found ??= unboundGuard(entry, gateways)
-    if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly) found ??= noEgressLimit
+    if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly && !hasTransparentSidecar(tables)) found ??= noEgressLimit
     const name = configEntryName(entry)
     if (found && mayReadEntry(by, entry.kind, name)) yield problemOf(`${entry.kind}/${name}`, found)
   }
@@ -35,6 +36,16 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, outdated: Re
     if (instance && by.allows('service', 'read', name))
       yield problemOf(`the registration of ${name}`, unenforcedOfProxy(instance.service.proxy)!)
   }
+}
+
+function hasTransparentSidecar(tables: Tables): boolean {
+  const global = tables.configEntry('proxy-defaults', 'global').value
+  return [...tables.services().value.keys()].some(name =>
+    tables.instances(name).value.some(({ service: { proxy } }) => {
+      const service = proxy.destinationServiceName
+      return service && captureSettings(proxy, tables.configEntry('service-defaults', service).value, global).transparent
+    }),
+  )
 }
 
 /** `outdated`: see `HeardProxies`. */

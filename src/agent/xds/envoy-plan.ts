@@ -13,6 +13,7 @@ import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
 import { takeNewEndpoints, type Compiled } from '../../mesh/envoy/new-endpoints.ts'
 import { translate } from '../../mesh/envoy/translate.ts'
 import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan/plan.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
@@ -70,6 +71,7 @@ export class EnvoyPlan {
       proxyId,
       logger,
       onSnapshot: (snapshot, revision) => this.#compile(snapshot, revision),
+      names: () => (options.grpcProviders ? [] : [names.allCallable]),
       onSync: () => this.#keyring?.checkExpiry(),
       onServersReturned: () => this.#keyring?.serversReturned(),
       onRefused: error => options.onFailure(error),

@@ -3,6 +3,7 @@
  * listener is removed, or the table emptied, until there is another version to try.
  */
 import { isDeepStrictEqual } from 'node:util'
+import { passThrough } from '../../mesh/envoy/capture.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
 
 export type Sent = Pick<Versioned, 'name' | 'version' | 'json'>
@@ -58,10 +59,11 @@ export class StaleGuards {
   }
 }
 
-/** Intentions, JWT rules, TLS settings, and the server names that a gateway accepts. */
+/** Intentions, JWT rules, TLS settings, the server names that a gateway accepts, and the ways past mTLS of a transparent sidecar. */
 function guardsOf(json: unknown): unknown[] {
   if (typeof json !== 'object' || json === null) return []
   const type = (json as Record<string, unknown>)['@type']
-  if ('server_names' in json || (typeof type === 'string' && /\.(?:rbac|jwt_authn|tls)\.v3\./.test(type))) return [json]
+  const isOpening = 'destination_port' in json || ('cluster' in json && json.cluster === passThrough)
+  if (isOpening || 'server_names' in json || (typeof type === 'string' && /\.(?:rbac|jwt_authn|tls)\.v3\./.test(type))) return [json]
   return Object.values(json).flatMap(guardsOf)
 }

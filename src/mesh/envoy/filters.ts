@@ -8,6 +8,7 @@ import { readEscapeHatch } from './escape-hatches.ts'
 export const rbacFilter = 'envoy.filters.http.rbac'
 export const routerFilter = extension('envoy.filters.http.router', 'filters.http.router.v3.Router')
 export const readsServerName = extension('envoy.filters.listener.tls_inspector', 'filters.listener.tls_inspector.v3.TlsInspector')
+export const readsOriginalDestination = extension('envoy.filters.listener.original_dst', 'filters.listener.original_dst.v3.OriginalDst')
 
 /** The addresses of a gateway, without duplicates. */
 export function bindsOf({ envoy, listen }: Self): { name: string; address: string; port: number }[] {

@@ -4,7 +4,7 @@ import type { Self } from '../plan/snapshot.ts'
 import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
-import { httpManager, refusalLogs } from './filters.ts'
+import { httpManager, readsOriginalDestination, refusalLogs, tcpProxy } from './filters.ts'
 import { balanced, listenerAt } from './forms.ts'
 import { guarded, readEscapeHatch } from './escape-hatches.ts'
 import { routeTable } from './routes.ts'
@@ -24,9 +24,14 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   const callers = new Callers(into, plan)
   // Its routes are sent in any case: an Envoy that refuses an operator's listener keeps the usual one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
+  const plaintext = () => ({
+    filter_chain_match: { destination_port: self.app!.port },
+    filters: [tcpProxy(self, 'permissive_public_listener', cluster)],
+  })
   const usual = () =>
     listenerAt('public_listener', self.listen, {
-      filter_chains: [chain()],
+      filter_chains: [chain(), ...(self.transparent?.isPermissive && ![0, self.listen.port].includes(self.app!.port) ? [plaintext()] : [])],
+      listener_filters: self.transparent && [readsOriginalDestination],
       traffic_direction: 'INBOUND',
       access_log: refusalLogs(self),
       ...balanced(isBalanced),

@@ -3,10 +3,11 @@ import { partitionOf } from '../partition-name.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import { isHttpLike } from '../protocol.ts'
 import { names, type Self } from '../plan/snapshot.ts'
+import { addCapture } from './capture.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
-import { balanced, listenerAt } from './forms.ts'
+import { balanced, listenerAt, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
 
@@ -14,6 +15,17 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
   const { self } = plan
   const clusters = new Clusters(into, self)
   const tracing = tracingOf(into, self)
+  const ways = new Map<string, { cluster: string | undefined; filters: () => Json[] }>()
+  const wayTo = (name: string) => {
+    if (ways.has(name)) return ways.get(name)!
+    const called = new Called(name, plan, clusters)
+    const cluster = isHttpLike(called.protocol) ? undefined : called.cluster()
+    if (cluster === undefined) into.put('routes', routeTable(name, called.routes()))
+    const { stats } = namesOf(name, self)
+    const filters = () => [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
+    ways.set(name, { cluster, filters })
+    return { cluster, filters }
+  }
   for (const [name, { resource }] of [...plan.upstreams, ...plan.chains]) {
     const { listen } = resource
     if (listen === undefined) continue
@@ -23,20 +35,17 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       into.problems.add(
         `the own listener and cluster of ${name} are ignored, because a router, splitter or failover leads to several clusters`,
       )
-    const called = new Called(name, plan, clusters)
-    const cluster = isHttpLike(called.protocol) ? undefined : called.cluster()
-    if (cluster === undefined) into.put('routes', routeTable(name, called.routes()))
+    const { cluster, filters } = wayTo(name)
     if (listenerJson !== undefined && !isChain) {
       addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
       continue
     }
-    const { id, stats } = namesOf(name, self)
-    const make = () => {
-      const filters = [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
-      return listenerAt(id, listen, { filter_chains: [{ filters }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
-    }
+    const { id } = namesOf(name, self)
+    const make = () =>
+      listenerAt(id, listen, { filter_chains: [{ filters: filters() }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
     into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster])
   }
+  addCapture(into, plan, name => wayTo(name).filters())
 }
 
 /** With a renamed cluster, the listener would lead to the one of another upstream. */

@@ -19,6 +19,8 @@ export const names = {
   },
   /** Cannot be the name of a peer. */
   partitionSource: (partition: string) => `partition:${partition}`,
+  /** The subscription of an Envoy: to every service that it may call, if it is transparent. */
+  allCallable: '?all',
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
   /** Cannot be the name of a peer. */

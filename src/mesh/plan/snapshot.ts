@@ -204,6 +204,8 @@ export const NameResource = z.object({
   /** The virtual address. Services of other partitions have none. */
   address: z.string().optional(),
   refusal: NameRefusal.optional(),
+  /** Only in `names.allCallable`: the upstream of each virtual address. */
+  byAddress: z.record(z.string(), z.string()).optional(),
 })
 export type NameResource = z.infer<typeof NameResource>
 

@@ -9,7 +9,7 @@ import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { isSameJson } from '../../../lib/same-json.ts'
-import type { Asks } from '../../../mesh/plan/snapshot.ts'
+import { names as resourceNames, type Asks } from '../../../mesh/plan/snapshot.ts'
 import { snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
 import { withinNameLimits } from '../../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
@@ -117,7 +117,10 @@ export class SnapshotFeed {
     const isAnswered = () => this.#isConfirmed && names.every(name => this.#answered.has(name))
     while (!this.#closed && !isAnswered() && (link.isUp || !this.#isLoaded)) {
       const kept = this.#snapshot?.resources
-      const leftMs = sinceMs + (kept && names.every(name => kept.has(`name/${name}`)) ? keptMs : firstMs) - clock.monotonicMs()
+      const leftMs =
+        sinceMs +
+        (kept && names.every(name => name === resourceNames.allCallable || kept.has(`name/${name}`)) ? keptMs : firstMs) -
+        clock.monotonicMs()
       if (leftMs <= 0) return
       await this.#changed.within(leftMs)
     }

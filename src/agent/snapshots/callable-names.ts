@@ -1,0 +1,32 @@
+/** The names that a transparent Envoy gets in advance, because it cannot subscribe at a first call: what its intentions allow, and all imported services. */
+import { decidingIntention } from '../../mesh/config/intention.ts'
+import { auditMeta } from '../../mesh/intention-sources.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
+import type { NodeService } from '../../mesh/service.ts'
+import { captureSettings } from '../../mesh/transparent.ts'
+import { readChain } from '../catalog/chains.ts'
+import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+
+export function callableNames(proxy: NodeService['proxy'], builder: SnapshotBuilder, context: SnapshotContext): string[] {
+  const { tables, datacenter } = context
+  const { trustDomain } = context.ca
+  const caller = proxy.destinationServiceName ?? ''
+  const defaults = builder.read(tables.configEntry('service-defaults', caller))
+  if (!captureSettings(proxy, defaults, builder.read(tables.configEntry('proxy-defaults', 'global'))).transparent) return []
+  const defaultAction = typeof context.defaultAction === 'function' ? builder.read(context.defaultAction()) : context.defaultAction
+  const mayCall = (service: string) => {
+    const entries = [service, '*'].flatMap(name => builder.read(tables.configEntry('service-intentions', name)) ?? [])
+    const intention = decidingIntention(entries, caller, service, defaultAction)
+    return (intention ? intention.action : defaultAction) !== 'deny' || entries.some(({ meta }) => meta?.[auditMeta] === 'true')
+  }
+  const hasAllowedTarget = (service: string) => {
+    const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain }))
+    const targets = compiled.ok ? Object.values(compiled.chain.targets) : []
+    return targets.some(each => each.peer !== undefined || each.partition !== tables.partitionName || mayCall(each.service))
+  }
+  const all = builder.read(tables.virtualIpOwners())
+  // Local ones first, so that a peer cannot displace them.
+  return [...all.filter(({ service, peer }) => peer === '' && hasAllowedTarget(service)), ...all.filter(({ peer }) => peer !== '')]
+    .slice(0, snapshotLimits.maxUpstreams)
+    .map(names.of)
+}

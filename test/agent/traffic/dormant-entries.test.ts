@@ -1,0 +1,23 @@
+import t from 'tap'
+import { commit, putRecord } from '../../../src/agent/catalog/commit.ts'
+import { keys } from '../../../src/agent/catalog/keys.ts'
+import { dormantProblems } from '../../../src/agent/traffic/dormant-entries.ts'
+import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
+import { Mesh, ProxyDefaults } from '../../../src/mesh/config/config-entry.ts'
+import { ProxyConfig } from '../../../src/mesh/service.ts'
+import { captureSettings } from '../../../src/mesh/transparent.ts'
+import { catalogScene } from '../../support/catalog-scene.ts'
+
+t.test('an entry of an earlier release opens nothing, and is reported until it is written again', async t => {
+  const { store, tables, configEntries, close } = await catalogScene()
+  t.teardown(close)
+  const entry = ProxyDefaults.parse({ kind: 'proxy-defaults', mode: 'transparent', mutualTlsMode: 'permissive' })
+  await configEntries.write(Mesh.parse({ kind: 'mesh', allowEnablingPermissiveMutualTls: true }))
+  await commit(store, tables, () => ({ result: true, ops: [putRecord(keys.configEntry('proxy-defaults', 'global'), entry)] }))
+  const settings = (mode: string) =>
+    captureSettings(ProxyConfig.parse({ mode }), undefined, tables.configEntry('proxy-defaults', 'global').value).transparent
+  const problems = () => [...dormantProblems(tables, managementAuthorizer)].map(each => each.kind)
+  t.strictSame([settings(''), settings('transparent')?.isPermissive, problems()], [undefined, false, ['entry-dormant']])
+  await configEntries.write(entry)
+  t.strictSame([settings('')?.isPermissive, settings('direct'), problems()], [true, undefined, []])
+})

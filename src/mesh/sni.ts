@@ -9,6 +9,11 @@ export function internalSni(service: string, datacenter: string, trustDomain: st
   return `${service}.default.${partition}.${datacenter}.internal-v1.${trustDomain}`
 }
 
+/** One address of a Destination at a terminating gateway. */
+export function destinationSni(address: string, ofService: string): string {
+  return `destination.${address.toLowerCase().replaceAll(':', '-')}.${ofService}`
+}
+
 /** A service exported to a peer. `peer` is the EXPORTER's name for the importer, so importers cannot compute this. */
 export function externalSni(service: string, peer: string, trustDomain: string, partition = defaultPartition): string {
   return `${service}.default.${partition}.${peer}.external.${trustDomain}`

@@ -36,6 +36,10 @@ export function isDormant(entry: ConfigEntry): boolean {
   return hasCaptureSettings(entry) && !('appliesCapture' in entry)
 }
 
+export function destinationOf(entry: ServiceDefaults | undefined): ServiceDefaults['destination'] {
+  return entry?.destination && !isDormant(entry) ? entry.destination : undefined
+}
+
 /** The registration takes precedence over service-defaults, and those over proxy-defaults. */
 export function captureSettings(
   proxy: NodeService['proxy'],

@@ -193,7 +193,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
         .catch((error: unknown) => logger.error(`${messageOf(error)}; only listed upstreams can be called`))
     }
     await this.#captureLoaded
-    if (!this.closed) await this.#capture?.update(this.#binding!.plan.self)
+    if (!this.closed) await this.#capture?.update(this.#binding!.plan)
   }
 
   /** Also authorizes open tunnels and streams again. */

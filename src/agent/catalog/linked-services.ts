@@ -1,11 +1,13 @@
 /**
  * The links of terminating-gateway entries. The instances of a gateway are mesh endpoints of each service that its entry links: by name, or by `*`
- * if the service has an instance that is neither a proxy nor native.
+ * if the service has an instance that is neither a proxy nor native, or is a Destination.
  */
+import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { TerminatingGateway, TerminatingLink } from '../../mesh/config/terminating-entry.ts'
 import { neverExported } from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { isTypical, type CheckServiceNode } from '../../mesh/service.ts'
+import { destinationOf } from '../../mesh/transparent.ts'
 import { linkedAs, nameOwner } from './name-owner.ts'
 import { ReadSet } from './read-set.ts'
 import type { Reading } from './topics.ts'
@@ -13,20 +15,26 @@ import type { Reading } from './topics.ts'
 type Instances = readonly CheckServiceNode[]
 
 interface LinkTables {
+  configEntry(kind: 'service-defaults', name: string): Reading<ServiceDefaults | undefined>
   configEntries(kind: 'terminating-gateway'): Reading<TerminatingGateway[]>
   instances(service: string): Reading<CheckServiceNode[]>
 }
 
 const byName = new WeakMap<TerminatingGateway, Map<string, TerminatingLink>>()
 
-/** The link of an entry for a service: its own, else `*`. `instances` is called only for `*`. */
-export function linkOf(entry: TerminatingGateway, service: string, instances: () => Instances): TerminatingLink | undefined {
+/** The link of an entry for a service: its own, else `*`. `instances` and `defaults` are called only for `*`. */
+export function linkOf(
+  entry: TerminatingGateway,
+  service: string,
+  instances: () => Instances,
+  defaults?: () => ServiceDefaults | undefined,
+): TerminatingLink | undefined {
   let links = byName.get(entry)
   if (links === undefined) byName.set(entry, (links = new Map(entry.services?.toReversed().map(link => [nameKey(link.name), link]))))
   if (service === '*') return undefined
   const named = links.get(nameKey(service))
   if (named !== undefined || !links.has('*') || isSameName(service, neverExported)) return named
-  return plainInstances(instances()).length > 0 ? links.get('*') : undefined
+  return plainInstances(instances()).length > 0 || destinationOf(defaults?.()) ? links.get('*') : undefined
 }
 
 const plain = new WeakMap<Instances, Instances>()
@@ -45,7 +53,7 @@ export function isTerminating({ service }: CheckServiceNode): boolean {
   return service.kind === 'terminating-gateway'
 }
 
-/** By the instances of the service, or by its link if it has none. */
+/** By the instances of the service, or by its link or Destination if it has none. */
 const joined = new WeakMap<object, { from: Instances[]; value: CheckServiceNode[] }>()
 
 /** Adds the gateways that link a service to its sidecars and native instances. Returns the same array until one of them changes. */
@@ -53,18 +61,20 @@ export function withGateways(own: Reading<CheckServiceNode[]>, service: string, 
   const reads = new ReadSet()
   reads.read(own)
   const instances = () => reads.read(tables.instances(service))
+  const defaults = () => reads.read(tables.configEntry('service-defaults', service))
   const links = reads.read(tables.configEntries('terminating-gateway')).flatMap(entry => {
-    const link = linkOf(entry, service, instances)
+    const link = linkOf(entry, service, instances, defaults)
     return link === undefined ? [] : [{ link, gateways: reads.read(tables.instances(entry.name)) }]
   })
   if (links.length === 0) return reads.reading(own.value)
   const [{ link }] = links as [(typeof links)[number]]
   const behind = instances()
   const from = [own.value, ...links.map(({ gateways }) => gateways)].filter(each => each.length > 0)
-  const key = behind.length > 0 ? behind : link
+  const named = behind.length === 0 && link.name === '*' ? defaults()! : link
+  const key = behind.length > 0 ? behind : named
   let known = joined.get(key)
   if (known?.from.length !== from.length || known.from.some((each, i) => each !== from[i])) {
-    const spelling = nameOwner(own.value).spelling ?? nameOwner(plainInstances(behind)).spelling ?? link.name
+    const spelling = nameOwner(own.value).spelling ?? nameOwner(plainInstances(behind)).spelling ?? named.name
     const gateways = links.flatMap(each => nameOwner(each.gateways.filter(isTerminating)).instances)
     joined.set(key, (known = { from, value: [...own.value, ...gateways.map(each => linkedAs(spelling, each))] }))
   }

@@ -2,17 +2,12 @@
 import { decidingIntention } from '../../mesh/config/intention.ts'
 import { auditMeta } from '../../mesh/intention-sources.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
-import type { NodeService } from '../../mesh/service.ts'
-import { captureSettings } from '../../mesh/transparent.ts'
 import { readChain } from '../catalog/chains.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
-export function callableNames(proxy: NodeService['proxy'], builder: SnapshotBuilder, context: SnapshotContext): string[] {
+export function callableNames(caller: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
   const { tables, datacenter } = context
   const { trustDomain } = context.ca
-  const caller = proxy.destinationServiceName ?? ''
-  const defaults = builder.read(tables.configEntry('service-defaults', caller))
-  if (!captureSettings(proxy, defaults, builder.read(tables.configEntry('proxy-defaults', 'global'))).transparent) return []
   const defaultAction = typeof context.defaultAction === 'function' ? builder.read(context.defaultAction()) : context.defaultAction
   const mayCall = (service: string) => {
     const entries = [service, '*'].flatMap(name => builder.read(tables.configEntry('service-intentions', name)) ?? [])

@@ -15,6 +15,7 @@ export type SnapshotTables = Pick<
   Tables,
   | 'partitionName'
   | 'foreign'
+  | 'partitions'
   | 'nodeServices'
   | 'services'
   | 'instances'

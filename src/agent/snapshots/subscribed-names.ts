@@ -1,46 +1,70 @@
 /** Adds the names that a sidecar has subscribed to: each with its upstream, or with the reason why it has none. The called sidecar applies the intentions. */
 import { isIP } from 'node:net'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import { hostOf } from '../../mesh/mesh-names.ts'
 import { hasEnded } from '../../mesh/peering.ts'
 import { names, type NameResource, type UpstreamName } from '../../mesh/plan/snapshot.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
 import { leadsToService, type NodeService, type Upstream } from '../../mesh/service.ts'
+import { captureSettings } from '../../mesh/transparent.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
-import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { addCaptured, capturedAddresses } from './captured-addresses.ts'
+import { derivedAddress, derivedOwner } from './derived-addresses.ts'
+import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
 /** A name that is also `listed` keeps the settings of the registration. */
 export function addSubscribedNames(
-  { kind, proxy }: NodeService,
+  { id, kind, proxy }: NodeService,
   listed: readonly Upstream[],
   add: AddUpstream,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
-  if (!context.names?.length || kind !== 'connect-proxy') return
+  if (kind !== 'connect-proxy') return
+  const { tables, names: subscribed = [] } = context
+  const caller = proxy.destinationServiceName ?? ''
+  const isTransparent = builder.part(part => {
+    const global = part.read(tables.configEntry('proxy-defaults', 'global'))
+    return captureSettings(proxy, part.read(tables.configEntry('service-defaults', caller)), global).transparent !== undefined
+  })
+  const captured =
+    isTransparent || clientOnlyService(id) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
+  if (captured.size > 0) builder.add('captured', caller, { addresses: [...captured.keys()] })
+  if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {
-    const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : part.read(context.tables.virtualIpOwner(key))
+    const real = captured.get(key)
+    if (real) return { upstream: addCaptured(key, real, caller, part, context) }
+    const name: UpstreamName | undefined =
+      isIP(key) === 0 ? names.parse(key) : (derivedOwner(key, part, context) ?? part.read(tables.virtualIpOwner(key)))
     if (name === undefined) return refused('unknown', `${key} is not the virtual address of a service`)
     const given = listedByName.get(nameKey(names.of(name)))
-    const address = name.partition === undefined ? part.read(context.tables.virtualIp(name.service, name.peer)) : undefined
+    const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)
     if (refusal) return refusal
     const upstream = given ?? upstreamTo(name, part, context)
     add(upstream, part)
     const added = resourceName(upstream)
-    if (part.get('upstream', added) ?? part.get('chain', added)) return { upstream: added, address }
+    if (part.get('upstream', added) ?? part.get('chain', added))
+      return { upstream: added, address: address ?? derivedAddress(name, part, context) }
     const cause = name.peer
       ? 'the peer has no mesh gateway, or the service has no sidecar'
       : 'it redirects to a service that is not imported'
     return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
   }
-  for (const key of context.names) if (key !== names.allCallable) builder.part(part => part.add('name', key, resolve(key, part)))
-  if (!context.names.includes(names.allCallable)) return
-  const callable = builder.part(part => callableNames(proxy, part, context)).map(key => builder.part(part => resolve(key, part)))
-  const byAddress = callable.flatMap(({ address, upstream }) => (address && upstream ? [[address, upstream] as const] : []))
+  for (const key of subscribed) if (key !== names.allCallable) builder.part(part => part.add('name', key, resolve(key, part)))
+  if (!isTransparent || !subscribed.includes(names.allCallable)) return
+  const callable = [
+    ...builder.part(part => callableNames(caller, part, context)),
+    ...[...captured.keys()].slice(0, snapshotLimits.maxUpstreams),
+  ]
+  const byAddress = callable.flatMap(key => {
+    const { address = key, upstream } = builder.part(part => resolve(key, part))
+    return upstream ? [[address, upstream] as const] : []
+  })
   builder.add('name', names.allCallable, { byAddress: Object.fromEntries(byAddress) })
 }
 

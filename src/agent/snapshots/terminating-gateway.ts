@@ -2,12 +2,14 @@
  * The resources of a terminating gateway. For each linked service it gets what a sidecar of that service would get, and in place of an app an
  * upstream for each subset, with the server names that lead there. Services that its token may not write are left out.
  */
+import { hostPort } from '../../lib/address.ts'
 import { aggregateStatus } from '../../mesh/check.ts'
 import type { TerminatingLink } from '../../mesh/config/terminating-entry.ts'
 import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { names, type LinkedService, type Resource, type Self } from '../../mesh/plan/snapshot.ts'
-import { externalSni, internalSni } from '../../mesh/sni.ts'
+import { destinationSni, externalSni, internalSni } from '../../mesh/sni.ts'
+import { destinationOf } from '../../mesh/transparent.ts'
 import { namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { linkOf, plainInstances } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
@@ -29,7 +31,12 @@ export function addTerminatingGateway(gateway: CheckServiceNode, builder: Snapsh
 /** Names that the entry may link. */
 function candidates(gateway: CheckServiceNode, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
   const listed = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))?.services?.map(({ name }) => name) ?? []
-  const all = listed.includes('*') ? [...listed, ...builder.read(tables.services()).keys()] : listed
+  const destinations = () =>
+    builder
+      .read(tables.configEntries('service-defaults'))
+      .filter(destinationOf)
+      .map(each => each.name)
+  const all = listed.includes('*') ? [...listed, ...destinations(), ...builder.read(tables.services()).keys()] : listed
   return [...new Set(all.map(nameKey))].slice(0, snapshotLimits.maxUpstreams)
 }
 
@@ -43,7 +50,14 @@ export function linkedBy(
   // What is linked does not depend on what the token may read.
   const tables = context.unfiltered ?? context.tables
   const entry = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))
-  const link = entry && linkOf(entry, name, () => builder.read(tables.instances(name)))
+  const link =
+    entry &&
+    linkOf(
+      entry,
+      name,
+      () => builder.read(tables.instances(name)),
+      () => builder.read(tables.configEntry('service-defaults', name)),
+    )
   return link && { link, service: nameOwner(builder.read(tables.connectInstances(name))).spelling ?? name }
 }
 
@@ -101,13 +115,24 @@ function addSubsets(
   const upstreamOf = (subset: string) => (subset === '' ? service : names.target(service, subset))
   const own = internalSni(service, datacenter, trustDomain, tables.partitionName)
   const serverNames = new Map<string, string>()
+  const defaults = builder.read(tables.configEntry('service-defaults', service))
+  const { addresses = [], port = 0 } = destinationOf(defaults) ?? {}
+  const outside = addresses.map(address => ({ id: address, address, port, weight: 1, healthy: true }))
+  for (const endpoint of outside) {
+    const [name, sni] = [upstreamOf(hostPort(endpoint.address, port)), destinationSni(endpoint.address, own)]
+    builder.add('endpoints', name, { endpoints: [endpoint] })
+    builder.add('upstream', name, { service, peer: '', protocol, sni, spiffeIds: [spiffeId], endpoints: name, ...traffic })
+    serverNames.set(sni, name)
+  }
+  // By its name, a Destination is called like a service with these instances.
+  if (outside.length > 0 && instances.length === 0) builder.add('endpoints', service, { endpoints: outside })
   for (const subset of ['', ...Object.keys(resolver?.subsets ?? {})]) {
     const [name, sni] = [upstreamOf(subset), subset === '' ? own : `${subset}.${own}`]
     builder.add('endpoints', name, subsetEndpoints(instances, resolver?.subsets?.[subset || (resolver.defaultSubset ?? '')] ?? {}))
     builder.add('upstream', name, { service, peer: '', protocol, sni, spiffeIds: [spiffeId], endpoints: name, ...traffic })
     serverNames.set(sni, name)
   }
-  const external = builder.read(tables.configEntry('service-defaults', service))?.externalSni
+  const external = defaults?.externalSni
   // A name in the trust domain may be that of another service.
   if (external && !external.toLowerCase().endsWith(trustDomain)) serverNames.set(external, service)
   for (const [sni, subset] of exportedNames(service, builder, context)) serverNames.set(sni, upstreamOf(subset))

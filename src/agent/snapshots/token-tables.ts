@@ -38,6 +38,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     partitionName: tables.partitionName,
     // The token of a proxy may write a service, and so may read what is imported (`allowsImported`).
     foreign: name => tables.foreign(name),
+    partitions: () => tables.partitions(),
     nodeServices: node => tables.nodeServices(node),
     services: () => tables.services(),
     instances: (service, peer) => visible(tables.instances(service, peer)),

@@ -295,9 +295,14 @@ function withLinked(service: string): typeof addSidecar {
 
 function linksOf(service: string, context: SnapshotContext): LinkFacts[] {
   const { tables } = context
-  const entries = tables
-    .configEntries('terminating-gateway')
-    .value.filter(entry => linkOf(entry, service, () => tables.instances(service).value))
+  const entries = tables.configEntries('terminating-gateway').value.filter(entry =>
+    linkOf(
+      entry,
+      service,
+      () => tables.instances(service).value,
+      () => tables.configEntry('service-defaults', service).value,
+    ),
+  )
   return entries.map(({ name, modifyIndex }) => {
     const instance = tables.instances(name).value.find(isTerminating)
     return { gateway: name, index: modifyIndex, plan: instance && (compiled(instance, withLinked(service), context).plan as SidecarPlan) }

@@ -120,12 +120,11 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
         .map((name): Row => [`Config.${name}`, true, name.startsWith('envoy_') ? envoyKeyNote(name, entry.config![name]) : notCentral]),
     ]
   }
-  const { upstreamConfig, destination, balanceInboundConnections } = entry
+  const { upstreamConfig, balanceInboundConnections } = entry
   const upstreams = [upstreamConfig?.defaults, ...(upstreamConfig?.overrides ?? [])]
   return [
     ...shared,
     ['BalanceInboundConnections', balanceInboundConnections, `workers share connections evenly; ${onlyForEnvoys}`],
-    ['Destination', destination, 'it needs a transparent proxy; register the address as a service and link that to a terminating gateway'],
     [
       'UpstreamConfig.Protocol',
       upstreams.some(each => each?.protocol),

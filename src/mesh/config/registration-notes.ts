@@ -86,7 +86,13 @@ function proxyNotes(proxy: ProxyConfig | undefined, path: string, datacenter: st
   })
   const config = Object.fromEntries(Object.entries(proxy.config ?? {}).filter(([name]) => !isTracingKey(name, proxy.config!)))
   return [
-    ...[...notesOfRows(sharedRows(proxy)), ...recordingNotes(proxy)].map(note => `${path}.${note}`),
+    ...[
+      ...notesOfRows([
+        ...sharedRows(proxy),
+        ['TransparentProxy.DialedDirectly', proxy.transparentProxy?.dialedDirectly, 'set it in service-defaults'],
+      ]),
+      ...recordingNotes(proxy),
+    ].map(note => `${path}.${note}`),
     ...notesOf(config, proxySettings, `${path}.Config`),
     ...ofUpstreams,
   ]

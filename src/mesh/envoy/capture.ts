@@ -4,25 +4,44 @@
  */
 import type { SidecarPlan } from '../plan/plan.ts'
 import { names } from '../plan/snapshot.ts'
+import { isHttpLike } from '../protocol.ts'
 import { captureAddress } from '../transparent.ts'
 import type { Configuration } from './configuration.ts'
-import { readsOriginalDestination, refusalLogs, tcpProxy } from './filters.ts'
-import { extension, listenerAt, type Json } from './forms.ts'
+import { httpManager, readsOriginalDestination, readsServerName, refusalLogs, tcpProxy } from './filters.ts'
+import { extension, isIpAddress, listenerAt, type Json } from './forms.ts'
+import { anyPath } from './routes.ts'
 
 /** As in Consul. */
 export const passThrough = 'original-destination'
 /** Connections that no rule has redirected, and unknown virtual addresses. */
 const neverPassed = String.raw`(?:127|2[45]\d)\..*|::1`
 
-/** `filtersOf` returns the filters that lead to an upstream. */
-export function addCapture(into: Configuration, { self, names: subscribed }: SidecarPlan, filtersOf: (upstream: string) => Json[]): void {
+/** A cluster for bytes, or routes for requests, and the filters that lead there. */
+export interface UpstreamWay {
+  cluster: string | undefined
+  routes: Json[] | undefined
+  filters: () => Json[]
+}
+
+/** The port of a virtual address is 0. */
+interface Row {
+  host: string
+  port: number
+  upstream: string
+}
+
+export function addCapture(
+  into: Configuration,
+  { self, upstreams, names: subscribed }: SidecarPlan,
+  wayTo: (upstream: string) => UpstreamWay,
+): void {
   if (!self.transparent) return
   const chains = new Map<string, Json[]>()
   const to = (name: string, filters: () => Json[]) => {
     if (!chains.has(name)) chains.set(name, filters())
     return { action: { name, typed_config: { '@type': 'type.googleapis.com/google.protobuf.StringValue', value: name } } }
   }
-  const toUpstream = (name: string) => to(name, () => filtersOf(name))
+  const toUpstream = (name: string) => to(name, wayTo(name).filters)
   // Envoy closes a connection that has no filters.
   const closed = to('?closed', () => [])
   const passed = () => {
@@ -30,18 +49,50 @@ export function addCapture(into: Configuration, { self, names: subscribed }: Sid
     return [tcpProxy(self, `upstream.${passThrough}`, passThrough)]
   }
   const outside = self.meshDestinationsOnly ? closed : to('?outside', passed)
-  const virtual = Object.entries(subscribed.get(names.allCallable)?.byAddress ?? {})
+  const rows = Object.entries(subscribed.get(names.allCallable)?.byAddress ?? {}).map(([key, upstream]) => {
+    const { host = key, port = 0 } = /^\[?(?<host>.*?)\]?:(?<port>\d+)$/.exec(key)?.groups ?? {}
+    return { host, port: Number(port), upstream }
+  })
+  const named = rows.filter(({ host }) => !isIpAddress(host))
+  // Requests are routed by their Host, and anything else by its server name.
+  const byHostName = (ofPort: Row[], port: string) => {
+    const ofRequests = ofPort.filter(({ upstream }) => isHttpLike(upstreams.get(upstream)?.resource.protocol ?? ''))
+    const requests = () => {
+      const hosts = ofRequests.map(({ host, upstream }) => ({
+        name: host,
+        domains: [host, `${host}:${port}`],
+        routes: wayTo(upstream).routes,
+      }))
+      const others = { name: '*', domains: ['*'], routes: [{ match: anyPath, route: { cluster: passThrough, timeout: '0s' } }] }
+      into.put('routes', { name: `?hosts:${port}`, virtual_hosts: self.meshDestinationsOnly ? hosts : [...hosts, others] })
+      return [httpManager(self, `destination_${port}`, `?hosts:${port}`)]
+    }
+    const plain = ofRequests.length === 0 ? outside : byValue('TransportProtocol', [['tls', outside]], to(`?hosts:${port}`, requests))
+    return byValue(
+      'ServerName',
+      cases(ofPort, 'host', ([row]) => toUpstream(row!.upstream)),
+      plain,
+    )
+  }
+  const unlisted = byValue('DestinationPort', cases(named, 'port', byHostName), outside)
+  const byPort = (ofHost: Row[]) =>
+    ofHost[0]!.port === 0
+      ? toUpstream(ofHost[0]!.upstream)
+      : byValue(
+          'DestinationPort',
+          cases(ofHost, 'port', ([row]) => toUpstream(row!.upstream)),
+          unlisted,
+        )
   const predicate = {
     single_predicate: { input: input('DestinationIP'), value_match: { safe_regex: { google_re2: {}, regex: neverPassed } } },
   }
-  const others = { matcher: { matcher_list: { matchers: [{ predicate, on_match: closed }] }, on_no_match: outside } }
-  const { matcher } = byValue(
-    'DestinationIP',
-    virtual.map(([address, name]) => [address, toUpstream(name)]),
-    others,
-  )
+  const others = { matcher: { matcher_list: { matchers: [{ predicate, on_match: closed }] }, on_no_match: unlisted } }
+  const ofAddresses = rows.filter(({ host }) => isIpAddress(host) && !/^127\.|^::1$/.test(host))
+  const { matcher } = byValue('DestinationIP', cases(ofAddresses, 'host', byPort), others)
   const members = {
-    listener_filters: [readsOriginalDestination],
+    listener_filters: [readsOriginalDestination, ...[...new Set(named.map(each => each.port))].map(serverNameAt)],
+    listener_filters_timeout: '1s',
+    continue_on_listener_filters_timeout: true,
     filter_chain_matcher: matcher,
     filter_chains: [...chains].map(([name, filters]) => ({ name, filters })),
     traffic_direction: 'OUTBOUND',
@@ -53,11 +104,21 @@ export function addCapture(into: Configuration, { self, names: subscribed }: Sid
     into.put('listener', listenerAt('outbound_listener', { address, port: self.transparent.outboundPort }, members))
 }
 
+function serverNameAt(port: number): Json {
+  return { ...readsServerName, filter_disabled: { not_match: { destination_port_range: { start: port, end: port + 1 } } } }
+}
+
+function cases(rows: readonly Row[], by: 'host' | 'port', onMatch: (group: Row[], value: string) => Json): [string, Json][] {
+  const groups = new Map<string, Row[]>()
+  for (const row of rows) groups.set(String(row[by]), [...(groups.get(String(row[by])) ?? []), row])
+  return [...groups].map(([value, group]) => [value, onMatch(group, value)])
+}
+
 function input(what: string): Json {
   return extension(what, `matching.common_inputs.network.v3.${what}Input`)
 }
 
-function byValue(what: string, cases: [value: string, onMatch: Json][], on_no_match: Json): Json {
-  if (cases.length === 0) return on_no_match
-  return { matcher: { matcher_tree: { input: input(what), exact_match_map: { map: Object.fromEntries(cases) } }, on_no_match } }
+function byValue(what: string, all: [value: string, onMatch: Json][], on_no_match: Json): Json {
+  if (all.length === 0) return on_no_match
+  return { matcher: { matcher_tree: { input: input(what), exact_match_map: { map: Object.fromEntries(all) } }, on_no_match } }
 }

@@ -3,11 +3,11 @@ import { partitionOf } from '../partition-name.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import { isHttpLike } from '../protocol.ts'
 import { names, type Self } from '../plan/snapshot.ts'
-import { addCapture } from './capture.ts'
+import { addCapture, type UpstreamWay } from './capture.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
-import { balanced, listenerAt, type Json } from './forms.ts'
+import { balanced, listenerAt } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
 
@@ -15,16 +15,17 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
   const { self } = plan
   const clusters = new Clusters(into, self)
   const tracing = tracingOf(into, self)
-  const ways = new Map<string, { cluster: string | undefined; filters: () => Json[] }>()
+  const ways = new Map<string, UpstreamWay>()
   const wayTo = (name: string) => {
     if (ways.has(name)) return ways.get(name)!
     const called = new Called(name, plan, clusters)
     const cluster = isHttpLike(called.protocol) ? undefined : called.cluster()
-    if (cluster === undefined) into.put('routes', routeTable(name, called.routes()))
+    const routes = cluster === undefined ? called.routes() : undefined
+    if (routes) into.put('routes', routeTable(name, routes))
     const { stats } = namesOf(name, self)
     const filters = () => [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
-    ways.set(name, { cluster, filters })
-    return { cluster, filters }
+    ways.set(name, { cluster, routes, filters })
+    return ways.get(name)!
   }
   for (const [name, { resource }] of [...plan.upstreams, ...plan.chains]) {
     const { listen } = resource
@@ -45,7 +46,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       listenerAt(id, listen, { filter_chains: [{ filters: filters() }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
     into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster])
   }
-  addCapture(into, plan, name => wayTo(name).filters())
+  addCapture(into, plan, wayTo)
 }
 
 /** With a renamed cluster, the listener would lead to the one of another upstream. */

@@ -130,6 +130,8 @@ export interface SidecarPlan {
   chains: ReadonlyMap<string, ChainPlan>
   /** The names that the sidecar has subscribed to. */
   names: ReadonlyMap<string, NameResource>
+  /** Real addresses that lead into the mesh, as `host:port`. */
+  captured: ReadonlySet<string>
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
@@ -244,6 +246,11 @@ class Compiler {
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
       names: new Map(allOf(this.#resources, 'name').map(({ name, value }) => [name, value])),
+      captured: this.#memo.part(
+        'captured',
+        this.#version('captured', self.service),
+        () => new Set(valueOf(this.#resources, 'captured', self.service)?.value.addresses),
+      ),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
       listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
       linked: this.#linked(),

@@ -197,14 +197,14 @@ export type ChainResource = z.infer<typeof ChainResource>
 export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
 export type NameRefusal = z.infer<typeof NameRefusal>
 
-/** A name that a sidecar has subscribed to. Resource name: `names.of` in lower case, or a virtual address. */
+/** A name that a sidecar has subscribed to. Resource name: `names.of` in lower case, a virtual address, or a `captured` one. */
 export const NameResource = z.object({
   /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
   upstream: z.string().optional(),
-  /** The virtual address. Services of other partitions have none. */
+  /** The virtual address. */
   address: z.string().optional(),
   refusal: NameRefusal.optional(),
-  /** Only in `names.allCallable`: the upstream of each virtual address. */
+  /** Only in `names.allCallable`: the upstream of each virtual or captured address. */
   byAddress: z.record(z.string(), z.string()).optional(),
 })
 export type NameResource = z.infer<typeof NameResource>
@@ -293,6 +293,8 @@ const kinds = {
   upstream: UpstreamResource,
   chain: ChainResource,
   name: NameResource,
+  /** Real addresses that lead into the mesh, as `host:port`. */
+  captured: z.object({ addresses: z.array(z.string()) }),
   'jwt-provider': JwtProviderResource,
   endpoints: Endpoints,
   exported: SniRoute,

@@ -91,7 +91,7 @@ export class NameListeners {
 
   async #tunnel(socket: Socket, to: HostPort): Promise<void> {
     const { resolver } = this.#parts
-    const key = keyOfHost(to.host, resolver)
+    const key = keyOfHost(to.host, resolver) ?? resolver.capturedKey(to)
     if (key === undefined) {
       const server = refusedOutside(to, resolver) ?? (await passConnection(to, this.#formerProxy))
       if (!('write' in server)) return refuse(socket, server)

@@ -1,9 +1,10 @@
 /**
- * Finds the upstream for a name, and subscribes to it at its first use. A key is `names.of` in lower case, or a virtual address. Listed upstreams and
+ * Finds the upstream for a name, and subscribes to it at its first use. A key is `names.of` in lower case, or an address. Listed upstreams and
  * names that were used before need no agent.
  */
 import { isIP } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
+import { hostPort, type HostPort } from '../../lib/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { hostOf } from '../../mesh/mesh-names.ts'
@@ -28,6 +29,13 @@ export class NameResolver {
 
   get self(): Self | undefined {
     return this.#control.plan?.self
+  }
+
+  /** The key of a real address, if it leads into the mesh. */
+  capturedKey({ host, port }: HostPort): string | undefined {
+    const { plan } = this.#control
+    const key = hostPort(host.toLowerCase(), port)
+    return plan?.kind === 'sidecar' && plan.captured.has(key) ? key : undefined
   }
 
   /** The upstream, if the current plan has it. */

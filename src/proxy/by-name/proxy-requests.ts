@@ -12,6 +12,7 @@ import { passRequests } from './pass-through.ts'
 
 /** Destinations whose handler and connection one client keeps. */
 const maxHandlers = 16
+const notForProxy = refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
 
 export function refusedWith(status: number, text: string): Refused {
   return { ok: false, status, body: `isthmus: ${text}\n`, reason: 'no-route' }
@@ -58,14 +59,17 @@ export class ProxyRequests implements RequestHandler {
       this.#address = splitHostPort(host) ?? splitHostPort(`${host}:80`)
       this.#key = this.#address && keyOfHost(this.#address.host, this.#resolver)
     }
-    if (this.#key === undefined || (this.#resolved ??= this.#resolver.find(this.#key))) return undefined
-    return this.#resolver.resolve(this.#key).then(found => (this.#resolved = found))
+    const key = this.#key ?? (this.#address && this.#resolver.capturedKey(this.#address))
+    if (key === undefined || (this.#resolved ??= this.#resolver.find(key))) return undefined
+    return this.#resolver.resolve(key).then(found => (this.#resolved = found))
   }
 
   open(head: RequestHead, startedMs: number): Opened | Refused {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
-    if (resolved === undefined) return this.#pass(head, startedMs)
+    // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
+    if (this.#address === undefined || (this.#key === undefined && !head.isHttpUrl)) return notForProxy
+    if (resolved === undefined) return this.#pass(this.#address, head, startedMs)
     if ('reason' in resolved) return refusedName(resolved)
     this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
     return this.#current.open(head, startedMs)
@@ -83,11 +87,7 @@ export class ProxyRequests implements RequestHandler {
     this.#current?.internalError?.(error)
   }
 
-  #pass(head: RequestHead, startedMs: number): Opened | Refused {
-    const address = this.#address
-    // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
-    if (address === undefined || !head.isHttpUrl)
-      return refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
+  #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {
     const refused = refusedOutside(address, this.#resolver)
     if (refused) return refused
     this.#current = this.#handlers.get(head.host) ?? this.#keep(head.host, passRequests(address, this.#formerProxy))

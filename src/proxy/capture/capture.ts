@@ -3,11 +3,12 @@
  * that no rule has redirected is refused: only the captured app calls with this identity. A port that cannot be bound never keeps the sidecar from serving.
  */
 import type { Socket as UdpSocket } from 'node:dgram'
-import type { Socket } from 'node:net'
-import { hostPort, type HostPort } from '../../lib/address.ts'
+import { isIP, type Socket } from 'node:net'
+import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
 import { systemClock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
@@ -18,6 +19,7 @@ import { Listener } from '../sockets/listener.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { dialPlain } from '../upstream/dial.ts'
+import { peekHost } from './host-peek.ts'
 import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
 
@@ -35,6 +37,8 @@ export class Capture {
   #listeners: Listener[] = []
   #udp: UdpSocket[] = []
   #listensAt = ''
+  /** Those of Destinations with host names. */
+  #portsOfNames = new Set<number>()
   #self: Self | undefined
 
   /** Throws if this host cannot capture. */
@@ -46,7 +50,8 @@ export class Capture {
   }
 
   /** Resolves after the first attempt to bind each port. */
-  async update(self: Self): Promise<void> {
+  async update({ self, captured }: SidecarPlan): Promise<void> {
+    this.#portsOfNames = new Set([...captured].map(splitHostPort).flatMap(each => (each && isIP(each.host) === 0 ? each.port : [])))
     const { transparent, meshDestinationsOnly, service } = (this.#self = self)
     if (meshDestinationsOnly) for (const socket of this.#outside) socket.destroy()
     if (!transparent?.isPermissive) for (const socket of this.#plaintext) socket.destroy()
@@ -119,7 +124,18 @@ export class Capture {
     const to = originalDestination(socket)
     if (to === undefined)
       return this.#refuse(socket, 'it was made directly to the capture port; see: isthmus connect redirect-traffic --help')
-    if (isVirtualAddress(to.host)) return void serveName(socket, to.host, resolver)
+    const key = isVirtualAddress(to.host) ? to.host : resolver.capturedKey(to)
+    if (key !== undefined) return void serveName(socket, key, resolver)
+    if (!this.#portsOfNames.has(to.port)) return this.#pass(socket, to)
+    peekHost(socket, (host, bytes) => {
+      const named = resolver.capturedKey({ host, port: to.port })
+      if (named === undefined) return this.#pass(socket, to, bytes)
+      socket.unshift(bytes)
+      void serveName(socket, named, resolver)
+    })
+  }
+
+  #pass(socket: Socket, to: HostPort, firstBytes?: Buffer): void {
     if (this.#self!.meshDestinationsOnly)
       return this.#refuse(socket, `${hostPort(to.host, to.port)} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
     if (this.#ownFlows.has(flowOf(socket.remotePort, to)))
@@ -131,7 +147,7 @@ export class Capture {
         this.#ownFlows.add(flow)
         own.once('close', () => this.#ownFlows.delete(flow))
       })
-    void forward(socket, this.#outside, dialPlain({ address: to.host, port: to.port }, passTimeoutMs, noteFlow))
+    void forward(socket, this.#outside, dialPlain({ address: to.host, port: to.port }, passTimeoutMs, noteFlow), firstBytes)
   }
 
   #refuse(socket: Socket, reason: string): void {
@@ -144,9 +160,10 @@ function flowOf(sourcePort: number | undefined, { host, port }: HostPort): strin
   return `${sourcePort} ${host} ${port}`
 }
 
-async function forward(socket: Socket, open: Set<Socket>, dialing: ReturnType<typeof dialPlain>): Promise<void> {
+async function forward(socket: Socket, open: Set<Socket>, dialing: ReturnType<typeof dialPlain>, firstBytes?: Buffer): Promise<void> {
   open.add(socket.once('close', () => open.delete(socket)))
   const dialled = await dialing
-  if (dialled.ok) openTunnel(socket, dialled.stream, { idleMs: Infinity, lingers: true })
-  else resetWhenHeard(socket)
+  if (!dialled.ok) return resetWhenHeard(socket)
+  if (firstBytes) dialled.stream.write(firstBytes)
+  openTunnel(socket, dialled.stream, { idleMs: Infinity, lingers: true })
 }

@@ -1,0 +1,100 @@
+/**
+ * Real addresses that lead into the mesh: those of a `Destination`, through its terminating gateways, and the instances of a service that is
+ * `DialedDirectly`. A sidecar gets only their list, as `host:port`, and subscribes to one like to a name.
+ */
+import { isIPv6, SocketAddress } from 'node:net'
+import { hostPort } from '../../lib/address.ts'
+import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
+import { lanAddress, type CheckServiceNode } from '../../mesh/service.ts'
+import { destinationSni, internalSni } from '../../mesh/sni.ts'
+import { serviceId } from '../../mesh/spiffe.ts'
+import { destinationOf, isDormant } from '../../mesh/transparent.ts'
+import { isTerminating, linkOf } from '../catalog/linked-services.ts'
+import { nameOwner } from '../catalog/name-owner.ts'
+import { lanEndpoints } from './endpoints.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { trafficOf } from './traffic.ts'
+
+export interface CapturedAddress {
+  service: string
+  /** As a Destination has it. Absent for an instance. */
+  external?: string
+}
+
+const withSettings = new WeakMap<readonly ServiceDefaults[], ServiceDefaults[]>()
+
+export function capturedAddresses(builder: SnapshotBuilder, { tables }: SnapshotContext): Map<string, CapturedAddress> {
+  const isDirect = (entry: ServiceDefaults | ProxyDefaults | undefined) => entry?.transparentProxy.dialedDirectly && !isDormant(entry)
+  const all = builder.read(tables.configEntries('service-defaults'))
+  if (!withSettings.has(all))
+    withSettings.set(
+      all,
+      all.filter(each => isDirect(each) || destinationOf(each)),
+    )
+  const entries = withSettings.get(all)!
+  const direct = isDirect(builder.read(tables.configEntry('proxy-defaults', 'global')))
+    ? builder.read(tables.virtualIpOwners()).flatMap(({ service, peer }) => (peer === '' ? service : []))
+    : entries.filter(isDirect).map(each => each.name)
+  const captured = new Map<string, CapturedAddress>()
+  for (const service of direct) {
+    for (const each of builder.read(tables.connectInstances(service)))
+      if (!isTerminating(each)) captured.set(addressOfApp(each), { service })
+  }
+  for (const entry of entries) {
+    const { addresses = [], port = 0 } = destinationOf(entry) ?? {}
+    // Also while no gateway runs: the connection must fail, and not bypass the intentions.
+    if (
+      !builder.read(tables.configEntries('terminating-gateway')).some(each =>
+        linkOf(
+          each,
+          entry.name,
+          () => [],
+          () => entry,
+        ),
+      )
+    )
+      continue
+    for (const external of addresses) captured.set(keyOf(external, port), { service: entry.name, external })
+  }
+  return captured
+}
+
+/** Returns the name of the upstream. Routes and failover do not apply, because the app has chosen the address. */
+export function addCaptured(
+  key: string,
+  { service, external }: CapturedAddress,
+  caller: string,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): string {
+  const { tables, datacenter, ca } = context
+  const { spelling = service, instances } = nameOwner(builder.read(tables.connectInstances(service)))
+  const name = names.target(spelling, key)
+  const sni = internalSni(spelling, datacenter, ca.trustDomain, tables.partitionName)
+  const { endpoints } = lanEndpoints(instances.filter(each => (external ? isTerminating(each) : addressOfApp(each) === key)))
+  // Members of a database cluster dial each other before they pass their checks.
+  builder.add('endpoints', name, { endpoints: external ? endpoints : endpoints.map(each => Object.assign({}, each, { healthy: true })) })
+  const upstream = { destinationType: 'service', destinationName: spelling, meshGateway: {} }
+  const client = builder.read(tables.configEntry('service-defaults', caller))
+  const resolver = builder.read(tables.configEntry('service-resolver', service))
+  builder.add('upstream', name, {
+    ...(resolver?.requestTimeoutMs ? { requestTimeoutMs: Math.max(0, resolver.requestTimeoutMs) } : {}),
+    service: spelling,
+    peer: '',
+    protocol: builder.read(tables.protocol(service)),
+    sni: external ? destinationSni(external, sni) : sni,
+    spiffeIds: [serviceId(ca.trustDomain, datacenter, spelling, tables.partitionName)],
+    endpoints: name,
+    ...trafficOf({ upstream, client, resolver, peered: false, locality: undefined }),
+  })
+  return name
+}
+
+function addressOfApp(sidecar: CheckServiceNode): string {
+  return keyOf(lanAddress(sidecar).address, sidecar.service.proxy.localServicePort ?? 0)
+}
+
+function keyOf(host: string, port: number): string {
+  return hostPort(isIPv6(host) ? new SocketAddress({ family: 'ipv6', address: host }).address : host.toLowerCase(), port)
+}

@@ -1,0 +1,32 @@
+/** Reads the host name that a captured client asks for, from its ClientHello or its first HTTP/1.1 request. Only on ports of a `Destination` with a host name. */
+import type { Socket } from 'node:net'
+import { maxHelloBytes, peekServerName } from '../gateway/sni-peek.ts'
+
+/** For a client that waits for the server to speak. */
+const timeoutMs = 1000
+
+/** Empty if there is none; undefined if more bytes are needed. */
+function hostIn(bytes: Buffer): string | undefined {
+  const hello = peekServerName(bytes)
+  if (hello.state !== 'refused') return hello.state === 'done' ? hello.sni : undefined
+  const [head = '', rest] = bytes.toString('latin1', 0, maxHelloBytes).split('\r\n\r\n')
+  if (!/^[A-Z]+(?: |$)/.test(head)) return ''
+  if (rest === undefined && bytes.length < maxHelloBytes) return undefined
+  return /\r\nhost:[ \t]*([\w.-]+)/i.exec(head)?.[1]!.toLowerCase() ?? ''
+}
+
+/** Calls back with the socket paused, and the bytes that were read. */
+export function peekHost(socket: Socket, then: (host: string, bytes: Buffer) => void): void {
+  let bytes = Buffer.alloc(0)
+  const finish = (host = '') => {
+    clearTimeout(timer)
+    socket.off('data', read).pause()
+    if (!socket.destroyed) then(host, bytes)
+  }
+  const read = (chunk: Buffer) => {
+    const host = hostIn((bytes = Buffer.concat([bytes, chunk])))
+    if (host !== undefined) finish(host)
+  }
+  const timer = setTimeout(finish, timeoutMs).unref()
+  socket.on('data', read)
+}

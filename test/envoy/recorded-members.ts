@@ -75,7 +75,9 @@ const defaults: [RegExp, string][] = [
 const filterName = ({ name }: any) => name.replace(/^envoy\.filters\./, '')
 /** Lists whose elements are told apart by a key. The order of filters is a member of its own. */
 const keys: Record<string, (element: any) => string> = {
-  filter_chains: ({ filter_chain_match: match }) => match?.server_names?.join() ?? match?.prefix_ranges?.[0].address_prefix ?? '',
+  // Virtual addresses depend on the order of registrations, so those chains go by their upstream.
+  filter_chains: ({ filter_chain_match: match, name, filters }) =>
+    match?.server_names?.join() ?? ((match?.prefix_ranges ?? name) ? (filters?.[0].typed_config.stat_prefix ?? name) : ''),
   filters: filterName,
   http_filters: filterName,
   listener_filters: filterName,

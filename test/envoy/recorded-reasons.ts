@@ -64,7 +64,7 @@ export const reasons: Record<string, Row[]> = {
     [/ mgw-dc1 cluster.*\.healthy_panic_threshold$/, lacking, '{}'],
   ],
   'The errors of an app eject a gateway of its cluster only where a PassiveHealthCheck asks for it.': [
-    [/ web-sidecar cluster\[\w+\.default\.cluster-two\..*\.outlier_detection\.max_ejection_percent$/, '100', lacking],
+    [/ (?:web|tp)-sidecar cluster\[\w+\.default\.cluster-two\..*\.outlier_detection\.max_ejection_percent$/, '100', lacking],
     [/^08 web-sidecar cluster\[failover-target~1~v1\.fo\..*\.outlier_detection$/, '{}', lacking],
   ],
   'An Envoy offers TLS 1.3 as a client, too.': [[/ cluster.*\.tls_maximum_protocol_version$/, lacking, 'TLSv1_3']],
@@ -90,7 +90,7 @@ export const reasons: Record<string, Row[]> = {
     [/\.route_config\.validate_clusters$/, 'true', lacking],
   ],
   'These change no call: the name of a virtual host, and the connect timeout of a cluster that consists of others.': [
-    [/ \S+-sidecar .*\.virtual_hosts\[0\]\.name$/, any, /^(?:\?inbound|\?exposed:\d+|api\?peer=cluster-two)$/],
+    [/ \S+-sidecar .*\.virtual_hosts\[0\]\.name$/, any, /^(?:\?inbound|\?exposed:\d+|api\w*\?peer=cluster-two)$/],
     [/^08 web-sidecar cluster\[v[12]\.fo\.[^\]]*\]\.connect_timeout$/, '3s', lacking],
   ],
   'Lua reads the paths with escapes, dot segments or double slashes for the intentions.': [
@@ -105,9 +105,23 @@ export const reasons: Record<string, Row[]> = {
   'No filter copies the caller into the metadata "consul": that serves EnvoyExtensions, which have no effect.': [
     [/\[http\.header_to_metadata\]/, any, lacking],
   ],
-  'There is no transparent proxy.': [
-    [/^09 tp-sidecar listener\[outbound_listener:/, any, lacking],
-    [/^09 tp-sidecar cluster\[(?:original-destination\]|\w+\.default\.(?:dc1\.internal|cluster-two\.external)\.)/, any, lacking],
+  'Capture chooses its chain by a matcher, refuses direct connections, and also listens for IPv6 and shared hosts; test/transparent runs it.':
+    [
+      [/^09 tp-sidecar listener\[outbound_listener:(?!127\.0\.0\.1:)/, lacking, any],
+      [/^09 tp-sidecar listener\[outbound_listener:127\.0\.0\.1:.*\.(?:filter_chain_match\.|default_filter_chain)/, any, lacking],
+      [
+        /^09 tp-sidecar listener\[outbound_listener:127\.0\.0\.1:\d+\]\.(?:filter_chain_matcher|freebind|\w*listener_filters_timeout|filter_chains\[(?:upstream\.original-|[^\]]*\]\.name$))/,
+        lacking,
+        any,
+      ],
+    ],
+  'A transparent Envoy gets the names with a virtual address: also its own and those of routing entries, but none that this set-up lacks in dc1.':
+    [
+      [/^09 tp-sidecar .*[[.](?:fo|other|redir|rt|sp|tp)\.default\.(?:default\.dc1\]|dc1\.internal\.)/, lacking, any],
+      [/^09 tp-sidecar .*[[.](?:api|apih2|db|s)\.default\.(?:default\.dc1\]|dc1\.internal\.)/, any, lacking],
+    ],
+  'The original port is always read, so that a change of MutualTLSMode drains no mTLS connection.': [
+    [/^09 tp-sidecar listener\[public_listener:.*\.listener_filters/, lacking, /original_dst/],
   ],
   'The exposed check has other ports here than in the recording; exposed-checks.test.ts runs one.': [
     [/^09 tp-sidecar listener\[exposed_path_health:/, any, lacking],

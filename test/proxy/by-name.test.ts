@@ -1,5 +1,5 @@
 // The parsers and limits of calls by name.
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import t from 'tap'
 import { captureAddress } from '../../src/mesh/transparent.ts'
 import { parseConnect } from '../../src/proxy/by-name/connect-request.ts'

@@ -45,7 +45,7 @@ export function addCapture(
   // Envoy closes a connection that has no filters.
   const closed = to('?closed', () => [])
   const passed = () => {
-    into.put('cluster', { name: passThrough, type: 'ORIGINAL_DST', lb_policy: 'CLUSTER_PROVIDED', connect_timeout: '30s' })
+    into.put('cluster', { name: passThrough, type: 'ORIGINAL_DST', lb_policy: 'CLUSTER_PROVIDED' })
     return [tcpProxy(self, `upstream.${passThrough}`, passThrough)]
   }
   const outside = self.meshDestinationsOnly ? closed : to('?outside', passed)

@@ -1,3 +1,4 @@
+// Settings for transparent proxying that were stored when they had no effect.
 import t from 'tap'
 import { commit, putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'

@@ -1,6 +1,6 @@
 // Runs test files, each as a process: two at a time, and more while they leave the processors idle. Prints the failed files, the command to repeat them, and "N passed, N failed", counted from their TAP output.
 // Arguments without a dash are test files. --all adds those of test/slow.txt, and --slow runs only those.
-// --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --changed runs the tests for
+// --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --timed runs the files that have latency targets one at a time, and enforces them (test/support/speed.ts). --changed runs the tests for
 // files that differ from the last commit. FILE@in-process runs a test of sidecars over the mesh inside an app (test/support/sidecars.ts). tap's own runner is not used, because loading its coverage into each process takes longer than most tests.
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs'
@@ -13,6 +13,7 @@ import { compiledTest, slowFiles, testFiles } from './test-files.js'
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
 const args = process.argv.slice(2)
 const deep = args.includes('--deep')
+const timed = args.includes('--timed')
 const files = args.filter(arg => !arg.startsWith('--')).map(compiledTest)
 /** Source maps add a quarter to the time in which a file loads. A run of all files names lines of dist; the command that repeats the failed ones, those of the sources. */
 const nodeFlags = files.length > 0 || args.includes('--changed') ? ['--enable-source-maps'] : []
@@ -25,16 +26,17 @@ const alsoInProcess = deep
   : /dist\/test\/proxy\/(?:calls|control\/control|gateway\/terminator|http2\/(?:inbound|routing)|identity\/attacks|inbound\/authorization|outbound\/\w+)\.test/
 const startsSidecars = /support\/(?:sidecars|backends|(?:proxy|chain|protocol)-scene)\.js|\.\/scene\.js/
 /** Timeout for a file. Far above normal durations, because a busy machine may be ten times slower. A file may set a longer one. */
-const timeoutS = deep ? 3600 : 600
+const timeoutS = deep ? 3600 : 900
 /** Kills a file whose own timeout in tap did not work. */
 const patienceMs = (timeoutS + 120) * 1000
-/** Files that measure time, memory or processors, or use fixed ports: they run alone, one after another. */
+/** Files that keep the processors busy, measure memory or use fixed ports: they run alone, one after another. */
 const alone =
-  /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:acl-modes|daemons|data-plane|demo|dev-servers|go-away|main-job|names-on-hosts|propagation|routing-story|server-away|systemd|upheaval)|servers\/|nat\/|reboots\/|agent\/client\/dns\/server|agent\/store\/etcd\/members|examples|interop|proxy\/slow-reader|edge\/memory)/
+  /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:demo|dev-servers|systemd)|servers\/trial|examples|interop|proxy\/slow-reader|edge\/memory)/
+const hasTargets = /support\/(?:speed|paced-traffic)\.js/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
-const long = /dist\/test\/(?:e2e|egress|ui|docs-blocks|agent\/peering\/simulation)/
+const long = /dist\/test\/(?:e2e|nat|reboots|servers|edge\/hostile|egress|ui|docs-blocks|agent\/peering\/simulation)/
 
 /** Prints details of failed assertions and reasons of skipped ones. */
 function tellWhy(lines) {
@@ -56,6 +58,7 @@ async function run(file) {
   const beganMs = performance.now()
   // tap would remove a `testdir` before the teardowns have stopped what writes to it, and skips them if that fails.
   const env = { ...process.env, TAP_TIMEOUT: String(timeoutS), TAP_SAVE_FIXTURE: '1', ...(deep ? { ISTHMUS_DEEP: '1' } : {}) }
+  if (timed) env.ISTHMUS_TIMED = '1'
   if (file.endsWith(inProcess)) env.ISTHMUS_TEST_PLANE = 'in-process'
   // Tests dial made-up peers, which must not reach this machine's proxy.
   if (!usesRegistry.test(file)) for (const name of ['ISTHMUS_HTTPS_PROXY', 'HTTPS_PROXY', 'https_proxy']) delete env[name]
@@ -116,6 +119,7 @@ const again = everyFile.filter(file => alsoInProcess.test(file) && startsSidecar
 const chosen = files.length > 0 ? files : args.includes('--changed') ? besideChanges() : suite()
 
 function suite() {
+  if (timed) return everyFile.filter(file => hasTargets.test(readFileSync(join(root, file), 'utf8')))
   const all = [...everyFile, ...again.map(file => file + inProcess)]
   if (deep || args.includes('--all')) return all
   return all.filter(file => (slow.has(file) || file.endsWith(inProcess)) === args.includes('--slow'))
@@ -142,11 +146,12 @@ function removeTestdirs(members) {
     if (names.some(name => entry.startsWith(name))) rmSync(join(folder, entry), { recursive: true, force: true })
 }
 
-await runTogether(chosen.filter(file => !alone.test(file)))
-for (const file of chosen.filter(each => alone.test(each))) await run(file)
+const isAlone = file => timed || alone.test(file)
+await runTogether(chosen.filter(file => !isAlone(file)))
+for (const file of chosen.filter(isAlone)) await run(file)
 removeTestdirs(chosen)
 if (failedFiles.length > 0) {
-  const command = ['npm', deep ? 'run test:deep --' : 'test --', ...failedFiles].join(' ')
+  const command = ['npm', timed ? 'run bench:targets --' : deep ? 'run test:deep --' : 'test --', ...failedFiles].join(' ')
   console.log(`\nFailed files:\n${failedFiles.map(file => `  ${file}`).join('\n')}\nRun them again: ${command}`)
 }
 console.log(`\n${total.pass} passed, ${total.fail} failed${total.skip > 0 ? `, ${total.skip} skipped` : ''}`)

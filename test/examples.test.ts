@@ -7,7 +7,7 @@ import t from 'tap'
 
 const run = promisify(execFile)
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 // Unit files are tried in e2e/systemd.test.ts, and what needs network namespaces in .ci/run.
 const folders = readdirSync('examples', { withFileTypes: true }).filter(each => existsSync(join('examples', each.name, 'run.js')))

@@ -39,7 +39,7 @@ function held(): Record<string, number> {
   }
 }
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 const starts = process.env['ISTHMUS_DEEP'] === '1' ? 10 : 3
 
@@ -56,6 +56,6 @@ t.test(`${starts} starts and stops leave as much as one`, { timeout: 180_000 }, 
   for (let i = 0; i < starts; i += 1) await startAndStop(port)
   // What was closed may be held until its last timer has run.
   let left = grown()
-  if (left.length > 0) await eventually(() => (left = grown()).length === 0, 10_000).catch(() => undefined)
+  if (left.length > 0) await eventually(() => (left = grown()).length === 0).catch(() => undefined)
   t.same(left, [])
 })

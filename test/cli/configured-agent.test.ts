@@ -6,7 +6,6 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
-import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, start, until } from '../support/processes.ts'
 
 const contentOf = (path: string) => (existsSync(path) ? readFileSync(path, 'utf8') : '')
@@ -96,9 +95,10 @@ advertise_addr_ipv6 = "::1"
   t.match(refused, { status: 500, text: /must be between \[2s=24h0m0s\]/ })
   const nodes = await call(http, '/v1/catalog/nodes')
   t.match(nodes.json, [{ TaggedAddresses: { lan: '127.0.0.1', lan_ipv6: '::1', rack: '127.0.0.9' } }])
-  const started = ownNow()
-  await call(http, `/v1/catalog/nodes?wait=60s&index=${String(nodes.headers['x-consul-index'])}`)
-  t.ok(ownNow() - started < 30_000, 'a query that asks for a minute waits for a second')
+  await t.resolves(
+    call(http, `/v1/catalog/nodes?wait=10m&index=${String(nodes.headers['x-consul-index'])}`),
+    'a query that asks for ten minutes is answered sooner',
+  )
 })
 
 t.test('an agent whose log cannot be written serves on', { skip: process.platform !== 'linux' }, async t => {

@@ -10,6 +10,7 @@ import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, isAlive, until } from '../support/processes.ts'
 import { startRelay } from '../support/relay.ts'
 import { against } from './harness.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 interface Run {
   out: { stdout: string; stderr: string }
@@ -124,21 +125,17 @@ t.test('a prefix that is not the key that it names is refused', async t => {
     })
 })
 
-t.test(
-  'who hears nothing from the agent for as long as a session lives has lost the lock',
-  { skip: process.env['ISTHMUS_DEEP'] === '1' ? false : 'waits for the end of a session: npm test -- --deep' },
-  async t => {
-    const way = await startRelay(t, port)
-    const run = start({ url: `http://127.0.0.1:${way.port}` }, 'lock', 'silence', 'echo runs; exec sleep 100')
-    await until('it runs', async () => run.out.stdout !== '')
-    way.silence()
-    const beganMs = ownNow()
-    await until('it is lost', async () => run.out.stderr !== '', 30_000)
-    const tookMs = ownNow() - beganMs
-    t.equal(run.out.stderr, 'Lock lost, killing child\n')
-    t.ok(tookMs < 17_000, `after ${Math.round(tookMs)} ms`)
-  },
-)
+t.test('who hears nothing from the agent for as long as a session lives has lost the lock', async t => {
+  const way = await startRelay(t, port)
+  const run = start({ url: `http://127.0.0.1:${way.port}` }, 'lock', 'silence', 'echo runs; exec sleep 100')
+  await until('it runs', async () => run.out.stdout !== '')
+  way.silence()
+  const beganMs = ownNow()
+  await until('it is lost', async () => run.out.stderr !== '')
+  const tookMs = ownNow() - beganMs
+  t.equal(run.out.stderr, 'Lock lost, killing child\n')
+  checkSpeed(t, 'the lock is given up', tookMs, 17_000)
+})
 
 t.test('of a semaphore as many hold places as there are, and those of the dead are free', async t => {
   await call(port, '/v1/kv/sem/.lock?flags=16210313421097356768', { method: 'PUT', body: { Limit: 1, Holders: { dead: true } } })

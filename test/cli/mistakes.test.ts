@@ -87,7 +87,7 @@ t.test('with an agent that has web and api, and the peering east', async t => {
 
   await t.test('an app on another port: its first failed check has a reason at once', async t => {
     const reason = `Aliased check "App Listening" failing: dial tcp 127.0.0.1:${closed}`
-    await until('why has the reason', async () => (await cli('why web api')).stdout.includes(reason), 20_000, 100)
+    await until('why has the reason', async () => (await cli('why web api')).stdout.includes(reason), undefined, 100)
     t.match((await call(agent.server.port, '/v1/health/checks/api')).json, [{ Output: /connection refused/ }])
   })
 })

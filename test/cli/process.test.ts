@@ -4,8 +4,8 @@ import { createServer } from 'node:http'
 import t from 'tap'
 import { dig } from '../agent/dns/client.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { ownNow } from '../support/own-time.ts'
 import { cliPath, start, until } from '../support/processes.ts'
+import { within } from '../support/until.ts'
 
 const isthmus = (args: string[], env: Record<string, string>, stdin = '') => run(process.execPath, [cliPath, ...args], env, stdin)
 
@@ -49,9 +49,7 @@ void t.test('a command reads standard input, prints, and ends with its code', as
 
 void t.test('a command ends, whatever is still open', async t => {
   const open = '--import=data:text/javascript,setInterval(()=>{},1e9)'
-  const start = ownNow()
-  t.match(await run(process.execPath, [open, cliPath, 'intention', 'match'], {}), { code: 1, stdout: '' })
-  t.ok(ownNow() - start < 10_000)
+  t.match(await within('it exits', run(process.execPath, [open, cliPath, 'intention', 'match'], {})), { code: 1, stdout: '' })
 })
 
 void t.test('a closed pipe ends a command without a word', async t => {

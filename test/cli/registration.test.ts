@@ -102,10 +102,10 @@ t.test('checks report a change of status at once, and a new output alone later',
   t.same([state(), alias()], [{ http: 'critical', beat: 'critical' }, 'critical'])
   checks.report('beat', 'passing', 'fine')
   const haveRun = () => checks.all.every(({ output }) => output !== '')
-  await until('both pass', async () => haveRun() && alias() === 'passing', 10_000, 10)
+  await until('both pass', async () => haveRun() && alias() === 'passing', undefined, 10)
   const before = changes
   answer = { status: 200, body: 'b' }
-  await until('the report expires', async () => state()['beat'] === 'critical', 10_000, 10)
+  await until('the report expires', async () => state()['beat'] === 'critical', undefined, 10)
   t.same([changes - before, alias()], [1, 'critical'], 'only the status counts')
   t.throws(() => checks.report('http', 'passing', ''), /does not have associated TTL/)
   t.throws(() => checks.report('none', 'passing', ''), /Unknown check ID "none"; TTL checks here: beat/)

@@ -71,7 +71,7 @@ async function scene(t: Test) {
   const sidecar = async (service: string) => {
     const running = await startSidecar({ proxyId: `${service}-sidecar-proxy`, agent: { url: agent.url }, admin, logger })
     t.teardown(() => running.close())
-    await within(`the sidecar of ${service} is ready`, running.ready(), 30_000)
+    await within(`the sidecar of ${service} is ready`, running.ready())
     return running
   }
   return { agent, app, mint, put, cli, why, sidecar }

@@ -201,6 +201,6 @@ t.test('no request fails while the mode changes', async t => {
   await under('enforce again', () => change('enforce'))
   await under('off again', () => change('off'))
 
+  await until('the other callers have been served', async () => beside.every(each => each.done > 50))
   await stop()
-  for (const each of beside) t.ok(each.done > 50, `${each.done} beside`)
 })

@@ -129,7 +129,7 @@ t.test('a sidecar and a gateway under attack', async t => {
         const said = await sClient(sidecar, '-tls1_2', '-sess_in', session, ...show(web))
         return said.status === undefined && said
       },
-      5000,
+      undefined,
       50,
     )
     t.notMatch(after.text, /^Reused,/m)

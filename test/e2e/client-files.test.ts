@@ -1,14 +1,12 @@
-// Agents that join a server, as processes, with configuration files as they are written for Consul's clients. With ISTHMUS_DEEP=1 it waits until a stopped
-// one has left.
+// Agents that join a server, as processes, with configuration files as they are written for Consul's clients.
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
-const deep = process.env['ISTHMUS_DEEP'] === '1'
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 
 t.test('a client joins by its file, and leaves when it is stopped unless it is told to stay', async t => {
@@ -38,11 +36,9 @@ t.test('a client joins by its file, and leaves when it is stopped unless it is t
     [...server.agent.log().matchAll(/"node":"([\w-]+)".*the node leaves unless it is back in time/g)].map(each => each[1])
   await until('the server knows of it', async () => toLeave().length > 0)
   t.same(toLeave(), ['leaving'])
-  if (deep) {
-    await until('one of them has left', async () => (await nodes()).length < 3, 40_000)
-    t.same(await nodes(), ['staying', 'west-1'])
-    t.same(await services(), ['consul', 'reloaded'])
-  }
+  await until('one of them has left', async () => (await nodes()).length < 3)
+  t.same(await nodes(), ['staying', 'west-1'])
+  t.same(await services(), ['consul', 'reloaded'])
   await leaving.restartAgent()
   t.same(await nodes(), ['leaving', 'staying', 'west-1'], 'it is back after a start')
 })
@@ -52,7 +48,7 @@ t.test('an agent that waits for its servers ends with the first signal', async t
   const address = [`--retry-join=127.0.0.1:${port}`, '--encrypt', encrypt, '--bind=127.0.0.1', '--http-port=0', '--dns-port=0']
   const agent = start(process.execPath, [cliPath, 'agent', '--data-dir', t.testdir(), ...address])
   t.teardown(() => agent.stop('SIGKILL'))
-  await until('it has tried to join', async () => /joining the cluster failed; trying again/.test(agent.log()), 30_000)
+  await until('it has tried to join', async () => /joining the cluster failed; trying again/.test(agent.log()))
   await agent.stop()
   t.same([agent.child.exitCode, agent.child.signalCode], [0, null])
 })

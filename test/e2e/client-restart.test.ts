@@ -8,7 +8,7 @@ import { startApp } from '../support/one-cluster.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 
@@ -31,7 +31,7 @@ t.test('the restart of a client agent loses no request to the services of its ho
   const Proxy = { Upstreams: [{ DestinationName: 'api', LocalBindPort: port }] }
   await register(caller, { Name: 'web', Port: 9, Connect: { SidecarService: { Proxy } } })
   await Promise.all([caller.proxy('web', 'sidecar', '--for', 'web'), callee.proxy('api', 'sidecar', '--for', 'api')])
-  await until('a request crosses', async () => (await call(port, '/', { timeoutMs: 1000 })).status === 200, 30_000)
+  await until('a request crosses', async () => (await call(port, '/', { timeoutMs: 1000 })).status === 200)
 
   const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 2 })
   await traffic.reached(200)

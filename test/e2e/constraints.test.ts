@@ -39,7 +39,6 @@ t.test('the constraints have clear errors', async t => {
     await until(
       'small crosses',
       async () => ((await east.api('GET', `/v1/health/service/small?peer=${westName}`)).json as unknown[]).length === 1,
-      15_000,
     )
     t.same((await east.api('GET', `/v1/health/service/big?peer=${westName}`)).json, [])
     const warnings = async (cluster: typeof east, name: string) =>

@@ -23,7 +23,7 @@ t.test('services that are reloaded, replaced, restarted and killed', async t => 
   const reload = await traffic.during('SIGHUP and SIGUSR1', async () => {
     const pids = [cluster.agent.child.pid!, cluster.pid('web'), cluster.pid('api')]
     for (const signal of ['SIGUSR1', 'SIGHUP'] as const) for (const pid of pids) process.kill(pid, signal)
-    await until('the agent reloads', () => Promise.resolve(cluster.agent.log().includes('configuration reloaded')), 30_000)
+    await until('the agent reloads', () => Promise.resolve(cluster.agent.log().includes('configuration reloaded')))
     t.same(pids.map(isAlive), [true, true, true], 'all go on')
     t.notMatch(cluster.agent.log(), /Debugger listening/)
   })

@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { call, until, within } from '../support/processes.ts'
 import { eastName, startTwoClusters, type TwoClusters } from '../support/two-clusters.ts'
+import { checkSpeed, targetMs } from '../support/speed.ts'
 
 /** True if the log says that the proxy is connected to its agent. */
 const follows = (log: string) => log.lastIndexOf('"following the agent') > log.lastIndexOf('"not following the agent')
@@ -57,11 +58,11 @@ t.test('the data plane keeps what it has, and gives up what is taken back', asyn
     t.teardown(() => east.agent.child.kill('SIGCONT'))
     const began = performance.now()
     await scene.export([])
-    await until('denied', async () => (await call(scene.apiPort, '/', { agent })).status === 503, 1000, 5)
+    await until('denied', async () => (await call(scene.apiPort, '/', { agent })).status === 503, targetMs(1000), 5)
     t.equal(Object.values(agent.freeSockets).flat().length, 1, 'the app kept its connection, to its own sidecar')
-    t.ok((await within('the tunnel is closed', tunnel.closed)) - began < 1000)
+    checkSpeed(t, 'the tunnel is closed', (await within('the tunnel is closed', tunnel.closed)) - began, 1000)
     await scene.export(['api', 'db'])
-    await until('back', async () => (await call(scene.apiPort, '/', { agent })).status === 200, 2000, 5)
+    await until('back', async () => (await call(scene.apiPort, '/', { agent })).status === 200, targetMs(2000), 5)
     east.agent.child.kill('SIGCONT')
     // Now the importer receives both changes.
     await steady(scene)
@@ -95,8 +96,8 @@ t.test('the data plane keeps what it has, and gives up what is taken back', asyn
     t.teardown(() => east.agent.child.kill('SIGCONT'))
     const began = performance.now()
     await west.api('DELETE', `/v1/peering/${eastName}`)
-    await until('denied', async () => (await call(scene.apiPort, '/', { agent })).status === 503, 1000, 5)
-    t.ok((await within('the tunnel is closed', tunnel.closed)) - began < 1000)
+    await until('denied', async () => (await call(scene.apiPort, '/', { agent })).status === 503, targetMs(1000), 5)
+    checkSpeed(t, 'the tunnel is closed', (await within('the tunnel is closed', tunnel.closed)) - began, 1000)
     east.agent.child.kill('SIGCONT')
   })
 })

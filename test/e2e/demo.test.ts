@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { ownNow } from '../support/own-time.ts'
 import { cliPath, start, within } from '../support/processes.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.test('the demo tells the whole story and leaves nothing behind', async t => {
   const scratch = await mkdtemp(join(tmpdir(), 'isthmus-demo-'))
@@ -12,9 +13,9 @@ t.test('the demo tells the whole story and leaves nothing behind', async t => {
   const began = ownNow()
   const demo = start(process.execPath, [cliPath, 'dev', '--demo', '--once'], { TMPDIR: scratch })
   t.teardown(() => demo.stop('SIGKILL'))
-  const code = await within('the demo ends', new Promise(resolve => demo.child.once('exit', resolve)), 60_000)
+  const code = await within('the demo ends', new Promise(resolve => demo.child.once('exit', resolve)), 300_000)
   t.equal(code, 0, demo.log())
-  t.ok(ownNow() - began < 30_000, 'in under 30 seconds')
+  checkSpeed(t, 'the demo', ownNow() - began, 30_000)
   const answers = [...demo.log().matchAll(/web asked api and got (\d{3})/g)].map(match => match[1])
   t.same(answers, ['403', '200', '403', '200'], 'not yet allowed, allowed, denied, allowed again')
   t.match(demo.log(), /"caller":"spiffe:\/\/[0-9a-f-]+\.consul\/ns\/default\/dc\/east\/svc\/web"/)

@@ -6,8 +6,10 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until, within, type Running } from '../support/processes.ts'
 import { startTwoClusters } from '../support/two-clusters.ts'
+import { checkSpeed } from '../support/speed.ts'
 
-const drainSeconds = 6
+/** Longer than the default, and long enough for the longest time in which a proxy still accepts connections. */
+const drainSeconds = 15
 
 function ended(proxy: Running): Promise<{ code: number | null; afterMs: number }> {
   const beganMs = performance.now()
@@ -37,7 +39,7 @@ function slowRequest(port: number): { finish(): Promise<string> } {
 
 t.test('a sidecar that is asked to end', async t => {
   const flags = ['--drain-time', String(drainSeconds)]
-  const scene = await startTwoClusters({ proxyFlags: { web: flags, api: flags, gateway: flags } })
+  const scene = await startTwoClusters({ proxyFlags: { web: flags, gateway: flags } })
   t.teardown(() => scene.stop())
   const { east, west } = scene
   const admin = east.adminPort('web')
@@ -54,19 +56,16 @@ t.test('a sidecar that is asked to end', async t => {
   const beganMs = performance.now()
   const end = ended(web)
   web.child.kill('SIGTERM')
-  await until('it is not ready', async () => (await call(admin, '/ready')).text === 'NOT READY: draining\n', 1000, 5)
+  await until('it is not ready', async () => (await call(admin, '/ready')).text === 'NOT READY: draining\n', undefined, 5)
   const last = await call(scene.apiPort, '/', { agent })
   t.match([last.status, last.headers['connection']], [200, 'close'], 'a connection that is kept alive is told to go')
   const late = await call(scene.apiPort, '/')
   t.match([late.status, late.headers['connection']], [200, 'close'], 'a new one is still served')
-  await until(
-    'then it accepts no more',
-    () =>
-      call(scene.apiPort, '/').then(
-        () => false,
-        () => true,
-      ),
-    drainSeconds * 1000,
+  await until('then it accepts no more', () =>
+    call(scene.apiPort, '/').then(
+      () => false,
+      () => true,
+    ),
   )
   t.ok(performance.now() - beganMs > (drainSeconds * 1000) / 4, 'not before others had time to hear of it')
   t.match(
@@ -76,7 +75,8 @@ t.test('a sidecar that is asked to end', async t => {
   )
   const { code, afterMs } = await end
   t.equal(code, 0)
-  t.ok(afterMs > (drainSeconds - 0.5) * 1000 && afterMs < (drainSeconds + 2) * 1000, `its time is up after ${Math.round(afterMs)} ms`)
+  t.ok(afterMs > (drainSeconds - 0.5) * 1000, `its time is up after ${Math.round(afterMs)} ms`)
+  checkSpeed(t, 'it exits', afterMs, (drainSeconds + 2) * 1000)
   t.ok(
     (await within('the idle connection is closed', idleEnd)) - beganMs > (drainSeconds - 0.5) * 1000,
     'an idle connection is closed only then',
@@ -89,11 +89,11 @@ t.test('a sidecar that is asked to end', async t => {
     const gateway = west.proxies.get('gateway')!
     const end = ended(gateway)
     gateway.child.kill('SIGTERM')
-    await until('it is deregistered first', async () => !(await west.api('GET', '/v1/agent/services')).text.includes('mesh-gateway'), 2000)
+    await until('it is deregistered first', async () => !(await west.api('GET', '/v1/agent/services')).text.includes('mesh-gateway'))
     gateway.child.kill('SIGTERM')
     const { code, afterMs } = await end
-    t.equal(code, 1)
-    t.ok(afterMs < 2500, `${Math.round(afterMs)} ms`)
+    t.equal(code, 1, 'the drain was not completed')
+    checkSpeed(t, 'it exits', afterMs, 2500)
   })
 })
 

@@ -38,7 +38,7 @@ t.test(
       ['old', '{'],
     ] as const) {
       await choose(subset)
-      await until(`every call goes to ${subset}`, async () => (await texts()).every(text => text.startsWith(start)), 40_000, 200)
+      await until(`every call goes to ${subset}`, async () => (await texts()).every(text => text.startsWith(start)), undefined, 200)
     }
 
     const slow = Array.from({ length: 4 }, () =>
@@ -47,7 +47,7 @@ t.test(
     const Routes = [{ Match: { HTTP: { PathPrefix: '/old' } }, Destination: { PrefixRewrite: '/new' } }]
     await scene.west.api('PUT', '/v1/config', { Kind: 'service-router', Name: 'api', Routes })
     const urls = () => Promise.all(Array.from({ length: 16 }, async () => ((await call(scene.apiPort, '/old')).json as Seen).url))
-    await until('every call is routed', async () => (await urls()).every(url => url === '/new'), 40_000)
+    await until('every call is routed', async () => (await urls()).every(url => url === '/new'))
     t.same(
       (await Promise.all(slow)).map(({ status }) => status),
       [200, 200, 200, 200],
@@ -82,7 +82,7 @@ t.test(
         secrets.push(text)
         return text.startsWith('{')
       },
-      40_000,
+      undefined,
       0,
     )
     await deleted

@@ -61,7 +61,7 @@ t.test('callers use the healthy instance, and return when the others recover', a
     )
     return [...new Set(answers)].sort().join()
   }
-  const reaches = (port: number, ids: string) => until(`calls reach ${ids}`, async () => (await reached(port)) === ids, 40_000, 200)
+  const reaches = (port: number, ids: string) => until(`calls reach ${ids}`, async () => (await reached(port)) === ids, undefined, 200)
   for (const port of [localPort, peerPort]) await reaches(port, 'agentless,healthy,hosted,workers')
 
   await west.killAgent()

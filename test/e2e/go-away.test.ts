@@ -6,6 +6,7 @@ import t from 'tap'
 import { call, until } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 import { startTwoClusters, type Seen } from '../support/two-clusters.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.test('keep-alive traffic leaves an instance that is', async t => {
   const scene = await startTwoClusters()
@@ -58,12 +59,16 @@ t.test('keep-alive traffic leaves an instance that is', async t => {
   ]
   for (const [what, app, method, path, back] of changes) {
     await t.test(what, async t => {
+      lastMs.delete(app)
+      await until('the one that is about to leave serves', async () => lastMs.has(app))
       const beganMs = performance.now()
-      t.ok(beganMs - lastMs.get(app)! < 1000, 'it is served by the one that is about to leave')
       await west.api(method, path)
-      await new Promise(resolve => setTimeout(resolve, 1500))
-      const afterMs = lastMs.get(app)! - beganMs
-      t.ok(afterMs < 1000, `the last request came to it after ${Math.round(afterMs)} ms`)
+      await until('it serves none of 200 requests', async () => {
+        const before = lastMs.get(app)
+        await traffic.reached(traffic.done + 200)
+        return lastMs.get(app) === before
+      })
+      checkSpeed(t, 'its last request', lastMs.get(app)! - beganMs, 1000)
       t.same(traffic.failures.slice(0, 5), [], `0 failed of ${traffic.done}`)
       await back()
       await healthy(what === 'deregistered' ? 1 : 2)

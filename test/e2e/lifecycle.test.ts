@@ -3,6 +3,7 @@
 import { Resolver } from 'node:dns/promises'
 import t from 'tap'
 import { ClusterProcess, until } from '../support/processes.ts'
+import { checkSpeed, targetMs } from '../support/speed.ts'
 
 interface Seen {
   ID: string
@@ -26,7 +27,7 @@ async function seen(cluster: ClusterProcess, peer: string): Promise<Seen | undef
 }
 
 /** Waits for a state, or '' for a deleted peering. Returns the time that took. */
-async function reaches(cluster: ClusterProcess, peer: string, state: string, timeoutMs = 5000): Promise<number> {
+async function reaches(cluster: ClusterProcess, peer: string, state: string, timeoutMs = targetMs(5000)): Promise<number> {
   const start = performance.now()
   await until(
     `${cluster.datacenter} sees ${peer} ${state || 'gone'}`,
@@ -52,7 +53,7 @@ async function addresses(cluster: ClusterProcess, service: string, peer = ''): P
   const query = peer === '' ? '' : `?peer=${peer}`
   const answer = await cluster.api('GET', `/v1/health/service/${service}${query}`)
   const byApi = (answer.json as { Service: { Address: string } }[]).map(each => each.Service.Address).sort()
-  const resolver = new Resolver({ timeout: 2000, tries: 2 })
+  const resolver = new Resolver({ timeout: 30_000, tries: 2 })
   resolver.setServers([`127.0.0.1:${cluster.ports.dns}`])
   const name = peer === '' ? `${service}.service.consul` : `${service}.service.${peer}.peer.consul`
   const byDns = await resolver.resolve4(name).then(
@@ -64,13 +65,9 @@ async function addresses(cluster: ClusterProcess, service: string, peer = ''): P
 }
 
 async function has(cluster: ClusterProcess, service: string, peer: string, ...expected: string[]): Promise<void> {
-  await until(
-    `${cluster.datacenter} sees ${service} of ${peer} at ${expected.join() || 'nowhere'}`,
-    async () => {
-      return (await addresses(cluster, service, peer)).join() === expected.join()
-    },
-    5000,
-  )
+  await until(`${cluster.datacenter} sees ${service} of ${peer} at ${expected.join() || 'nowhere'}`, async () => {
+    return (await addresses(cluster, service, peer)).join() === expected.join()
+  })
 }
 
 /** The acceptor's name for the dialer is `dialerName`, and vice versa. */
@@ -101,8 +98,8 @@ t.test('two clusters', async t => {
 
   await t.test('deleted by the dialer', async t => {
     await east.api('DELETE', '/v1/peering/west')
-    t.ok((await reaches(west, 'east', 'TERMINATED')) < 1500)
-    t.ok((await reaches(east, 'west', '')) < 1500)
+    await t.resolves(reaches(west, 'east', 'TERMINATED', targetMs(1500)))
+    await t.resolves(reaches(east, 'west', '', targetMs(1500)))
     await nothingLeft()
     const again = await establish(east, 'west', await tokenOf(west, 'east'), true)
     t.equal(again.status, 200, 'a TERMINATED peering takes a new token at once')
@@ -112,8 +109,8 @@ t.test('two clusters', async t => {
 
   await t.test('deleted by the acceptor', async t => {
     await west.api('DELETE', '/v1/peering/east')
-    t.ok((await reaches(east, 'west', 'TERMINATED')) < 1500)
-    t.ok((await reaches(west, 'east', '')) < 1500)
+    await t.resolves(reaches(east, 'west', 'TERMINATED', targetMs(1500)))
+    await t.resolves(reaches(west, 'east', '', targetMs(1500)))
     await nothingLeft()
     await peer(west, 'east', east, 'west')
     await bothWays()
@@ -144,7 +141,7 @@ t.test('two clusters', async t => {
         if (signal === 'SIGKILL') await cluster.killAgent()
         await cluster.restartAgent()
         const [a, b] = await Promise.all([reaches(east, 'west', 'ACTIVE'), reaches(west, 'east', 'ACTIVE')])
-        t.ok(Math.max(a, b) < 4000, `${cluster.datacenter} ${signal}: ACTIVE after ${Math.round(Math.max(a, b))} ms`)
+        checkSpeed(t, `${cluster.datacenter} ${signal}: ACTIVE`, Math.max(a, b), 4000)
         await bothWays()
       }
     }
@@ -218,24 +215,16 @@ t.test('three clusters, of which two have the same datacenter name and export th
   await t.test('a second peering with the same cluster is told why it cannot be used, until the first is gone', async () => {
     await establish(a, 'c-again', await tokenOf(c, 'b-again'))
     await reaches(a, 'c-again', 'ACTIVE')
-    await until(
-      'both say so',
-      async () => {
-        const both = [await a.cli('peering', 'read', '--name', 'c-again'), await c.cli('peering', 'read', '--name', 'b-again')]
-        return both.every(each => each.stdout.includes('trust bundle'))
-      },
-      5000,
-    )
+    await until('both say so', async () => {
+      const both = [await a.cli('peering', 'read', '--name', 'c-again'), await c.cli('peering', 'read', '--name', 'b-again')]
+      return both.every(each => each.stdout.includes('trust bundle'))
+    })
     await a.api('DELETE', '/v1/peering/c')
     await reaches(a, 'c', '')
-    await until(
-      'the second one works',
-      async () => {
-        const both = [await a.cli('peering', 'read', '--name', 'c-again'), await c.cli('peering', 'read', '--name', 'b-again')]
-        return both.every(each => each.code === 0 && !each.stdout.includes('trust bundle'))
-      },
-      5000,
-    )
+    await until('the second one works', async () => {
+      const both = [await a.cli('peering', 'read', '--name', 'c-again'), await c.cli('peering', 'read', '--name', 'b-again')]
+      return both.every(each => each.code === 0 && !each.stdout.includes('trust bundle'))
+    })
     await reaches(c, 'b-again', 'ACTIVE')
   })
 })

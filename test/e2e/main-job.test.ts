@@ -7,6 +7,7 @@ import t from 'tap'
 import { which } from '../../bench/machine/programs.ts'
 import { call, until, within } from '../support/processes.ts'
 import { eastName, exchange, startTwoClusters, type Seen } from '../support/two-clusters.ts'
+import { targetMs } from '../support/speed.ts'
 
 const run = promisify(execFile)
 
@@ -51,12 +52,12 @@ t.test('two clusters, one token, one request across', async t => {
         const answer = await get()
         return answer.status === 403 && answer
       },
-      1000,
+      targetMs(1000),
       5,
     )
     t.match(denied, { text: 'RBAC: access denied', headers: { 'content-type': 'text/plain' } })
     await scene.allow('web', 'api')
-    await until('allowed again', async () => (await get()).status === 200, 1000, 5)
+    await until('allowed again', async () => (await get()).status === 200, targetMs(1000), 5)
     t.equal(Object.values(agent.freeSockets).flat().length, 1, 'all of it on the one connection')
   })
 
@@ -64,14 +65,14 @@ t.test('two clusters, one token, one request across', async t => {
     await scene.intentions('api', [
       { Name: 'web', Peer: eastName, Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/public', Methods: ['GET'] } }] },
     ])
-    await until('rules are there', async () => (await call(scene.apiPort, '/private')).status === 403, 1000, 5)
+    await until('rules are there', async () => (await call(scene.apiPort, '/private')).status === 403, targetMs(1000), 5)
     const before = scene.apiApp.requests()
     t.equal((await call(scene.apiPort, '/public')).status, 200)
     t.equal((await call(scene.apiPort, '/public', { method: 'DELETE' })).status, 403)
     t.equal((await call(scene.apiPort, '/public/../private')).status, 403, 'the normalised path counts too')
     t.equal(scene.apiApp.requests(), before + 1, 'the app saw the allowed one only')
     await scene.allow('web', 'api')
-    await until('allowed again', async () => (await call(scene.apiPort, '/private')).status === 200, 1000, 5)
+    await until('allowed again', async () => (await call(scene.apiPort, '/private')).status === 200, targetMs(1000), 5)
   })
 
   await t.test('a TCP upstream crosses, half-close included', async t => {
@@ -89,10 +90,10 @@ t.test('two clusters, one token, one request across', async t => {
     socket.write('hello')
     await within('the tunnel carries bytes', echo)
     await scene.intentions('db', [{ Name: 'web', Peer: eastName, Action: 'deny' }])
-    await within('the tunnel is closed', closed, 1000)
+    await within('the tunnel is closed', closed, targetMs(1000))
     t.not(await exchange(scene.dbPort, 'again').catch(() => 'closed'), 'AGAINbye', 'and new ones are refused')
     await scene.allow('web', 'db')
-    await until('allowed again', async () => (await exchange(scene.dbPort, 'x').catch(() => '')) === 'Xbye', 2000, 20)
+    await until('allowed again', async () => (await exchange(scene.dbPort, 'x').catch(() => '')) === 'Xbye', targetMs(2000), 20)
   })
 
   await t.test('requests are counted by upstream, status and decision', async t => {
@@ -112,8 +113,8 @@ t.test('two clusters, one token, one request across', async t => {
 
   await t.test('without an intention, a peer is denied, though local callers are allowed by default', async () => {
     await scene.west.api('DELETE', '/v1/config/service-intentions/api')
-    await until('denied', async () => (await call(scene.apiPort, '/')).status === 403, 1000, 5)
+    await until('denied', async () => (await call(scene.apiPort, '/')).status === 403, targetMs(1000), 5)
     await scene.allow('web', 'api')
-    await until('allowed again', async () => (await call(scene.apiPort, '/')).status === 200, 1000, 5)
+    await until('allowed again', async () => (await call(scene.apiPort, '/')).status === 200, targetMs(1000), 5)
   })
 })

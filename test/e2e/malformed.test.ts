@@ -133,7 +133,7 @@ t.test('every server survives malformed input', { timeout: process.env['ISTHMUS_
             const now = footprint(running)
             return now && now.sockets <= before.sockets + 8 && now
           },
-          20_000,
+          undefined,
           200,
         )
         t.ok(after.rssKib < before.rssKib + 64 * 1024, `memory is flat: ${before.rssKib} KiB before, ${after.rssKib} KiB after`)
@@ -162,7 +162,7 @@ t.test('every server survives malformed input', { timeout: process.env['ISTHMUS_
         socket.send(good, west.ports.dns, '127.0.0.1')
         return answered
       },
-      5000,
+      undefined,
       100,
     )
     t.ok(answered, 'a good query is still answered')

@@ -46,12 +46,9 @@ t.test('the metrics of a proxy go where proxy-defaults say', async t => {
   t.equal(((await cluster.api('GET', '/v1/isthmus/scrape-targets')).json as unknown[]).length, 1)
   await until('top has both workers', async () => /^box\/web-sidecar-proxy +up +2 +7\dh$/m.test((await cluster.cli('top', 'web')).stdout))
 
-  // Three more processes have to start within the 30 s that a successor gets.
-  if (process.env['ISTHMUS_DEEP'] === '1') {
-    await cluster.restartProxy('web')
-    t.match(await until('the port answers', scraped), 'service="web"', 'a successor has the port')
-    t.notMatch(cluster.proxies.get('web')!.log(), 'cannot listen')
-  }
+  await cluster.restartProxy('web')
+  t.match(await until('the port answers', scraped), 'service="web"', 'a successor has the port')
+  t.notMatch(cluster.proxies.get('web')!.log(), 'cannot listen')
   await defaults({})
   await until('the port is closed', () => scraped().then(() => false, Boolean))
 })

@@ -1,4 +1,4 @@
-// examples/monitoring with Prometheus' own tools. With ISTHMUS_DEEP=1, five incidents happen, and `isthmus top` and an alert must find each.
+// examples/monitoring with Prometheus' own tools. Five incidents happen, and `isthmus top` and an alert must find each.
 import { spawnSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -78,10 +78,9 @@ t.test('every query of the dashboard has data', { skip: lacksPrometheus }, async
   }
 })
 
-const skip =
-  process.env['ISTHMUS_DEEP'] === '1' ? lacksPrometheus || (!fakeClockLibrary && 'libfaketime is not installed') : 'ISTHMUS_DEEP=1'
+const skip = lacksPrometheus || (!fakeClockLibrary && 'libfaketime is not installed')
 
-t.test('with ACLs, Prometheus finds the agent and the proxies', { skip }, async t => {
+t.test('with ACLs, Prometheus finds the agent and the proxies', { skip: lacksPrometheus }, async t => {
   const agent = await agentWithHttp()
   t.teardown(() => agent.close())
   const [port] = await freePorts(1)

@@ -9,8 +9,9 @@ import { startRecursor } from '../agent/dns/recursor.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
+import { checkSpeed } from '../support/speed.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 const server = await ClusterProcess.start('dc1')
 t.teardown(() => server.stop())
@@ -54,11 +55,11 @@ t.test('dig is answered with the settings of the host, and a change of health ar
     await register('db', status)
     const began = performance.now()
     const wanted = status === 'critical' ? 'NXDOMAIN' : found
-    while ((await answered('db.service.consul')) !== wanted) await new Promise(resolve => setImmediate(resolve))
+    await until('the answer changes', async () => (await answered('db.service.consul')) === wanted, undefined, 0)
     took.push(performance.now() - began)
   }
   took.sort((a, b) => a - b)
-  t.ok(took[5]! < 100, `${took.map(ms => ms.toFixed(0)).join(' ')} ms after the registration`)
+  checkSpeed(t, 'a change arrives, p50', took[5]!, 100)
   if (spawnSync('dig', ['-v']).error) return t.comment('dig is not installed')
   const ask = async (...args: string[]) => (await promisify(execFile)('dig', ['@127.0.0.1', '-p', String(dns), ...args])).stdout.trim()
   t.equal(await ask('+short', 'db.service.consul', 'SRV'), '1 1 5432 n.node.dc1.consul.')
@@ -118,7 +119,7 @@ t.test('while the server stands still, known names are answered at once, and oth
   t.teardown(() => server.agent.child.kill('SIGCONT'))
   const began = ownNow()
   for (let i = 0; i < 50; i++) if ((await answered('db.service.consul')) !== found) t.fail('a known name is not answered')
-  t.ok(ownNow() - began < 1500)
+  checkSpeed(t, '50 known names', ownNow() - began, 1500)
   const late = await dig(dns, 'third.service.consul', 'A').catch(() => undefined)
   t.ok(late === undefined || late.rcode === 'SERVFAIL')
   server.agent.child.kill('SIGCONT')

@@ -71,25 +71,21 @@ t.test('a restored backup leaves a node as it is; a new server with the CA of th
 })
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
-t.test(
-  'a server that stood still for 15 seconds, or started anew, declares no node lost',
-  { skip: !deep && 'only with ISTHMUS_DEEP=1' },
-  async t => {
-    const states = new Set<string>()
-    const watch = async (ms: number) => {
-      for (const end = performance.now() + ms; performance.now() < end; await new Promise(resolve => setTimeout(resolve, 200)))
-        states.add(await seen())
-    }
-    server.agent.child.kill('SIGSTOP')
-    await new Promise(resolve => setTimeout(resolve, 15_000))
-    server.agent.child.kill('SIGCONT')
-    await watch(4000)
-    await server.killAgent()
-    await server.restartAgent()
-    await watch(12_000)
-    t.strictSame([...states], ['alive, serfHealth passing, service:web passing'])
-  },
-)
+t.test('a server that stood still for 15 seconds, or started anew, declares no node lost', async t => {
+  const states = new Set<string>()
+  const watch = async (ms: number) => {
+    for (const end = performance.now() + ms; performance.now() < end; await new Promise(resolve => setTimeout(resolve, 200)))
+      states.add(await seen())
+  }
+  server.agent.child.kill('SIGSTOP')
+  await new Promise(resolve => setTimeout(resolve, 15_000))
+  server.agent.child.kill('SIGCONT')
+  await watch(4000)
+  await server.killAgent()
+  await server.restartAgent()
+  await watch(12_000)
+  t.strictSame([...states], ['alive, serfHealth passing, service:web passing'])
+})
 
 t.test('a node whose agent is killed is lost after 10 seconds, and passing when it is back', async t => {
   await node.stop('SIGKILL')

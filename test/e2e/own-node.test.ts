@@ -10,9 +10,10 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { ownNow } from '../support/own-time.ts'
 import { call, cliPath, ClusterProcess, start, until, type Running } from '../support/processes.ts'
+import { checkSpeed } from '../support/speed.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 /** Answers with its name. Asked to end, it answers what is open, makes a last call to another service, and ends with 7 if that worked. */
 const app = `
@@ -83,7 +84,7 @@ t.test('replicas on nodes of their own', async t => {
     const running = start(process.execPath, [cliPath, 'run', ...flags, '--', ...program])
     replicas.set(host, running)
     const hasEnded = () => running.child.exitCode !== null
-    await until(`${host} serves`, async () => hasEnded() || (await healthy()).includes(host), 30_000)
+    await until(`${host} serves`, async () => hasEnded() || (await healthy()).includes(host))
     if (hasEnded()) throw new Error(`${host} ended: ${running.log()}`)
     return running
   }
@@ -114,8 +115,8 @@ t.test('replicas on nodes of their own', async t => {
     await traffic.reached(100)
     const killed = ownNow()
     await replicas.get('127.0.0.3')!.stop('SIGKILL')
-    await until('it is gone', async () => (await healthy()).join() === '127.0.0.2', 10_000, 20)
-    t.ok(ownNow() - killed < 5000, `after ${Math.round(ownNow() - killed)} ms`)
+    await until('it is gone', async () => (await healthy()).join() === '127.0.0.2', undefined, 20)
+    checkSpeed(t, 'it is gone', ownNow() - killed, 5000)
     await traffic.reached(traffic.done + 200)
     await traffic.end()
     // What a killed process was answering is lost.
@@ -127,7 +128,7 @@ t.test('replicas on nodes of their own', async t => {
     await cluster.killAgent()
     await traffic.reached(200)
     await cluster.restartAgent()
-    await until('it is registered', async () => (await healthy()).includes('127.0.0.2'), 30_000)
+    await until('it is registered', async () => (await healthy()).includes('127.0.0.2'))
     await traffic.reached(traffic.done + 200)
     await traffic.end()
     t.same(traffic.failures, [])

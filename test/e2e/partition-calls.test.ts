@@ -20,7 +20,7 @@ const get = async (port: number, path = '/') => {
 const reach = (expected: (string | number)[], ports = ways, path = '/') =>
   Promise.all(
     ports.map((port, i) =>
-      until(`way ${i} gives ${expected.join(' or ')}`, async () => expected.includes(await get(port, path).catch(() => 'closed')), 20_000),
+      until(`way ${i} gives ${expected.join(' or ')}`, async () => expected.includes(await get(port, path).catch(() => 'closed'))),
     ),
   )
 const why = async (token: string, query: string) =>

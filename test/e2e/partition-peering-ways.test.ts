@@ -1,11 +1,10 @@
 // Peerings of admin partitions that take another way than the direct one: through the gateways of the default partition, and over reverse
-// sessions. Runs with ISTHMUS_DEEP=1.
+// sessions.
 import t, { type Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 import { admit, peer, reach, Tenant, upstreamsTo } from '../support/tenant.ts'
 
-const skip = process.env['ISTHMUS_DEEP'] !== '1' && 'it starts many processes: set ISTHMUS_DEEP=1'
 t.setTimeout(600_000)
 
 /** The kernel refuses to connect to a multicast address. */
@@ -22,29 +21,25 @@ async function scene(t: Test) {
   return { east, operators, a, b, partner }
 }
 
-await t.test(
-  'the gateways of the default partition carry the streams of a partition that dials, and of one that accepts',
-  { skip },
-  async t => {
-    const { operators, a, b, partner } = await scene(t)
-    await operators.write({ Kind: 'mesh', Peering: { PeerThroughMeshGateways: true } })
-    // A gateway with one address passes nothing to peers, unless the mode `local` is set.
-    const [port] = await freePorts(1)
-    await Promise.all([operators.gateway('--wan-address', `127.0.0.1:${port}`), b.gateway()])
-    await Promise.all([peer([partner, 'one'], [a, 'partner']), peer([b, 'partner'], [partner, 'two'])])
-    t.match((await partner.api('GET', '/v1/peering/two')).json, { PeerServerAddresses: { length: 1, 0: `127.0.0.1:${port}` } })
-    const metrics = await operators.metricsOf('gateway')
-    t.match(metrics, /^isthmus_proxy_dials_total\{.*"consul".*"ok".*\} [2-9]/m, 'the exchange and the stream of the partner')
-    t.match(metrics, /^isthmus_proxy_dials_total\{.*team-a.*"ok".*\} [2-9]/m, 'and those of team-a')
-    await a.api('PUT', '/v1/catalog/register', { Node: 'host', Address: '127.0.0.1', Service: { Service: 'late' } })
-    await operators.proxies.get('gateway')!.stop('SIGKILL')
-    await a.exports(['partner'], 'late')
-    const isImported = async () => (await partner.api('GET', '/v1/catalog/services?peer=one')).text.includes('late')
-    await t.resolves(until('the export is imported', isImported), 'without the gateway, the dialer goes directly')
-  },
-)
+await t.test('the gateways of the default partition carry the streams of a partition that dials, and of one that accepts', async t => {
+  const { operators, a, b, partner } = await scene(t)
+  await operators.write({ Kind: 'mesh', Peering: { PeerThroughMeshGateways: true } })
+  // A gateway with one address passes nothing to peers, unless the mode `local` is set.
+  const [port] = await freePorts(1)
+  await Promise.all([operators.gateway('--wan-address', `127.0.0.1:${port}`), b.gateway()])
+  await Promise.all([peer([partner, 'one'], [a, 'partner']), peer([b, 'partner'], [partner, 'two'])])
+  t.match((await partner.api('GET', '/v1/peering/two')).json, { PeerServerAddresses: { length: 1, 0: `127.0.0.1:${port}` } })
+  const metrics = await operators.metricsOf('gateway')
+  t.match(metrics, /^isthmus_proxy_dials_total\{.*"consul".*"ok".*\} [2-9]/m, 'the exchange and the stream of the partner')
+  t.match(metrics, /^isthmus_proxy_dials_total\{.*team-a.*"ok".*\} [2-9]/m, 'and those of team-a')
+  await a.api('PUT', '/v1/catalog/register', { Node: 'host', Address: '127.0.0.1', Service: { Service: 'late' } })
+  await operators.proxies.get('gateway')!.stop('SIGKILL')
+  await a.exports(['partner'], 'late')
+  const isImported = async () => (await partner.api('GET', '/v1/catalog/services?peer=one')).text.includes('late')
+  await t.resolves(until('the export is imported', isImported), 'without the gateway, the dialer goes directly')
+})
 
-await t.test('two partitions behind NAT each get their own calls from one partner', { skip }, async t => {
+await t.test('two partitions behind NAT each get their own calls from one partner', async t => {
   const { a, b, partner } = await scene(t)
   const [ports, wan] = await Promise.all([freePorts(2), freePorts(2)])
   await Promise.all([peer([partner, 'one'], [a, 'partner']), peer([partner, 'two'], [b, 'partner'])])
@@ -60,7 +55,7 @@ await t.test('two partitions behind NAT each get their own calls from one partne
   await t.resolves(reach(ports, ['503', 'team-b']))
 })
 
-await t.test('two partitions with an open port each call a partner behind NAT', { skip }, async t => {
+await t.test('two partitions with an open port each call a partner behind NAT', async t => {
   const { a, b, partner } = await scene(t)
   const ports = await freePorts(2)
   await Promise.all([peer([a, 'partner'], [partner, 'one']), peer([b, 'partner'], [partner, 'two'])])

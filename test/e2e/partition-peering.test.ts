@@ -4,7 +4,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 import { admit, peer, reach, reachesState, Tenant, upstreamsTo } from '../support/tenant.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
 const [a, b, partner] = await Promise.all([
   Tenant.start({ port: east.ports.http }, 'team-a'),

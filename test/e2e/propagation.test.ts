@@ -5,8 +5,9 @@ import { Resolver } from 'node:dns/promises'
 import t from 'tap'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
 import { startTwoClusters, westName } from '../support/two-clusters.ts'
+import { targetMs } from '../support/speed.ts'
 
-const withinMs = 1000
+const withinMs = targetMs(1000)
 
 interface Instance {
   Service: { ID: string }
@@ -18,7 +19,7 @@ async function imported(east: ClusterProcess, service: string, query = ''): Prom
 }
 
 function resolver(cluster: ClusterProcess): Resolver {
-  const dns = new Resolver({ timeout: 1000, tries: 1 })
+  const dns = new Resolver({ timeout: 30_000, tries: 1 })
   dns.setServers([`127.0.0.1:${cluster.ports.dns}`])
   return dns
 }
@@ -33,7 +34,7 @@ async function addresses(cluster: ClusterProcess, name: string): Promise<string[
   }
 }
 
-t.test('changes of the exporter reach the importer within a second', async t => {
+t.test('changes of the exporter reach the importer', async t => {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
   const { east, west } = scene

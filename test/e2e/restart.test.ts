@@ -69,7 +69,7 @@ t.test('proxies are replaced', async t => {
     t.equal(await tunnel.say('after'), 'AFTER', 'the tunnel goes on where it was opened')
     t.ok(isAlive(first.get('web')!), 'which waits for it')
     tunnel.end()
-    await until('the first web ends when nothing is open', () => Promise.resolve(!isAlive(first.get('web')!)), 5000)
+    await until('the first web ends when nothing is open', () => Promise.resolve(!isAlive(first.get('web')!)))
     t.equal((await west.api('GET', '/v1/agent/services')).text.includes('mesh-gateway'), true, 'the gateway is still registered')
   })
 
@@ -87,7 +87,7 @@ t.test('proxies are replaced', async t => {
 
     chmodSync(cacheDir, 0o700)
     await east.restartProxy('web')
-    await until('the one before ends', () => Promise.resolve(!isAlive(pid)), 5000)
+    await until('the one before ends', () => Promise.resolve(!isAlive(pid)))
     t.equal((await call(scene.apiPort, '/')).status, 200)
   })
 })

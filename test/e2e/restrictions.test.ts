@@ -2,7 +2,7 @@
 import t from 'tap'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 t.test('restrictions that no proxy would enforce', async t => {
   const cluster = await ClusterProcess.start('east')

@@ -1,8 +1,7 @@
 /**
  * Routing across processes, with requests in flight: a canary in the peer, a user routed there by a header, retries after a 503, a path that requires a token,
  * and the death of a service, which only fails the requests in flight. Before and after each step, `why` must give the actual result. Then names of the
- * importer that resolve to the peer, and one of the exporter that resolves further inside it. With ISTHMUS_DEEP=1: 10,000 canary requests, zones, all kinds of
- * failures, and the recovery.
+ * importer that resolve to the peer, and one of the exporter that resolves further inside it. With ISTHMUS_DEEP=1: 10,000 canary requests.
  */
 import { generateKeyPairSync, sign } from 'node:crypto'
 import { Agent } from 'node:http'
@@ -13,14 +12,13 @@ import { call, start, until, type Call, type ClusterProcess, type Running } from
 import { eastName, startTwoClusters, westName, type Seen } from '../support/two-clusters.ts'
 
 const isDeep = process.env['ISTHMUS_DEEP'] === '1'
-const deepOnly = isDeep ? false : 'set ISTHMUS_DEEP=1'
 /** Allowed deviation of the canary's share in percentage points: more than three standard deviations for this number of requests. */
 const canary = isDeep ? { requests: 10_000, points: 1 } : { requests: 600, points: 5 }
 const callers = 16
 const pace = { perSecond: 200, connections: 16, tunnels: 0 }
 /** Response time of the shop, so that requests are in flight when it dies. */
 const slowMs = 50
-const checkMs = { interval: 250, timeout: 200 }
+const checkMs = { interval: 250, timeout: 30_000 }
 /** Maximum time until a failure is noticed. */
 const knownMs = 1000
 
@@ -29,7 +27,7 @@ const here = { region: 'eu', zone: 'a' }
 
 const toApi = { Service: 'api', Peer: westName }
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 interface Explained {
   Verdict: string
@@ -201,7 +199,7 @@ t.test('a story of routing', async t => {
     t.match(await told('/admin'), ['allow', /allows it/])
   })
 
-  await t.test('an instance far away serves while none in the zone is healthy', { skip: deepOnly }, async t => {
+  await t.test('an instance far away serves while none in the zone is healthy', async t => {
     const far = start(process.execPath, ['examples/routing/app.js', 'far', String(farPort)])
     t.teardown(() => far.stop())
     const Locality = { Region: 'us', Zone: 'b' }
@@ -283,7 +281,7 @@ t.test('a story of routing', async t => {
     await app.stop()
     startShop(slowMs)
     // A check may have failed while the service was down: wait until that has been reported and is over.
-    await pause(checkMs.interval + checkMs.timeout)
+    await pause(2 * checkMs.interval)
     await settles('the slower shop answers', '/', 'shop')
     await write(east, 'service-resolver', 'shop', { Failover: { '*': { Targets: [toApi] } } })
     await until('the chain has its failover', async () => {
@@ -328,6 +326,7 @@ t.test('a story of routing', async t => {
           await kill()
           // Until it has ended, it may still receive requests.
           underWay = before + mine.sent
+          await explained(`why: ${what}`, peered)
         },
         knownMs,
       )
@@ -337,14 +336,13 @@ t.test('a story of routing', async t => {
       t.comment(JSON.stringify({ what, underWay, tookOverMs, dying: brief(dying), later: brief(later) }))
       t.ok(dying.failed.length <= underWay, `${dying.failed.length} lost, ${underWay} were under way`)
       t.same(later.failed, [], 'nothing is lost any more')
-      await explained(`why: ${what}`, peered)
       t.match(await shop(), peered)
     }
     const comesBack = async (bring: () => Promise<unknown>) => {
       const beganMs = performance.now()
       const back = await traffic.during('the service is back', async () => {
         await bring()
-        await until('the shop answers again', () => Promise.resolve(last === 'shop'), 30_000)
+        await until('the shop answers again', () => Promise.resolve(last === 'shop'))
       })
       t.comment(JSON.stringify({ backAfterMs: Math.round(since['shop']! - beganMs), back: brief(back) }))
       t.same(back.failed, [], 'nothing is lost on the way back')
@@ -353,7 +351,6 @@ t.test('a story of routing', async t => {
 
     // Its sidecar still runs, and reports that it cannot reach the application.
     await dies('the app dies', () => app.stop('SIGKILL'))
-    if (!isDeep) return
     await comesBack(async () => startShop(slowMs))
     await dies('app and sidecar die', async () => {
       await Promise.all([app.stop('SIGKILL'), east.proxies.get('shop')!.stop('SIGKILL')])

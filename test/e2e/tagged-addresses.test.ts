@@ -4,7 +4,7 @@ import t from 'tap'
 import { dig } from '../agent/dns/client.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 async function start(datacenter: string, config: Record<string, unknown>): Promise<ClusterProcess> {
   const agent = await ClusterProcess.start(datacenter, config)

@@ -1,5 +1,5 @@
 // Real PostgreSQL, MySQL (or MariaDB) and Redis with their own clients, through a sidecar and a terminating gateway. Each runs at two addresses, and a CNAME moves
-// from the first to the second. Runs with ISTHMUS_DEEP=1, for the programs that are on the PATH.
+// from the first to the second. Runs for the programs that are on the PATH.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, chownSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs'
@@ -15,6 +15,7 @@ import { ownNow } from '../support/own-time.ts'
 import { call, ClusterProcess, until, within } from '../support/processes.ts'
 import { registerWeb } from '../support/two-clusters.ts'
 import { startZoneServer } from '../support/zone-server.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.setTimeout(900_000)
 const ttlS = 2
@@ -175,10 +176,9 @@ for (const database of databases) {
   const { name, labelQuery, hasTlsPort } = database
   const missing = database.programs.filter(each => which(each) === undefined).join(', ')
   const lack = missing ? `${missing} not on the PATH: ${name} was not tested` : !hasSecondAddress && `loopback has no ${hosts.second}`
-  const isDeep = process.env['ISTHMUS_DEEP'] === '1'
-  if (isDeep && lack) process.stderr.write(`# SKIPPED: ${lack}\n`)
+  if (lack) process.stderr.write(`# SKIPPED: ${lack}\n`)
 
-  t.test(`${name} behind a CNAME`, { skip: isDeep ? lack : 'runs with ISTHMUS_DEEP=1' }, async t => {
+  t.test(`${name} behind a CNAME`, { skip: lack }, async t => {
     const mint = new Mint()
     const folder = mkdtempSync(join(tmpdir(), 'isthmus-databases-'))
     chmodSync(folder, 0o755)
@@ -240,8 +240,8 @@ for (const database of databases) {
     let lastOldMs = 0
     // A client that fails ends the test.
     for (let beganMs = 0; (await labels()).includes('first') && beganMs < 30_000; beganMs = ownNow() - movedMs) lastOldMs = beganMs
-    t.ok(lastOldMs < ttlS * 1000 + 500, 'new connections follow within the TTL')
-    t.comment(`the last client of the old address began ${Math.round(lastOldMs)} ms after the change; the TTL is ${ttlS} s`)
+    checkSpeed(t, 'new connections follow within the TTL', lastOldMs, ttlS * 1000 + 500)
+    t.notOk((await labels()).includes('first'), 'new connections follow the name')
     // Longer than a sidecar keeps a tunnel to an endpoint that has left its plan.
     await sleep(11_000)
     t.same(await askSessions(), before, 'open sessions stay at the old server')
@@ -260,9 +260,8 @@ for (const database of databases) {
           () => false,
           () => true,
         ),
-        10_000,
       )
-    await until('the intention applies', async () => (await Promise.all(clients.map(isRefused))).every(Boolean), 20_000)
+    await until('the intention applies', async () => (await Promise.all(clients.map(isRefused))).every(Boolean))
     t.match((await call(cluster.adminPort('exit'), '/metrics')).text, /isthmus_proxy_denials_total\{service="plain",caller="web"/)
     t.notMatch(cluster.proxies.get('exit')!.log(), /"level":"(?:warn|error)"/)
   })

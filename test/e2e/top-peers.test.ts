@@ -4,9 +4,7 @@ import { against } from '../cli/harness.ts'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
 import { exchange, startTwoClusters } from '../support/two-clusters.ts'
 
-const skip = process.env['ISTHMUS_DEEP'] !== '1' && 'ISTHMUS_DEEP=1'
-
-t.test('both clusters see a missing intention and a missing gateway', { skip }, async t => {
+t.test('both clusters see a missing intention and a missing gateway', async t => {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
   const { east, west } = scene

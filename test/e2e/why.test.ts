@@ -9,7 +9,7 @@ import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
 import { eastName, startTwoClusters, westName } from '../support/two-clusters.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 interface Explained {
   Verdict: string

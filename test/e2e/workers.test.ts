@@ -45,7 +45,7 @@ t.test('a proxy with workers', async t => {
     const before = await metric(east, 'web', answered)
     const pids = workersOf(east, 'web')
     process.kill(pids.get(1)!, 'SIGKILL')
-    await until('it is missed', async () => (await call(east.adminPort('web'), '/ready')).status === 503, 2000, 5)
+    await until('it is missed', async () => (await call(east.adminPort('web'), '/ready')).status === 503, undefined, 5)
     for (let i = 0; i < 20; i += 1) t.equal((await call(scene.apiPort, '/')).status, 200)
     await until('it is back', async () => (await call(east.adminPort('web'), '/ready')).status === 200, 60_000)
     t.not(workersOf(east, 'web').get(1), pids.get(1))
@@ -67,14 +67,14 @@ t.test('a proxy with workers', async t => {
     }
     await traffic.end()
     t.same(traffic.failures.slice(0, 5), [], `0 failed of ${traffic.done}`)
-    await until('the old ones end', () => Promise.resolve(old.every(pid => !isAlive(pid))), 10_000)
+    await until('the old ones end', () => Promise.resolve(old.every(pid => !isAlive(pid))))
     t.equal((await call(scene.apiPort, '/')).status, 200)
   })
 
   await t.test('ends in order, with all its workers', async t => {
     const pids = [east.pid('web'), ...workersOf(east, 'web').values()]
     process.kill(pids[0]!, 'SIGTERM')
-    await until('all end', () => Promise.resolve(pids.every(pid => !isAlive(pid))), 10_000)
+    await until('all end', () => Promise.resolve(pids.every(pid => !isAlive(pid))))
     t.equal((await call(scene.apiPort, '/').catch((error: NodeJS.ErrnoException) => error.code)) as unknown, 'ECONNREFUSED')
   })
 })

@@ -9,7 +9,6 @@ import { retireLimits } from '../../src/proxy/io/retire.ts'
 import { viewsPath } from '../../src/wire/ui-views.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
-import { ownNow } from '../support/own-time.ts'
 import { call, until } from '../support/processes.ts'
 import { root } from '../support/test-tokens.ts'
 import { ask1, ask2, startScene, startSimple, upperCaseServer } from './scene.ts'
@@ -176,7 +175,7 @@ t.test('TLS by name, with certificates from entries and from files that change',
   await until('the new entry is in use', async () => (await shown('shop.example.com')) === shop2!.certPem)
   t.equal(await shown('a.example.com'), wild!.certPem)
   copyFileSync(wild2!.keyPath, files.PrivateKey)
-  await until('the new files are in use', async () => (await shown('a.example.com')) === wild2!.certPem, 30_000, 200)
+  await until('the new files are in use', async () => (await shown('a.example.com')) === wild2!.certPem, undefined, 200)
   t.equal((await ask2(session, { ':path': '/' })).status, 200)
 
   const secret = shop2!.keyPem.split('\n')[2]!
@@ -327,7 +326,8 @@ t.test('clients that are slow or too many are dropped; the health port tells of 
 t.test('a rule has its own timeout and retries, and edits responses', async t => {
   let calls = 0
   const { api, write, port, session } = await startSimple(t, (request, response) => {
-    if (request.url === '/slow') return
+    // Sooner than the default timeout.
+    if (request.url === '/slow') return void setTimeout(() => response.end(), 12_000).unref()
     response.writeHead(request.url === '/shaky' && ++calls < 3 ? 502 : 200, { server: 'app' }).end()
   })
   const Filters = { TimeoutFilter: { RequestTimeout: '200ms' } }
@@ -340,9 +340,7 @@ t.test('a rule has its own timeout and retries, and edits responses', async t =>
   await until('it applies', async () => (await ask1(port, 'a')).headers['strict-transport-security'] === 'max-age=1')
   t.match(await ask2(session, { ':path': '/shaky' }), { status: 200, headers: { server: undefined } })
   t.equal(calls, 3)
-  const began = ownNow()
   t.equal((await ask1(port, 'a', '/slow')).status, 504)
-  t.ok(ownNow() - began < 10_000)
   t.match((await api('GET', '/v1/config/http-route/all')).text, /"RequestTimeout": ?200000000\b/)
   const wrong = { Kind: 'http-route', Name: 'x', Rules: [to('api', { Filters: { RetryFilter: { RetryOn: ['rain'] } } })] }
   t.match((await api('PUT', '/v1/config', wrong)).text, /RetryFilter contains an invalid retry condition: "rain"/)

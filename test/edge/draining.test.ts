@@ -9,7 +9,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { until } from '../support/processes.ts'
 import { ask1, ask2, startScene, startSimple } from './scene.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 retireLimits.connectionMs = 50
 const beyondIdleLimit = () => delay(retireLimits.connectionMs * 6)
 const gateway = (Port: number, Protocol: string) => ({ Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'web', Port, Protocol }] })

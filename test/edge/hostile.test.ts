@@ -13,7 +13,7 @@ import { ask } from '../proxy/http2/scene.ts'
 import { deniedPath, startServers } from '../support/backends.ts'
 import { eventually } from '../support/until.ts'
 import { startScene } from './scene.ts'
-import { schemes, skipUnlessDeep as skip, writeListeners } from './strangers.ts'
+import { schemes, writeListeners } from './strangers.ts'
 
 t.setTimeout(900_000)
 
@@ -41,7 +41,7 @@ const downgrades: Record<string, Buffer[]> = {
   ],
 }
 
-t.test('smuggling', { skip }, async t => {
+t.test('smuggling', async t => {
   const [scene, servers] = await Promise.all([startScene(t), startServers({ liar })])
   scene.keep(servers)
   for (const name of servers.missing) await t.test(`in front of ${name}`, { skip: `${name} is not installed` }, () => {})
@@ -102,7 +102,7 @@ t.test('smuggling', { skip }, async t => {
     }
 })
 
-t.test('floods of HTTP/2', { skip }, async t => {
+t.test('floods of HTTP/2', async t => {
   const scene = await startScene(t)
   const app = new FloodedApp()
   await scene.app('api', 'http', app.handle)
@@ -116,7 +116,7 @@ t.test('floods of HTTP/2', { skip }, async t => {
   }
 })
 
-t.test('slow clients', { skip }, async t => {
+t.test('slow clients', async t => {
   const scene = await startScene(t)
   await scene.app('api', 'http', new FloodedApp().handle)
   const entrance = await writeListeners(t, scene.write, ['api'])
@@ -134,14 +134,14 @@ t.test('slow clients', { skip }, async t => {
     const ofHttp1 = slowClients.map(async ([name, sent, answer]) => {
       const caller = new Caller(dial())
       caller.say(sent)
-      t.ok(await caller.until(() => caller.ended, 30_000), `${scheme}: ${name}`)
+      t.ok(await caller.until(() => caller.ended), `${scheme}: ${name}`)
       t.match(caller.heard, answer)
     })
     const ofHttp2 = Object.entries(stalls).map(async ([name, sent]) => {
       const client = new RawClient(dial('h2'))
       client.send(...sent)
       await t.resolves(
-        eventually(() => client.closed, 30_000),
+        eventually(() => client.closed),
         `${scheme}, HTTP/2: ${name}`,
       )
     })
@@ -149,7 +149,7 @@ t.test('slow clients', { skip }, async t => {
   }
 })
 
-t.test('h2spec finds nothing', { skip: skip || withoutH2spec }, async t => {
+t.test('h2spec finds nothing', { skip: withoutH2spec }, async t => {
   const scene = await startScene(t)
   // Late enough for what h2spec sends after the end of a request.
   await scene.app('api', 'http', (incoming, response) => incoming.resume().on('end', () => setTimeout(() => response.end('hello'), 100)))

@@ -9,10 +9,10 @@ import { endHeaders, endStream, frame, frames, RawClient, request } from '../pro
 import { mebibyte, readSlowly, skip as withoutProc, type SlowlyRead } from '../proxy/slow-reader-cases.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
-import { schemes, skipUnlessDeep, writeListeners } from './strangers.ts'
+import { schemes, writeListeners } from './strangers.ts'
 
 t.setTimeout(1_800_000)
-const skip = skipUnlessDeep || withoutProc
+const skip = (process.env['ISTHMUS_DEEP'] !== '1' && 'runs with ISTHMUS_DEEP=1') || withoutProc
 const browsers = 10_000
 
 async function startGateway(t: Test, app: Server) {

@@ -5,7 +5,6 @@ import type { Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 
-export const skipUnlessDeep = process.env['ISTHMUS_DEEP'] !== '1' && 'runs with ISTHMUS_DEEP=1'
 export const schemes = ['http', 'https'] as const
 export type Scheme = (typeof schemes)[number]
 

@@ -5,6 +5,7 @@ import t from 'tap'
 import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { until } from '../support/processes.ts'
 import { ask1, ask2, startSimple } from './scene.ts'
+import { within } from '../support/until.ts'
 
 const key = signingKey('one')
 const Parents = [{ Name: 'edge' }]
@@ -96,7 +97,7 @@ t.test('a stream ends with its token, and a tunnel with its key', async t => {
   })
   const keys = await startKeyServer(t, keySet(key))
   await write(provider(keys.uri))
-  await write({ Kind: 'http-route', Name: 'all', Parents, Rules: [under('/', needs())] })
+  await write({ Kind: 'http-route', Name: 'all', Parents, Rules: [under('/', { ...needs(), TimeoutFilter: { RequestTimeout: '1h' } })] })
   const authorization = key.bearer()
   await until(
     'it asks',
@@ -106,10 +107,10 @@ t.test('a stream ends with its token, and a tunnel with its key', async t => {
   const socket = connect(port, '127.0.0.1').on('error', () => {})
   socket.write(`GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\nAuthorization: ${authorization}\r\n\r\n`)
   t.match(String(await once(socket, 'data')), /^HTTP\/1.1 101/)
-  const exp = Date.now() / 1000 + 1
+  const exp = Date.now() / 1000 + 3
   const stream = session.request({ ':path': '/events', authorization: key.bearer({ exp }) }).on('error', () => {})
-  await new Promise(resolve => stream.resume().on('close', resolve))
-  t.ok(Date.now() / 1000 >= exp && Date.now() / 1000 < exp + 12, 'before the timeout of the request')
+  await within('the stream ends', new Promise(resolve => stream.resume().on('close', resolve)))
+  t.ok(Date.now() / 1000 >= exp)
   t.notOk(socket.closed)
   keys.answer = keySet(signingKey('two'))
   t.ok(await until('the tunnel is closed', async () => socket.closed))

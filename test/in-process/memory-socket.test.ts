@@ -9,6 +9,7 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import { memoryLimits } from '../../src/in-process/memory-connection.ts'
 import { connectFromApp, connectToApp } from '../../src/in-process/memory-socket.ts'
+import { eventually } from '../support/until.ts'
 
 type Pair = { client: Socket; server: Socket }
 
@@ -190,9 +191,11 @@ t.test('two ends that answer each other at once leave the event loop its turns',
   let exchanges = 0
   server.pipe(server)
   client.on('data', () => client.write(String(++exchanges))).write('0')
-  await delay(10)
+  await t.resolves(
+    eventually(() => exchanges > 10),
+    'timers run meanwhile',
+  )
   for (const socket of [client, server]) socket.destroy()
-  t.ok(exchanges > 10)
 })
 
 t.test('a write is complete only after connect, and fails if the socket is closed before', async t => {

@@ -14,7 +14,7 @@ import { buildGoProgram, loudly } from '../support/go-program.ts'
 
 const run = promisify(execFile)
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-clients-'))
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const goProgram = join(directory, 'api')

@@ -28,8 +28,6 @@ const skip =
   (consulBin === undefined || envoyBin === undefined) && 'there is no Consul or no Envoy (CONSUL_BIN, ENVOY_BIN): only recordings'
 if (skip) process.stderr.write(`# SKIPPED: ${skip}\n`)
 const sets = 30
-/** For the rules to come. */
-const patienceMs = 3000
 const issuer = 'https://iss'
 
 /** The first RBAC filter in a part of Envoy's configuration. */
@@ -80,7 +78,7 @@ t.test('a real Consul gives its Envoy the same rules', { skip }, async t => {
       seen = rulesIn(dump.json)
       return isDeepStrictEqual(seen, wanted)
     }
-    await until(`set ${i}`, same, patienceMs, 20).then(
+    await until(`set ${i}`, same, t.passing() ? undefined : 3000, 20).then(
       () => (equal += 1),
       () => t.same(seen, wanted, `set ${i}`, { entries }),
     )

@@ -20,7 +20,7 @@ import { until } from '../support/processes.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-yamux-'))
 const program = join(directory, 'yamux')
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const skip = loudly(await buildGoProgram('yamux', program, 'nothing was tested against the reference implementation'))

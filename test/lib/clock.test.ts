@@ -30,6 +30,7 @@ t.test('a timer that has no time never runs at once', async t => {
 t.test('the monotonic clock does not go back', t => {
   const before = systemClock.monotonicMs()
   t.ok(systemClock.monotonicMs() >= before)
-  t.ok(Math.abs(systemClock.nowMs() - Date.now()) < 1000)
+  const [earlier, nowMs, later] = [Date.now(), systemClock.nowMs(), Date.now()]
+  t.ok(earlier <= nowMs && nowMs <= later)
   t.end()
 })

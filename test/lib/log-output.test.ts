@@ -43,18 +43,12 @@ t.test('a reader that does not read holds up one line, and none after it', { ski
   t.teardown(() => closeSync(descriptor))
   const output = new LogOutput(descriptor)
   const line = `${'x'.repeat(4095)}\n`
-  const timed = (work: () => void) => {
-    const began = performance.now()
-    work()
-    return performance.now() - began
-  }
-  let first = 0
-  while (output.lost === 0) first = timed(() => output.write(line))
-  const later = timed(() => {
-    for (let i = 0; i < 100; i += 1) output.write(line)
-  })
+  const waits = t.capture(Atomics, 'wait')
+  while (output.lost === 0) output.write(line)
+  t.equal(waits().length > 0, true)
+  for (let i = 0; i < 100; i += 1) output.write(line)
   t.equal(output.lost, 101)
-  t.ok(later < 10 * first, `one line waited for ${first} ms, the next hundred for ${later} ms`)
+  t.same(waits(), [])
   t.end()
 })
 

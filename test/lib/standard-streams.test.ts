@@ -36,6 +36,6 @@ for (const kind of ['socket', 'pipe']) {
     // What Node calls a pipe is a socket.
     const child = spawn(process.execPath, ['--input-type=module', '-e', script], { stdio: ['ignore', output, output] })
     t.teardown(() => void child.kill('SIGKILL'))
-    t.same(await within('it ends', once(child, 'exit'), 20_000), [7, null])
+    t.same(await within('it ends', once(child, 'exit')), [7, null])
   })
 }

@@ -3,9 +3,10 @@ import { join } from 'node:path'
 import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
 import { loudly } from '../support/go-program.ts'
+import { checkSpeed, isTimed } from '../support/speed.ts'
 
 t.setTimeout(900_000)
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? loudly(missingForNetwork()) : 'it takes five minutes: set ISTHMUS_DEEP=1'
+const skip = loudly(missingForNetwork())
 
 t.test('west may only dial out, and east has one open port', { skip }, async t => {
   let printed = ''
@@ -32,12 +33,12 @@ t.test('west may only dial out, and east has one open port', { skip }, async t =
     'connections after 45 s of silence': ['BEFORE AFTER', 'BEFORE AFTER'],
     'with both ways open': { direct: true, earlier: 'BEFORE AFTER' },
   })
-  t.ok((seen['rate beside a reader that stands still'] as number) >= 0.9)
+  t.ok((seen['rate beside a reader that stands still'] as number) > (isTimed ? 0.9 : 0))
   for (const what of ['ms after a cut of 70 s', 'ms after a new public address'])
-    t.ok((seen[what] as { reverse: number }).reverse <= 1000, `${what}: ${JSON.stringify(seen[what])}`)
+    checkSpeed(t, what, (seen[what] as { reverse: number }).reverse, 1000)
   const replaced = Object.entries(seen).filter(([what]) => what.startsWith('replaced:')) as [string, { sent: number; first: string[] }][]
   t.same(
-    replaced.map(([, { sent, first }]) => [sent > 1000, first]),
+    replaced.map(([, { sent, first }]) => [sent > (isTimed ? 1000 : 100), first]),
     Array.from({ length: 4 }, () => [true, []]),
   )
 })

@@ -5,6 +5,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { until } from '../support/processes.ts'
 import { Namespace, Site, upstreams } from './site.ts'
+import { isTimed } from '../support/speed.ts'
 
 process.stdin.once('end', () => process.exit(1)).resume()
 const saw = (what: string, value: unknown) => console.log(JSON.stringify([what, value]))
@@ -78,7 +79,7 @@ try {
   await west.cli('peering', 'establish', '--name', 'east', '--peering-token', token)
   await until('both know the way', async () => (await ways(east)) && ways(west))
   for (const site of [east, west]) {
-    await until(`${site.name} calls`, async () => (await callAll(site)).at(-1) === 'echo')
+    await until(`${site.name} calls`, async () => /^200 .*,101,200,grpc-status 0,echo$/.test((await callAll(site)).join()))
     saw(`calls of ${site.name}`, await callAll(site))
     saw(`ways in ${site.name}`, /out \w+, in \w+/.exec(await site.cli('peering', 'list'))?.[0])
   }
@@ -109,14 +110,14 @@ try {
   }
 
   const ratios: number[] = []
-  for (let round = 0; round < 9; round++) {
+  for (let round = 0; round < (isTimed ? 9 : 1); round++) {
     await east.ask('hold', upstreams.flood, 0, '')
     const alone = await east.ask('rate', upstreams.api, 1)
     await east.ask('hold', upstreams.flood, 8, 'GET / HTTP/1.1\r\nhost: flood\r\n\r\n')
     await delay(1000)
     ratios.push((await east.ask('rate', upstreams.api, 1)) / alone)
   }
-  saw('rate beside a reader that stands still', ratios.toSorted((a, b) => a - b)[4])
+  saw('rate beside a reader that stands still', ratios.toSorted((a, b) => a - b)[ratios.length >> 1])
 
   await east.ask('hold', upstreams.flood, 0, '')
   router.sh('tc qdisc add dev wan root tbf rate 1mbit burst 10k latency 300ms')
@@ -164,14 +165,22 @@ try {
   await delay(1000)
   router.sh('nft insert rule ip site wall iifname wan tcp dport 8443 accept')
   await until('the direct way is found', async () => (await ways(east)) === undefined && (await ways(west)) === undefined)
-  // Each gateway finds it by itself.
-  await delay(12_000)
   const direct = async () =>
     (
       await Promise.all(['gw-11', 'gw-12'].map(name => east.metric(name, 'isthmus_proxy_dials_total{upstream="db?peer=west",outcome="ok"')))
     ).reduce((a, b) => a + b)
   const before = await direct()
-  for (let i = 0; i < 50; i++) await east.ask('tcp', upstreams.db)
+  // Each gateway finds it by itself. Warm sessions keep their way, so only a new sidecar shows it.
+  await until(
+    'a gateway dials directly',
+    async () => {
+      await east.restart('web')
+      await east.ask('tcp', upstreams.db)
+      return (await direct()) > before
+    },
+    undefined,
+    3000,
+  )
   saw('with both ways open', { direct: (await direct()) > before, earlier: await east.ask('heldAnswer', 'after') })
 } catch (error) {
   saw('error', String(error))

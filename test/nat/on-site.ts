@@ -2,11 +2,11 @@
 import { once } from 'node:events'
 import { Agent, createServer } from 'node:http'
 import { connect, type Socket } from 'node:net'
-import { setTimeout as delay } from 'node:timers/promises'
 import { startApps } from '../interop/live/apps.ts'
 import * as calls from '../interop/live/calls.ts'
 import { fullPace, PacedTraffic, type TrafficReport } from '../support/paced-traffic.ts'
 import { call, type Call } from '../support/processes.ts'
+import { eventually } from '../support/until.ts'
 
 let traffic: { paced: PacedTraffic; report: Promise<TrafficReport>; stop: () => void } | undefined
 let held: Socket[] = []
@@ -59,7 +59,7 @@ export const onSite = {
   /** What the first held connection has received after sending `text`. */
   async heldAnswer(text: string) {
     held[0]!.write(text)
-    await delay(1000)
+    await eventually(() => held[0]!.destroyed || held[0]!.bytesRead >= held[0]!.bytesWritten)
     return String(held[0]!.read())
   },
   /** Requests a second of 8 connections. */

@@ -1,8 +1,8 @@
 // Every setting for upstreams does the same for http, http2 and grpc: one table, and each row is tried over each protocol.
 import t, { type Test } from 'tap'
-import { ownNow } from '../support/own-time.ts'
 import { protocols, startProtocolScene, type Protocol, type ProtocolScene } from '../support/protocol-scene.ts'
 import { until } from '../support/proxy-scene.ts'
+import { holdTimers } from '../support/timers.ts'
 
 interface Row {
   /** Config entries, of which those of the route may depend on the protocol. */
@@ -62,9 +62,10 @@ const rows: Record<string, Row> = {
       servers[0]!.stop()
       for (let i = 0; i < 12; i += 1) t.equal((await ask('/', { 'x-user': `u${i}` })).status, 200)
       for (const each of servers.slice(1)) each.stop()
-      const began = ownNow()
+      // None waits for a timeout.
+      const release = holdTimers(t, 2000)
       for (let i = 0; i < 4; i += 1) t.equal((await ask('/', { 'x-user': `u${i}` })).status, 503, protocol)
-      t.ok(ownNow() - began < 10_000, 'none waits for a server that is not there')
+      release()
     },
   },
   'LoadBalancer.Policy: least_request': {

@@ -69,9 +69,9 @@ const stop = (names: string[], signal?: NodeJS.Signals) => Promise.all(names.map
 const names = services.map(each => each.name)
 
 async function look(what: string, expected = services): Promise<void> {
-  const answerOf = ({ number }: Service) => call(9300 + number, '/', { timeoutMs: 2000 }).then(({ text }) => text, String)
+  const answerOf = ({ number }: Service) => call(9300 + number, '/', { timeoutMs: 10_000 }).then(({ text }) => text, String)
   let failing = expected
-  for (const endMs = performance.now() + 60_000; failing.length > 0 && performance.now() < endMs; await delay(500)) {
+  for (const endMs = performance.now() + 180_000; failing.length > 0 && performance.now() < endMs; await delay(500)) {
     const answers = await Promise.all(expected.map(answerOf))
     failing = expected.filter(({ name }, i) => answers[i] !== `${name} 200`)
   }

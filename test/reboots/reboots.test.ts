@@ -4,8 +4,8 @@ import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
 import { loudly } from '../support/go-program.ts'
 
-t.setTimeout(600_000)
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? loudly(missingForNetwork()) : 'it takes two minutes: set ISTHMUS_DEEP=1'
+t.setTimeout(700_000)
+const skip = loudly(missingForNetwork())
 
 t.test('twelve ways to run a service, on hosts that start in the wrong order', { skip }, async t => {
   let printed = ''

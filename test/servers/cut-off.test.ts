@@ -4,19 +4,19 @@ import { skipWithoutEtcd } from '../support/etcd.ts'
 import { loudly } from '../support/go-program.ts'
 import { cutOffServers } from './cut-off.ts'
 import { missingForNetwork } from './network.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.setTimeout(600_000)
-const missing = () => skipWithoutEtcd || missingForNetwork()
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? loudly(missing()) : 'it takes a minute: set ISTHMUS_DEEP=1'
+const skip = loudly(skipWithoutEtcd || missingForNetwork())
 
 t.test('servers that are cut off from etcd', { skip }, async t => {
   for (const { usual, stale, write, agentsSeconds, backSeconds } of await cutOffServers()) {
     t.equal(usual.status, 500)
     t.match(usual.text, /No cluster leader/)
-    t.ok(usual.seconds < 10, `a read is refused after ${usual.seconds} s`)
+    checkSpeed(t, 'a read is refused', usual.seconds * 1000, 10_000)
     t.equal(write.status, 500)
     t.same(stale, { text: 'before', knownLeader: 'false' })
-    t.ok(agentsSeconds <= 5, `the agents of other hosts wrote again after ${agentsSeconds} s`)
-    t.ok(backSeconds < 5, `the server is back ${backSeconds} s after its network`)
+    checkSpeed(t, 'the agents of other hosts write again', agentsSeconds * 1000, 5000)
+    checkSpeed(t, 'the server is back after its network', backSeconds * 1000, 5000)
   }
 })

@@ -78,6 +78,7 @@ async function cutOff(cluster: Cluster, server: HostedProcess, agents: ClusterPr
   ])
   const stale = await ask(cluster, server, '/v1/kv/cut?raw&stale')
   await pause(beganMs + 15_000 - performance.now())
+  for (const agent of agents) await until('an agent writes through another server', () => agent.api('PUT', '/v1/kv/moved', 'x'))
   const agentsSeconds = await stop()
   host.mend()
   const mendedMs = performance.now()

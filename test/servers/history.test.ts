@@ -8,7 +8,7 @@ import { judge, type Operation } from './history.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-history-'))
 const program = join(directory, 'judge')
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const skip = loudly(await buildGoProgram('linearizability', program, 'the judge of histories was not tested'))

@@ -1,4 +1,4 @@
-/** Admin partitions on three servers with a real etcd. team-a dials a partner cluster, team-b accepts it. Runs with ISTHMUS_DEEP=1. */
+/** Admin partitions on three servers with a real etcd. team-a dials a partner cluster, team-b accepts it. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -11,8 +11,10 @@ import { ClusterProcess, until } from '../support/processes.ts'
 import { admit, outcome, peer, reach, reachesState, Tenant, upstreamsTo } from '../support/tenant.ts'
 import { ask, leaderOf, startIsthmus, stopCluster } from './clusters.ts'
 import { loopbackHost, type HostedProcess } from './hosts.ts'
+import { checkSpeed } from '../support/speed.ts'
 
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? skipWithoutEtcd : 'it takes a minute: set ISTHMUS_DEEP=1'
+const skip = skipWithoutEtcd
+const keyCount = process.env['ISTHMUS_DEEP'] === '1' ? 60_000 : 6000
 t.setTimeout(600_000)
 
 void t.test('partitions on several servers', { skip }, async t => {
@@ -91,7 +93,7 @@ void t.test('partitions on several servers', { skip }, async t => {
     await first.kill()
     const beganMs = ownNow()
     await importsAtEachServer('second-tag')
-    t.ok(ownNow() - beganMs < 20_000, `imports go on after ${Math.round(ownNow() - beganMs)} ms`)
+    checkSpeed(t, 'imports go on', ownNow() - beganMs, 20_000)
     await admit(a)
     await t.resolves(reach(ports, ['403', 'team-b']), 'the sidecar of team-a follows another server')
     await admit(a, 'partner')
@@ -104,11 +106,10 @@ void t.test('partitions on several servers', { skip }, async t => {
     t.same((await a.api('GET', '/v1/health/state/critical')).json, [])
   })
 
-  await t.test('a partition with 60,000 keys is deleted while others are written', async t => {
+  await t.test(`a partition with ${keyCount} keys is deleted while others are written`, async t => {
     const set = (from: number) => Array.from({ length: 60 }, (_, i) => ({ KV: { Verb: 'set', Key: `k/${from + i}`, Value: 'eA==' } }))
-    for (let from = 0; from < 60_000; from += 600)
+    for (let from = 0; from < keyCount; from += 600)
       await Promise.all(Array.from({ length: 10 }, (_, i) => a.api('PUT', '/v1/txn', set(from + 60 * i))))
-    const beganMs = ownNow()
     let slowestMs = 0
     const deleted = ask(east, follower, '/v1/partition/team-a?force', { method: 'DELETE' })
     await until('it is gone', async () => {
@@ -118,7 +119,7 @@ void t.test('partitions on several servers', { skip }, async t => {
       return (await ask(east, follower, '/v1/partition/team-a')).status === 404
     })
     t.equal((await deleted).status, 200)
-    t.ok(slowestMs < 5000, `gone after ${Math.round(ownNow() - beganMs)} ms; the slowest other write took ${Math.round(slowestMs)} ms`)
+    checkSpeed(t, 'the slowest other write', slowestMs, 5000)
     await reachesState(partner, 'one', 'TERMINATED')
     await ask(east, follower, '/v1/partition', { method: 'PUT', body: { Name: 'team-a' } })
     for (const server of east.servers.filter(each => !each.hasEnded))

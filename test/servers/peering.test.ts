@@ -8,10 +8,11 @@ import { until } from '../support/until.ts'
 import { ask, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import { loopbackHost } from './hosts.ts'
 import { Peered } from './peered.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.setTimeout(300_000)
 
-void t.test('a new leader has the peering within seconds, with all that changed meanwhile', { skip: skipWithoutEtcd }, async t => {
+void t.test('a new leader has the peering, with all that changed meanwhile', { skip: skipWithoutEtcd }, async t => {
   const directory = mkdtempSync(join(tmpdir(), 'isthmus-peered-'))
   const clusters: Cluster[] = []
   t.teardown(async () => {
@@ -31,9 +32,9 @@ void t.test('a new leader has the peering within seconds, with all that changed 
     await peered.change()
     const activeMs = await peered.active()
     // The lease of the former leader lasts 6 s.
-    t.ok(activeMs < 12_000, `ACTIVE after ${Math.round(activeMs)} ms`)
+    checkSpeed(t, 'ACTIVE', activeMs, 12_000)
     const equalMs = await peered.equal()
-    t.ok(equalMs < 2000, `equal ${Math.round(equalMs)} ms later`)
+    checkSpeed(t, 'the imports are equal', equalMs, 2000)
     for (const server of side.cluster.servers.filter(each => !each.hasEnded)) {
       const read = async () => JSON.stringify((await ask(side.cluster, server, `/v1/peering/${side.peer}`)).json)
       await t.resolves(until(`${server.name} reports the RTT`, async () => (await read()).includes('"RttMs":')))

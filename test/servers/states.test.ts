@@ -12,7 +12,8 @@ import { ask, startIsthmus, stopCluster, type Cluster, type IsthmusOptions } fro
 import { loopbackHost, type HostedProcess } from './hosts.ts'
 
 t.setTimeout(600_000)
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? skipWithoutEtcd : 'it takes minutes: set ISTHMUS_DEEP=1'
+const skip = skipWithoutEtcd
+const slowWrites = process.env['ISTHMUS_DEEP'] === '1' ? 30 : 6
 
 async function start(t: Test, options: Omit<IsthmusOptions, 'hosts' | 'directory'> = {}): Promise<Cluster> {
   const directory = mkdtempSync(join(tmpdir(), 'isthmus-states-'))
@@ -73,7 +74,7 @@ t.test('a full etcd', { skip }, async t => {
   const { alarms } = (await askEtcd(cluster, cluster.etcd[0]!, 'maintenance/alarm', { action: 'GET' })).json as { alarms: object[] }
   for (const alarm of alarms) await askEtcd(cluster, cluster.etcd[0]!, 'maintenance/alarm', { action: 'DEACTIVATE', ...alarm })
   for (const server of [second, third, first]) {
-    await until('writes succeed again', async () => (await put(cluster, server, 'full/0', server.name)).text.trim() === 'true', 10_000)
+    await until('writes succeed again', async () => (await put(cluster, server, 'full/0', server.name)).text.trim() === 'true')
     written.set('full/0', server.name)
   }
   await sameEverywhere()
@@ -128,7 +129,7 @@ t.test(
           : program,
     })
     const times: number[] = []
-    for (let i = 0; i < 30; i += 1) {
+    for (let i = 0; i < slowWrites; i += 1) {
       const [writer, reader] = [cluster.servers[i % 3]!, cluster.servers[(i + 1) % 3]!]
       const beganMs = performance.now()
       const answer = await put(cluster, writer, 'slow/disk', String(i))
@@ -137,7 +138,7 @@ t.test(
       t.equal(await read(cluster, reader, 'slow/disk'), String(i))
     }
     t.ok(Math.min(...times) >= 300, 'the disk is slow')
-    t.comment(`a write takes ${Math.round(times.toSorted((a, b) => a - b)[15]!)} ms`)
+    t.comment(`a write takes ${Math.round(times.toSorted((a, b) => a - b)[slowWrites / 2]!)} ms`)
   },
 )
 
@@ -162,7 +163,7 @@ t.test('no etcd', { skip }, async t => {
   )
   for (const member of cluster.etcd) member.startAgain()
   for (const server of cluster.servers) {
-    await until('writes succeed again', async () => (await put(cluster, server, 'gone/key', server.name)).text.trim() === 'true', 15_000)
+    await until('writes succeed again', async () => (await put(cluster, server, 'gone/key', server.name)).text.trim() === 'true')
     t.equal(await read(cluster, first, 'gone/key'), server.name)
   }
 })

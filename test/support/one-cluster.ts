@@ -27,7 +27,7 @@ export async function startOneCluster(flags: (name: string) => string[] = () => 
     const [apiPort] = (await freePorts(1)) as [number]
     await registerPair((path, body) => cluster.api('PUT', path, body), apiPort, appPort)
     await Promise.all(['api', 'web'].map(name => cluster.proxy(name, 'sidecar', '--for', name, ...flags(name))))
-    await until('a request crosses', async () => (await call(apiPort, '/', { timeoutMs: 1000 })).status === 200, 30_000)
+    await until('a request crosses', async () => (await call(apiPort, '/', { timeoutMs: 1000 })).status === 200)
     return { cluster, apiPort, appPort, stop }
   } catch (error) {
     await stop()

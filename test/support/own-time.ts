@@ -1,4 +1,4 @@
-// A clock that stops while this process is ready to run but gets no processor. Timeouts and upper bounds in tests use it, so that other load on the
+// A clock that stops while this process is ready to run but gets no processor. Timeouts and bounds on CPU-bound work use it, so that other load on the
 // machine does not make them fail.
 import { readFileSync } from 'node:fs'
 

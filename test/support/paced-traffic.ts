@@ -1,12 +1,14 @@
 /**
  * Sends traffic at a constant rate while a test changes the mesh: GET and POST requests on kept-alive connections, and tunnels that send data and wait for the
- * echo. A request fails if it gets a wrong response, is reset, or takes longer than a second. There are no retries. Requests that are only late because this
+ * echo. A request fails if it gets a wrong response, is reset, or misses its latency target (speed.ts). There are no retries. Requests that are only late because this
  * process was stalled (own-stalls.ts), or because all of its connections were in use, are counted separately.
  */
 import { Agent } from 'node:http'
 import { connect, type Socket } from 'node:net'
 import { OwnStalls } from './own-stalls.ts'
 import { call, type Answer } from './processes.ts'
+import { isTimed, targetMs } from './speed.ts'
+import { eventually } from './until.ts'
 
 export interface Pace {
   perSecond: number
@@ -51,7 +53,7 @@ export interface TrafficReport {
 }
 
 /** A request that takes longer than this has failed. */
-const lateMs = 1000
+const lateMs = targetMs(1000)
 /** Interval between exchanges over a tunnel. */
 const exchangeMs = 50
 
@@ -78,17 +80,23 @@ export class PacedTraffic {
     for (let i = 0; i < pace.connections && httpPorts.length > 0; i += 1) this.#send()
     this.#timer = setInterval(() => {
       const wanted = httpPorts.length === 0 ? 0 : ((performance.now() - this.#begunMs) / 1000) * pace.perSecond
-      while (this.#due < wanted) this.#send()
+      while (this.#due < wanted) {
+        // A busy machine gets a lower rate, not a growing queue.
+        if (isTimed || this.#open.size < 2 * pace.connections) this.#send()
+        else this.#due += 1
+      }
     }, 5)
     this.#tunnels = Array.from({ length: tunnelPort === undefined ? 0 : pace.tunnels }, (_, i) => this.#runTunnel(tunnelPort!, i))
   }
 
-  /** Runs `action` during traffic. Resolves when all requests sent meanwhile, and for `afterMs` more, have ended. */
+  /** Runs `action` during traffic. Resolves when all requests sent meanwhile, and for `afterMs` more, have ended: at least 100. */
   async during(what: string, action: (mine: TrafficReport) => Promise<void>, afterMs = 500): Promise<TrafficReport> {
     const mine = (this.#now = stretch(what))
     this.#stalls.longest()
     await action(mine)
     await pause(afterMs)
+    const hasTraffic = () => (this.#agents.length === 0 || mine.sent > 100) && (this.#tunnels.length === 0 || mine.exchanges > 10)
+    await eventually(hasTraffic)
     const under = [...this.#open]
     this.#now = stretch(`after ${what}`)
     await Promise.all(under)
@@ -102,7 +110,7 @@ export class PacedTraffic {
   }
 
   /** Waits until no request has failed for a second, because new processes are slow. Returns false on timeout. */
-  async settled(withinMs = 30_000): Promise<boolean> {
+  async settled(withinMs = targetMs(30_000)): Promise<boolean> {
     const endsMs = performance.now() + withinMs
     while (performance.now() < endsMs) {
       const { failed, broken } = await this.during('settling', () => pause(1000), 0)
@@ -133,7 +141,7 @@ export class PacedTraffic {
     const one = call(httpPorts[turn]!, `/${number}`, {
       ...(body === '' ? {} : { method: 'POST', body }),
       agent: this.#agents[turn]!,
-      timeoutMs: 10_000,
+      timeoutMs: targetMs(10_000),
       onSocket: () => (began = performance.now()),
     })
       .then(

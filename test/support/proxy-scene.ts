@@ -18,7 +18,6 @@ import { startGateway, type RunningGateway } from '../../src/proxy/mesh-gateway.
 import { startSidecar, type RunningSidecar } from './sidecars.ts'
 import { AgentStandIn } from './agent-stand-in.ts'
 import { Mint, type Minted } from './mint.ts'
-import { ownNow } from './own-time.ts'
 import { eventually } from './until.ts'
 
 export { eventually as until } from './until.ts'
@@ -266,7 +265,7 @@ export async function metricOf(proxy: { admin?: { port: number } }, line: string
 
 /** Clients that send requests to a port until they are stopped, each on its own kept-alive connection. */
 export class Load {
-  readonly answers: { atMs: number; ownMs: number; status: number; body: string; tookMs: number }[] = []
+  readonly answers: { status: number; body: string }[] = []
   readonly #agent = new Agent({ keepAlive: true })
   readonly #callers: Promise<void>[] = []
   #stopped = false
@@ -277,14 +276,19 @@ export class Load {
 
   async #call(port: () => number, path: () => string): Promise<void> {
     while (!this.#stopped) {
-      const began = performance.now()
       const { status, body } = await call(port(), path(), { agent: this.#agent }).catch((error: unknown) => ({
         status: 0,
         body: String(error),
       }))
-      const now = performance.now()
-      this.answers.push({ atMs: now, ownMs: ownNow(), status, body, tookMs: now - began })
+      this.answers.push({ status, body })
     }
+  }
+
+  /** Waits for at least `count` more responses, and returns them. */
+  async next(count: number): Promise<Load['answers']> {
+    const from = this.answers.length
+    await eventually(() => this.answers.length >= from + count)
+    return this.answers.slice(from)
   }
 
   /** Number of responses by status. */

@@ -33,7 +33,7 @@ export class SteadyTraffic {
   async reached(count: number): Promise<void> {
     while (this.done < count) {
       const { done } = this
-      await until(`one more request after ${done} of ${count}`, async () => this.done > done, 30_000, 20)
+      await until(`one more request after ${done} of ${count}`, async () => this.done > done, undefined, 20)
     }
   }
 

@@ -126,7 +126,7 @@ export function reach(ports: readonly number[], expected: readonly string[]): Pr
     if (found.join() !== expected.join()) throw new Error(`they give ${found.join()}`)
     return true as const
   }
-  return until(`the calls give ${expected.join()}`, probe, 30_000, 50)
+  return until(`the calls give ${expected.join()}`, probe, undefined, 50)
 }
 
 export function upstreamsTo(destination_peer: string, [api, db]: readonly number[]): object[] {

@@ -158,8 +158,8 @@ async function populate(scene: TwoClusters, apiAppPort: number, dbAppPort: numbe
     west.proxy('db', 'sidecar', '--for', 'db', ...(flags['db'] ?? [])),
     east.proxy('web', 'sidecar', '--for', 'web', ...(flags['web'] ?? [])),
   ])
-  await until('a request crosses', async () => (await call(scene.apiPort, '/', { timeoutMs: 1000 })).status === 200, 30_000)
-  await until('a tunnel crosses', async () => (await exchange(scene.dbPort, 'x')) === 'Xbye', 30_000)
+  await until('a request crosses', async () => (await call(scene.apiPort, '/', { timeoutMs: 1000 })).status === 200)
+  await until('a tunnel crosses', async () => (await exchange(scene.dbPort, 'x')) === 'Xbye')
 }
 
 /** Sends a text to db, half-closes, and returns everything received: the text in capitals, and `bye`. */

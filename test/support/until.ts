@@ -2,7 +2,7 @@
 // awaited in its error.
 import { ownNow } from './own-time.ts'
 
-const patienceMs = 60_000
+export const patienceMs = 60_000
 
 /** Calls `probe` until its result is truthy. After `timeoutMs`, fails with `what` and the last error. */
 export async function until<T>(

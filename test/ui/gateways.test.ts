@@ -11,12 +11,12 @@ import { ask1 } from '../edge/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { until } from '../support/processes.ts'
 import { eastName, peer } from '../support/two-clusters.ts'
-import { dialogOf, field, follow, inspect, isDeep, newProfile, press, seen, skip, startBrowser, uiUrl } from './browser.ts'
+import { dialogOf, field, follow, inspect, newProfile, press, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
 
 t.setTimeout(900_000)
 
-t.test('gateways of each kind are shown with their rules and calls', { skip: skip || (!isDeep && 'ISTHMUS_DEEP=1') }, async t => {
+t.test('gateways of each kind are shown with their rules and calls', { skip }, async t => {
   const [browser, scene] = await Promise.all([startBrowser(), startMeshScene(end => t.teardown(end))])
   t.teardown(() => browser.close())
   const { east, west } = scene

@@ -1,12 +1,12 @@
 // Five incidents appear on the first page, which is open already, without a click.
 import t from 'tap'
 import { eastName, peer } from '../support/two-clusters.ts'
-import { inspect, isDeep, newProfile, seen, skip, startBrowser, uiUrl } from './browser.ts'
+import { inspect, newProfile, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
 
 t.setTimeout(900_000)
 
-t.test('the overview names each incident', { skip: skip || (!isDeep && 'waits for missing heartbeats: ISTHMUS_DEEP=1') }, async t => {
+t.test('the overview names each incident', { skip }, async t => {
   const [browser, scene] = await Promise.all([startBrowser(), startMeshScene(end => t.teardown(end))])
   t.teardown(() => browser.close())
   const write = (entry: object) => scene.west.api('PUT', '/v1/config', entry)

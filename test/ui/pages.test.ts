@@ -4,12 +4,10 @@ import { createServer, request } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type { Page } from 'playwright-core'
 import t from 'tap'
-import { dialogOf, field, follow, inspect, isDeep, newProfile, plainHost, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
+import { dialogOf, field, follow, inspect, newProfile, plainHost, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { hostile, hostileShown, rootToken, startShop } from './shop-scene.ts'
 
 t.setTimeout(900_000)
-
-const deepOnly = { skip: !isDeep && 'runs with ISTHMUS_DEEP=1' }
 
 /** The address of each page, and a text that it shows. */
 const pages = {
@@ -141,7 +139,7 @@ t.test('the web UI', { skip }, async t => {
     await press(form, 'Cancel')
   })
 
-  await t.test('the form of a token shows its roles and node identities', deepOnly, async () => {
+  await t.test('the form of a token shows its roles and node identities', async () => {
     const { ID } = await api<{ ID: string }>('PUT', '/v1/acl/role', { Name: 'deployer' })
     await api('PUT', '/v1/acl/token', { Description: 'CI', Roles: [{ ID }], NodeIdentities: [{ NodeName: 'app-1', Datacenter: 'shop' }] })
     await visit('access')
@@ -151,36 +149,32 @@ t.test('the web UI', { skip }, async t => {
     await press(form, 'Cancel')
   })
 
-  await t.test(
-    'behind a reverse proxy with a prefix, pages read and write, and name the permission that a list needs',
-    deepOnly,
-    async t => {
-      let isBroken = false
-      const proxy = createServer((incoming, response) => {
-        const { method, headers, url = '' } = incoming
-        if (isBroken || !url.startsWith('/mesh/')) return void response.writeHead(502, { 'Content-Type': 'text/html' }).end('<h1>No</h1>')
-        const passed = request({ host: '127.0.0.1', port, method, headers, path: url.slice('/mesh'.length) }, answer =>
-          answer.pipe(response.writeHead(answer.statusCode!, answer.headers)),
-        )
-        incoming.pipe(passed).on('error', () => response.destroy())
-        response.on('close', () => passed.destroy())
-      }).listen(0, '127.0.0.1')
-      t.teardown(() => proxy.close().closeAllConnections())
-      await once(proxy, 'listening')
-      const { SecretID } = await tokenWith('mine', 'key_prefix "mine" { policy = "write" }')
-      const behind = await open(`http://${plainHost}:${(proxy.address() as AddressInfo).port}/mesh/#/kv`)
-      await signIn(behind, SecretID)
-      for (const text of ['Sign out', 'No visible keys', 'key:read']) await seen(behind, text)
-      await press(behind, 'New key')
-      await field(dialogOf(behind), 'Key').fill('mine')
-      await save(behind)
-      await seen(behind, '0 bytes')
-      isBroken = true
-      await follow(behind, 'Nodes')
-      await seen(behind, 'A reverse proxy answered /mesh/v1/internal/isthmus/views with a page of its own (status 502)')
-      await behind.close()
-    },
-  )
+  await t.test('behind a reverse proxy with a prefix, pages read and write, and name the permission that a list needs', async t => {
+    let isBroken = false
+    const proxy = createServer((incoming, response) => {
+      const { method, headers, url = '' } = incoming
+      if (isBroken || !url.startsWith('/mesh/')) return void response.writeHead(502, { 'Content-Type': 'text/html' }).end('<h1>No</h1>')
+      const passed = request({ host: '127.0.0.1', port, method, headers, path: url.slice('/mesh'.length) }, answer =>
+        answer.pipe(response.writeHead(answer.statusCode!, answer.headers)),
+      )
+      incoming.pipe(passed).on('error', () => response.destroy())
+      response.on('close', () => passed.destroy())
+    }).listen(0, '127.0.0.1')
+    t.teardown(() => proxy.close().closeAllConnections())
+    await once(proxy, 'listening')
+    const { SecretID } = await tokenWith('mine', 'key_prefix "mine" { policy = "write" }')
+    const behind = await open(`http://${plainHost}:${(proxy.address() as AddressInfo).port}/mesh/#/kv`)
+    await signIn(behind, SecretID)
+    for (const text of ['Sign out', 'No visible keys', 'key:read']) await seen(behind, text)
+    await press(behind, 'New key')
+    await field(dialogOf(behind), 'Key').fill('mine')
+    await save(behind)
+    await seen(behind, '0 bytes')
+    isBroken = true
+    await follow(behind, 'Nodes')
+    await seen(behind, 'A reverse proxy answered /mesh/v1/internal/isthmus/views with a page of its own (status 502)')
+    await behind.close()
+  })
 
   await t.test('an entry that changed after the preview is not overwritten', async t => {
     await visit('intentions')

@@ -4,6 +4,7 @@ import { ownNow } from '../support/own-time.ts'
 import { call, until } from '../support/processes.ts'
 import { dialogOf, field, follow, inspect, isDeep, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
+import { checkSpeed } from '../support/speed.ts'
 
 t.setTimeout(900_000)
 
@@ -56,8 +57,7 @@ t.test('peering, export, intention and split are made in the browser, and the ca
   await gets(200)
   scene.keepCalling(scene.toWest)
   await seen(east, 'Calls are answered')
-  const seconds = (ownNow() - beganMs) / 1000
-  t.ok(seconds < 120, `the first call is shown after ${seconds.toFixed(1)} s`)
+  checkSpeed(t, 'the first call is shown', ownNow() - beganMs, 120_000)
   t.equal((await call(scene.toWest, '/', { method: 'DELETE' })).status, 403, 'only GET was allowed')
   await look(east, '06-first-call', true)
 

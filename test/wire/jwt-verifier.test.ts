@@ -65,12 +65,14 @@ t.test('a token cannot choose how it is checked', async t => {
 })
 
 t.test('what is remembered is judged by its time again and again', async t => {
-  const now = Date.now() / 1000
+  const now = Math.floor(Date.now() / 1000)
+  let passedMs = 0
+  t.capture(Date, 'now', () => now * 1000 + passedMs)
   const read = readerOf([publicJwk(rsa.publicKey)])
   const until = (exp: number) => signed({ alg: 'RS256' }, { iss: 'me', exp }, data => sign('sha256', data, rsa.privateKey))
   const short = until(now + 1)
   t.same(read(short), { iss: 'me', exp: now + 1 })
-  await new Promise(resolve => setTimeout(resolve, 1100))
+  passedMs = 1100
   t.equal(read(short), undefined)
   t.equal(read(signed({ alg: 'RS256' }, { iss: 'you' }, data => sign('sha256', data, rsa.privateKey))), undefined)
 })

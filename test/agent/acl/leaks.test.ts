@@ -79,8 +79,8 @@ t.test('how long a wrong token takes says nothing of how much of it is right', t
     return Number(process.hrtime.bigint() - began)
   }
   const rounds = Array.from({ length: 300 }, (_, i) => (i % 2 === 0 ? [time(near), time(far)] : [time(far), time(near)].reverse()))
-  // The quickest rounds are those that nothing disturbed.
-  const best = (at: 0 | 1) => rounds.map(each => each[at]!).sort((a, b) => a - b)[15]!
-  t.ok(Math.abs(best(0) / best(1) - 1) < 0.1, `${best(0)} ns and ${best(1)} ns for ${near.length} guesses`)
+  // Other load disturbs both halves of a round alike, so it does not move the median.
+  const ratio = rounds.map(([a, b]) => a! / b!).sort((a, b) => a - b)[150]!
+  t.ok(Math.abs(ratio - 1) < 0.1, `near guesses take ${ratio} times as long as far ones`)
   t.end()
 })

@@ -5,7 +5,7 @@ import { call } from '../../support/processes.ts'
 import { visibleCases, type VisibleCase } from '../http/visible-cases.ts'
 import { visibleScene } from '../http/visible-scene.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 interface Denial {
   Resource: string

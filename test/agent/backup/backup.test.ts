@@ -16,6 +16,7 @@ import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger } from '../../../src/lib/log.ts'
 import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
+import { eventually } from '../../support/until.ts'
 
 const pack = ({ meta, state }: { meta: Buffer; state: Buffer }, atMs: number) =>
   buffer(archives.pack({ meta, state: [state], stateBytes: state.length }, atMs))
@@ -100,8 +101,7 @@ t.test('another cluster becomes the one that was saved, CA included', async t =>
   t.not(found.parts.ca.trustDomain, lost.parts.ca.trustDomain)
   addToKeyFile(found.parts.backup.key.file, readKeyFile(lost.parts.backup.key.file)!)
   t.same(await found.parts.backup.restore([archive], withKeyOf(found, archive)), [])
-  for (let i = 0; i < 100 && found.parts.ca.trustDomain !== lost.parts.ca.trustDomain; i += 1)
-    await new Promise(resolve => setTimeout(resolve, 10))
+  await eventually(() => found.parts.ca.trustDomain === lost.parts.ca.trustDomain)
   t.equal(found.parts.ca.trustDomain, lost.parts.ca.trustDomain)
   t.same(
     found.parts.ca.roots().value.roots.map(root => root.rootCert),

@@ -4,6 +4,7 @@ import { freePorts } from '../../support/free-ports.ts'
 import type { OneOfSeveral } from '../../support/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 import { addressOf, join, start } from './servers-scene.ts'
+import { checkSpeed } from '../../support/speed.ts'
 
 t.test('a server that is cut off from the store sends its nodes to another one, says why, and takes nodes again later', async t => {
   const { servers } = await start(t, ['one', 'two'])
@@ -12,12 +13,12 @@ t.test('a server that is cut off from the store sends its nodes to another one, 
   const other = servers.find(each => each !== former)!
   former.view.cut()
   const tookMs = await eventually(() => agent.server() === addressOf(other))
-  t.ok(tookMs < 5000, `${tookMs} ms`)
+  checkSpeed(t, 'the agent moves', tookMs, 5000)
   t.match(agent.log.join(), /this server is cut off from the store of the cluster; other servers are not/)
   former.view.heal()
   await eventually(async () => {
     agent.connection.renew()
-    return eventually(() => agent.server() !== undefined, 2000).then(() => agent.server() === addressOf(former))
+    return eventually(() => agent.server() !== undefined).then(() => agent.server() === addressOf(former))
   })
 })
 
@@ -64,6 +65,6 @@ t.test('a server that does not reach the leading one sends its nodes to another 
     [renewed.status, await renewed.text()],
     [500, /^No cluster leader: the leading server .* does not answer this one at 127\.0\.0\.1:/],
   )
-  t.ok((await took) < 10_000)
+  checkSpeed(t, 'the agent moves', await took, 10_000)
   t.match(agent.log.join(), /the server ends the connection.*the leading server|the leading server.*does not answer/)
 })

@@ -20,7 +20,7 @@ async function lookUpAll(agent: Agent, expected: Record<string, string>): Promis
 }
 
 const becomes = (agent: Agent, expected: Record<string, string>) =>
-  eventually(async () => isDeepStrictEqual(await lookUpAll(agent, expected), expected), 20_000)
+  eventually(async () => isDeepStrictEqual(await lookUpAll(agent, expected), expected))
 
 const register = (server: Agent, partition: string, Address: string, Service = 'web') =>
   api(server, `PUT /v1/catalog/register?partition=${partition}`, { Node: 'n1', Address, Service: { Service, Port: 80, Tags: ['v1'] } })

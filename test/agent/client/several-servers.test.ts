@@ -9,6 +9,7 @@ import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.t
 import type { OneOfSeveral } from '../../support/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 import { addressOf, join, start } from './servers-scene.ts'
+import { checkSpeed } from '../../support/speed.ts'
 
 t.test('a join token and the servers name all servers; agents spread over them, and go on when one ends', async t => {
   const { cluster, servers } = await start(t, ['one', 'two', 'three'])
@@ -22,7 +23,7 @@ t.test('a join token and the servers name all servers; agents spread over them, 
   const endedAt = addressOf(gone)
   await gone.closing.close()
   const tookMs = await eventually(() => agents.every(({ server }) => others.some(each => addressOf(each) === server())))
-  t.ok(tookMs < 3000, `${tookMs} ms`)
+  checkSpeed(t, 'the agents move', tookMs, 3000)
   const four = await cluster.start('four')
   await eventually(() => others.every(({ parts }) => parts.servers.list().value.length === 3))
   const late = await join(t, (await others[0]!.parts.nodes.joinTokens.create({})).text, 'late')

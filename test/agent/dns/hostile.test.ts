@@ -9,6 +9,7 @@ import { tcpLimits } from '../../../src/wire/dns/tcp.ts'
 import { askTcp, askUdp, dig, digQuery, framed } from './client.ts'
 import { fillAlpha, startScene, type DnsScene } from './golden-catalog.ts'
 import { startRecursor } from './recursor.ts'
+import { eventually, until } from '../../support/until.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 2_000
 
@@ -182,6 +183,7 @@ void t.test(
       if (i % 20 === 0) await dig(dns.port, 'nope.service.consul', 'A')
     }
     t.equal((await dig(dns.port, 'nope.service.consul', 'A')).rcode, 'NXDOMAIN')
+    await eventually(() => failed >= 400 - 256)
     await new Promise(resolve => setTimeout(resolve, 50))
     t.equal(failed, 400 - 256, 'the rest is told SERVFAIL at once')
   },
@@ -251,6 +253,6 @@ void t.test('one address cannot take every TCP connection', async t => {
   await new Promise(resolve => setTimeout(resolve, 50))
   t.equal(ended(), 20)
   sockets.find(each => !each.destroyed)!.destroy()
-  await new Promise(resolve => setTimeout(resolve, 50))
-  t.equal((await dig(dns.port, 'nope.service.consul', 'A', ['+tcp'])).rcode, 'NXDOMAIN', 'a place that was given up is free again')
+  const { rcode } = await until('a place that was given up is free again', () => dig(dns.port, 'nope.service.consul', 'A', ['+tcp']))
+  t.equal(rcode, 'NXDOMAIN')
 })

@@ -5,6 +5,7 @@ import t, { type Test } from 'tap'
 import { createTcpServer, tcpLimits, type Respond } from '../../../src/wire/dns/tcp.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
+import { pauseInTurns } from '../../support/timers.ts'
 
 async function open(t: Test, respond: Respond = message => message) {
   const clock = new FakeClock()
@@ -40,7 +41,7 @@ void t.test('a message that trickles in does not keep a connection open, a whole
   await clock.advance(5000)
   t.equal(socket.destroyed, false, 'answered after 5 s, alive at 10 s')
   socket.write(Buffer.from([0, 2, 7]))
-  await new Promise(resolve => setTimeout(resolve, 20))
+  await pauseInTurns(20)
   await clock.advance(3000)
   await closed
   t.pass('closed 8 s after the last answer')
@@ -56,7 +57,7 @@ void t.test('an answer that takes long reaches its client, also one that sends n
     else socket.write(message)
     await eventually(() => answer !== undefined)
     // The end of the client's side arrives.
-    await new Promise(resolve => setTimeout(resolve, 20))
+    await pauseInTurns(20)
     await clock.advance(2000)
     const heard = Promise.race([once(socket, 'data').then(([bytes]) => bytes as Buffer), once(socket, 'end').then(() => 'no answer')])
     answer!(Buffer.from([7, 7]))

@@ -120,7 +120,7 @@ t.test(
     )
     const { accessorId } = await acl.tokens.create(AclToken.parse({ secretId: secret, policies: [{ id, name: '' }] }))
     const known = ['NOERROR', 'NXDOMAIN', 'NOERROR', 'NXDOMAIN', 'NXDOMAIN']
-    await eventually(async () => isDeepStrictEqual(await answers(), [...known, ...known]), 10_000)
+    await eventually(async () => isDeepStrictEqual(await answers(), [...known, ...known]))
     await acl.tokens.delete(accessorId)
     await eventually(async () => isDeepStrictEqual(await answers(), [...refused, ...refused]))
     t.equal(warnings(), 4)

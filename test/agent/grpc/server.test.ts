@@ -163,6 +163,6 @@ void t.test('a service of nine megabytes is taken from a dialer', async t => {
   const value = ExportedService.encode(ExportedService.fromPartial({ Nodes: nodes })).finish()
   t.ok(value.length > 9_000_000)
   stream.call.write(upsert(typeUrls.service, 'big', '00000001', value))
-  await until(() => stream.received.some(({ Payload }) => Payload?.$case === 'request' && Payload.value.ResponseNonce !== ''), 8000)
+  await until(() => stream.received.some(({ Payload }) => Payload?.$case === 'request' && Payload.value.ResponseNonce !== ''))
   t.equal(cluster.tables.instances('big', 'p').value.length, 90)
 })

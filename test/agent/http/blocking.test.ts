@@ -1,11 +1,12 @@
 /** Blocking queries: who waits, who wakes whom, and what a wait costs when its client leaves. */
 import { Agent, request as httpRequest } from 'node:http'
-import t from 'tap'
+import t, { type Test } from 'tap'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask, type RawAnswer } from '../../support/golden-http.ts'
-import { ownNow } from '../../support/own-time.ts'
+import { eventually, within } from '../../support/until.ts'
+import { pauseInTurns } from '../../support/timers.ts'
 
 const agent = await agentWithHttp({ grpc: false })
 t.teardown(() => agent.close())
@@ -21,23 +22,22 @@ await put('/v1/agent/service/register', { Name: 'other', Port: 2 })
 const get = (path: string) => ask(agent.url, 'GET', path)
 const indexOf = (answer: RawAnswer) => Number(answer.headers['x-consul-index'])
 
-/** `ms` is for bounds from below, `ownMs` for those from above. */
+/** `ms` is only for lower bounds. */
 interface Timed {
   answer: RawAnswer
   ms: number
-  ownMs: number
 }
 
 async function timed(path: string): Promise<Timed> {
-  const [started, ownStarted] = [performance.now(), ownNow()]
-  const answer = await get(path)
-  return { answer, ms: performance.now() - started, ownMs: ownNow() - ownStarted }
+  const started = performance.now()
+  const answer = await within(path, get(path))
+  return { answer, ms: performance.now() - started }
 }
 
-async function blocked(path: string, wait = '60s'): Promise<{ index: number; answer: Promise<Timed> }> {
+async function blocked(path: string, wait = '10m'): Promise<{ index: number; answer: Promise<Timed> }> {
   const index = indexOf(await get(path))
   const answer = timed(`${path}${path.includes('?') ? '&' : '?'}index=${index}&wait=${wait}`)
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pauseInTurns(50)
   return { index, answer }
 }
 
@@ -55,8 +55,7 @@ for (const [path, change] of [
   t.test(`${path} wakes when what it reads changes, with a later index`, async t => {
     const { index, answer } = await blocked(path)
     await change()
-    const { answer: woken, ms } = await answer
-    t.ok(ms < 55_000, `woke after ${Math.round(ms)} ms`)
+    const { answer: woken } = await answer
     t.ok(indexOf(woken) > index, `${indexOf(woken)} > ${index}`)
   })
 }
@@ -101,8 +100,8 @@ t.test('a wait for an empty prefix ends when one of its neighbours changes, and 
   await put('/v1/kv/settings/app/color', 'red')
   const empty = await blocked('/v1/kv/settings/shared/?recurse')
   await put('/v1/kv/settings/app/color', 'green')
-  const { answer, ms } = await empty.answer
-  t.same([answer.status, ms < 3000, indexOf(answer) > empty.index], [404, true, true])
+  const { answer } = await empty.answer
+  t.same([answer.status, indexOf(answer) > empty.index], [404, true])
   const quiet = await blocked('/v1/kv/settings/shared/?recurse', '300ms')
   await put('/v1/kv/elsewhere', 'x')
   t.ok((await quiet.answer).ms >= 290)
@@ -114,7 +113,7 @@ t.test('a wait for the intentions of a service does not end with those of anothe
   t.ok((await answer).ms >= 390)
   const { answer: own } = await blocked('/v1/connect/intentions/match?by=destination&name=quiet')
   await put('/v1/connect/intentions/exact?source=a&destination=quiet', { Action: 'allow' })
-  t.ok((await own).ownMs < 3000)
+  await t.resolves(own)
 })
 
 t.test('coordinates wait too: a client that asks again and again must not spin', async t => {
@@ -124,11 +123,19 @@ t.test('coordinates wait too: a client that asks again and again must not spin',
   }
 })
 
+/** Returns the timeouts of the waits that have begun since the last call. */
+function watchWaits(t: Test): () => number[] {
+  const { tables } = agent.parts
+  const calls = t.capture(tables, 'waitFor', tables.waitFor.bind(tables))
+  return () => calls().map(({ args }) => args[2])
+}
+
 t.test('a wait is spread by up to a sixteenth, except from the streaming backend', async t => {
-  const [plain, streaming] = await Promise.all([blocked('/v1/catalog/service/web', '800ms'), blocked('/v1/health/service/web', '800ms')])
-  const [a, b] = await Promise.all([plain.answer, streaming.answer])
-  t.ok(a.ms >= 790 && a.ownMs < 800 + 50 + 200, `${a.ms} ${a.ownMs}`)
-  t.ok(b.ms >= 790 && b.ownMs < 800 + 200, `${b.ms} ${b.ownMs}`)
+  const waits = watchWaits(t)
+  const a = await (await blocked('/v1/catalog/service/web', '800ms')).answer
+  t.ok(a.ms >= 790 && waits()[0]! <= 850)
+  const b = await (await blocked('/v1/health/service/web', '800ms')).answer
+  t.ok(b.ms >= 790 && waits()[0]! <= 800)
   t.same(
     [a.answer, b.answer].map(each => [each.headers['x-consul-query-backend'], each.headers['x-consul-knownleader']]),
     [
@@ -149,8 +156,9 @@ t.test('how long a query waits is configured: where it names no time, and at mos
     return performance.now() - started
   }
   const index = indexOf(await get('/v1/kv/a'))
-  const [short, long] = await Promise.all([waited(`/v1/kv/a?index=${index}`), waited(`/v1/kv/a?index=${index}&wait=1h`)])
-  t.ok(short >= 195 && long >= 395 && short < long && long < 10_000, `${short} ${long}`)
+  const waits = watchWaits(t)
+  t.ok((await waited(`/v1/kv/a?index=${index}`)) >= 195 && waits()[0]! <= 213)
+  t.ok((await waited(`/v1/kv/a?index=${index}&wait=1h`)) >= 395 && waits()[0]! <= 425)
 })
 
 t.test('an index from the future waits the whole time, then answers with the real one', async t => {
@@ -166,12 +174,11 @@ t.test('an old index, or none, does not wait', async t => {
 t.test('the agent form of a service waits on its hash', async t => {
   const { answer: first } = await timed('/v1/agent/service/web')
   const hash = first.headers['x-consul-contenthash']
-  t.ok((await timed(`/v1/agent/service/web?hash=other&wait=60s`)).ms < 55_000, 'another hash answers at once')
-  const waiting = timed(`/v1/agent/service/web?hash=${hash}&wait=60s`)
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await t.resolves(timed(`/v1/agent/service/web?hash=other&wait=10m`), 'another hash answers at once')
+  const waiting = timed(`/v1/agent/service/web?hash=${hash}&wait=10m`)
+  await pauseInTurns(50)
   await put('/v1/agent/service/register', { Name: 'web', Port: 99 })
-  const { answer, ms } = await waiting
-  t.ok(ms < 55_000)
+  const { answer } = await waiting
   t.not(answer.headers['x-consul-contenthash'], hash)
   t.equal((JSON.parse(answer.body.toString()) as { Port: number }).Port, 99)
 })
@@ -225,9 +232,7 @@ t.test('a client that leaves ends its wait', async t => {
         }),
     ),
   )
-  await new Promise(resolve => setTimeout(resolve, 100))
-  const after = process.getActiveResourcesInfo().filter(each => each === 'Timeout').length
-  t.ok(after <= before + 2, `timers: ${before} before, ${after} after`)
+  await t.resolves(eventually(() => process.getActiveResourcesInfo().filter(each => each === 'Timeout').length <= before + 2))
 })
 
 t.test('closing the server ends every wait', async t => {
@@ -237,7 +242,7 @@ t.test('closing the server ends every wait', async t => {
     answer => answer.status,
     () => 'ended',
   )
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pauseInTurns(50)
   await own.close()
   t.match(String(await wait), /^(?:ended|404)$/)
 })

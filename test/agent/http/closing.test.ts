@@ -5,7 +5,8 @@ import { text } from 'node:stream/consumers'
 import t from 'tap'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
-import { ownNow } from '../../support/own-time.ts'
+import { holdTimers } from '../../support/timers.ts'
+import { within } from '../../support/until.ts'
 
 t.test('blocking queries get 200 and the present state, and their connections end', async t => {
   const agent = await agentWithHttp()
@@ -40,8 +41,6 @@ t.test('a client that watches the log does not delay the end', async t => {
   const [response] = (await once(get(`${agent.url}/v1/agent/monitor`), 'response')) as [IncomingMessage]
   response.on('error', () => undefined).resume()
   const ended = new Promise(resolve => response.once('close', resolve))
-  const started = ownNow()
-  await agent.close()
-  await ended
-  t.ok(ownNow() - started < 2000)
+  holdTimers(t, 1000)
+  await t.resolves(within('the agent closes without a timeout', Promise.all([agent.close(), ended])))
 })

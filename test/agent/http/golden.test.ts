@@ -11,7 +11,7 @@ import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
 import { recording, Replay, type ReplayAgent } from '../../support/golden-http.ts'
 import { areas, differences, orders, replayed, type Step, unordered } from './golden-cases.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 function standOf({ url, server, grpcTlsPort }: HttpTestAgent): ReplayAgent {
   return { url, ports: [server.port, ...(grpcTlsPort === undefined ? [] : [grpcTlsPort])] }

@@ -120,11 +120,11 @@ void t.test('a reload takes over certificates and the demand for those of client
 })
 
 void t.test('connections that are still in their handshake do not delay the end of the agent', async t => {
-  const { agent, get } = await scene(t)
+  const { agent, get } = await scene(t, { limits: { https_handshake_timeout: '1h' } })
   const silent = connect(Number(new URL(agent.httpsUrl!).port), '127.0.0.1').on('error', () => undefined)
   t.teardown(() => silent.destroy())
   await once(silent, 'connect')
   // A later request that is answered shows that the connection has been accepted.
   await get('/v1/status/leader')
-  await t.resolves(within('the end of the agent', agent.close(), 3000))
+  await t.resolves(within('the end of the agent', agent.close()))
 })

@@ -9,7 +9,7 @@ import { startAgent } from '../../../src/agent/agent.ts'
 import { createLogger, LogTap } from '../../../src/lib/log.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
-import { until } from '../../support/until.ts'
+import { until, eventually } from '../../support/until.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-lifecycle-'))
 t.teardown(() => rmSync(directory, { recursive: true, force: true }))
@@ -88,8 +88,7 @@ t.test('a client sees the log as it is written, from its level on', async t => {
   const [plain, raw] = [await watch('/v1/agent/monitor?loglevel=warn'), await watch('/v1/agent/monitor?loglevel=debug&logjson')]
   logger.debug('fine detail')
   logger.warn({ peer: 'east', token: 'very secret' }, 'something is off')
-  for (let i = 0; i < 100 && !(plain.text().includes('off') && raw.text().includes('off')); i += 1)
-    await new Promise(resolve => setTimeout(resolve, 10))
+  await eventually(() => plain.text().includes('off') && raw.text().includes('off'))
   t.match(plain.text(), /^\S+Z \[WARN\]\s+agent: something is off: peer=east token=\[secret\]\n$/)
   t.match(raw.text(), /"msg":"fine detail"/)
   t.notMatch(plain.text() + raw.text(), /very secret/)

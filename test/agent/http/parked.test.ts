@@ -6,13 +6,14 @@ import { readFileSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import t from 'tap'
 import { call, ClusterProcess } from '../../support/processes.ts'
+import { checkSpeed } from '../../support/speed.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const parked = deep ? 10_000 : 300
 const wakes = deep ? 200 : 20
 const memoryMiB = 300
 const wakeMs = deep ? 5 : 50
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 const linux = process.platform === 'linux'
 
@@ -78,7 +79,7 @@ t.test(`${parked} parked blocking queries are cheap, and a change wakes its own 
     wholes.push(at - started)
   }
   const p50 = middle(afterWrite)
-  t.ok(p50 <= wakeMs, `the waiter has its answer ${p50.toFixed(2)} ms after the writer, p50`)
+  checkSpeed(t, 'from the response of the writer to that of the waiter, p50', p50, wakeMs)
   t.comment(
     `${memory.toFixed(0)} MiB with ${parked} parked; p50 from sending the write to the waiter's answer ${middle(wholes).toFixed(2)} ms, to the writer's with nobody parked ${alone.toFixed(2)} ms`,
   )

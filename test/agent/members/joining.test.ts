@@ -17,10 +17,10 @@ import { createCsr, createKey } from '../../../src/lib/signing-request.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.ts'
 import { JoinRequest, partitionLinkVersion } from '../../../src/wire/node-link.ts'
 import { Mint } from '../../support/mint.ts'
-import { ownNow } from '../../support/own-time.ts'
-import { eventually } from '../../support/until.ts'
+import { eventually, within } from '../../support/until.ts'
 import { clusterId, scratch, trustDomain } from '../ca/scene.ts'
 import { joinScene, resolverOf } from './join-scene.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 const hourMs = 3_600_000
 const refusal = (message: RegExp) => ({ name: 'MeshError', code: 'permission-denied', isFinal: true, message })
@@ -46,10 +46,10 @@ void t.test('a frozen server does not keep a host from joining through the next'
   await new Promise<void>(resolve => frozen.listen(0, '127.0.0.1', resolve))
   t.teardown(() => frozen.close())
   const addresses = [{ host: '127.0.0.1', port: (frozen.address() as AddressInfo).port }]
-  const beganMs = ownNow()
-  const identity = await joins('app-1', { addresses, token: (await tokens.create({})).text })
+  // The handshake with the frozen one does not time out.
+  holdTimers(t, 2000)
+  const identity = await within('it joins', joins('app-1', { addresses, token: (await tokens.create({})).text }))
   t.match(members.get(identity.nodeId), { name: 'app-1', state: 'alive' })
-  t.ok(ownNow() - beganMs < 19_000, 'before the handshake with the frozen one times out')
 })
 
 void t.test('an agent that did not hear the answer asks again with its key, at no cost', async t => {

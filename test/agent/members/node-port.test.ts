@@ -6,13 +6,14 @@ import { connect as connectTls } from 'node:tls'
 import t, { type Test } from 'tap'
 import { Connection, type NodeIdentity } from '../../../src/agent/client/link/connection.ts'
 import { Relay } from '../../../src/agent/client/relay/relay.ts'
-import { startNodePort, type NodePortOptions } from '../../../src/agent/members/node-port.ts'
+import { startNodePort, type NodePortOptions, nodePortLimits } from '../../../src/agent/members/node-port.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger, silentLogger, type Logger } from '../../../src/lib/log.ts'
 import { createCsr, createKey } from '../../../src/lib/signing-request.ts'
 import { nodeId, serverId, serviceId } from '../../../src/mesh/spiffe.ts'
 import { openCa, trustDomain } from '../ca/scene.ts'
+import { setLimits } from '../../support/limits.ts'
 import { eventually, within } from '../../support/until.ts'
 
 const id = '0b5c3f6a-7c1e-4f4d-9b57-2f6a1f0f6d11'
@@ -202,11 +203,12 @@ void t.test('an agent is answered while its server sends many large answers', as
 })
 
 void t.test('connections that are still in their handshake do not delay the end of the port', async t => {
+  setLimits<{ handshakeTimeoutMs: number }>(t, nodePortLimits, { handshakeTimeoutMs: 3_600_000 })
   const { port, connect } = await scene(t)
   const silent = connectTcp(port.port, '127.0.0.1').on('error', () => undefined)
   t.teardown(() => silent.destroy())
   await once(silent, 'connect')
   // A later connection that is served shows that the first has been accepted.
   await connect(nodeId(trustDomain, 'dc1', id))
-  await t.resolves(within('the end of the port', port.close(), 3000))
+  await t.resolves(within('the end of the port', port.close()))
 })

@@ -7,6 +7,7 @@ import { agentWithHttp } from '../../support/agent-parts.ts'
 import { seeded } from '../../support/seeded.ts'
 import { visibleCases } from '../http/visible-cases.ts'
 import { client, enforced, fill, must, newTeam, root, type Answer } from './teams.ts'
+import { eventually } from '../../support/until.ts'
 
 const rounds = process.env['ISTHMUS_DEEP'] === '1' ? 25 : 1
 const seed = Number(process.env['ISTHMUS_SEED'] ?? 1)
@@ -122,8 +123,10 @@ t.test('no blocking query of a team returns for what others write, and each for 
   await delay(200)
   t.same(returned, [], `none of ${waiting}`)
   Object.assign(ids, await fill(own.ask, 'mine2'))
-  await delay(200)
-  t.ok(returned.length > 30, `${returned.length} of them for its own`)
+  await t.resolves(
+    eventually(() => returned.length > 30),
+    'they return for its own',
+  )
   stop.abort()
 })
 

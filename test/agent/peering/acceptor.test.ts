@@ -4,9 +4,10 @@ import { decodeToken } from '../../../src/mesh/peering-token.ts'
 import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, subscription, terminated, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { markOpen } from '../../../src/wire/freshness.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { Caller } from '../grpc/client.ts'
 import { Cluster, until } from './cluster.ts'
+import { holdTimers } from '../../support/timers.ts'
+import { within } from '../../support/until.ts'
 
 const open = (PeerID: string, StreamSecretID: string): ReplicationMessage => ({
   Payload: { $case: 'open', value: { PeerID, StreamSecretID, Remote: { Partition: '', Datacenter: 'fakedc', Locality: undefined } } },
@@ -153,14 +154,13 @@ void t.test('Terminated ends the call with OK, and the secret opens nothing any 
 })
 
 void t.test('a dialer that does not finish after Terminated is let go within two seconds', async t => {
+  holdTimers(t, 2000)
   const { cluster, caller, streamSecret } = await scene(t)
   const { id, secret } = await streamSecret()
   const stream = caller.stream(open(id, secret), heartbeat)
   await until(() => cluster.state('fake-dialer') === 'ACTIVE')
   await cluster.peerings.delete('fake-dialer')
-  const start = ownNow()
-  t.match(await stream.ended, { code: 0 })
-  t.ok(ownNow() - start < 2000)
+  t.match(await within('the stream ends', stream.ended), { code: 0 })
   t.match(stream.received.at(-1), { Payload: { $case: 'terminated' } })
   await until(() => cluster.state('fake-dialer') === undefined)
 })

@@ -12,6 +12,7 @@ import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, peerStreamService, terminated } from '../../../src/wire/peer-stream.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { until } from './cluster.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 type Call = ServerDuplexStream<ReplicationMessage, ReplicationMessage>
 
@@ -64,23 +65,34 @@ function dialer(
 }
 
 const fail = (call: Call, code: status, details = '') => call.emit('error', { code, details, metadata: new Metadata() })
-const gaps = (times: number[]) => times.slice(1).map((time, i) => time - times[i]!)
+
+/** A clock that records the waits between attempts. Timeouts and other long waits are left out. */
+function recordWaits(): { clock: Clock; waits: number[] } {
+  const waits: number[] = []
+  const after: Clock['after'] = (ms, callback) => {
+    if (ms < 3000) waits.push(ms)
+    return systemClock.after(ms, callback)
+  }
+  return { clock: { ...systemClock, after }, waits }
+}
 
 void t.test('FAILED_PRECONDITION is tried again at once, at the next address', async t => {
   const follower = await acceptor(t, call => fail(call, status.FAILED_PRECONDITION, 'cannot establish a peering stream on a follower node'))
   const leader = await acceptor(t, call => call.write(heartbeat))
-  dialer(t, () => [follower.target, leader.target])
-  t.ok((await until(() => leader.times.length === 1)) < 500)
+  const { clock, waits } = recordWaits()
+  dialer(t, () => [follower.target, leader.target], undefined, clock)
+  await until(() => leader.times.length === 1)
+  t.ok(waits[0]! <= 10, waits.join())
   t.equal(follower.times.length, 1)
 })
 
 void t.test('other ends are tried again after growing waits', async t => {
   const { target, times } = await acceptor(t, call => fail(call, status.PERMISSION_DENIED))
-  dialer(t, () => [target])
-  await until(() => times.length === 3)
-  const [first, second] = gaps(times)
-  t.ok(first! >= 140 && first! < 450, `${first}`)
-  t.ok(second! >= 290 && second! < 800, `${second}`)
+  const { clock, waits } = recordWaits()
+  dialer(t, () => [target], undefined, clock)
+  await until(() => times.length >= 3)
+  const [first, second] = waits
+  t.ok(first! >= 150 && first! <= 300 && second! >= 300 && second! <= 600, waits.join())
 })
 
 void t.test('a stream that lived makes the next wait short again', async t => {
@@ -91,10 +103,10 @@ void t.test('a stream that lived makes the next wait short again', async t => {
       setTimeout(() => call.end(), 20)
     }
   })
-  dialer(t, () => [target])
-  await until(() => times.length === 5)
-  const after = gaps(times).slice(2)
-  for (const gap of after) t.ok(gap < 500, `${gap}`)
+  const { clock, waits } = recordWaits()
+  dialer(t, () => [target], undefined, clock)
+  await until(() => times.length >= 5)
+  t.ok(waits[2]! <= 300 && waits[3]! <= 300, waits.join())
 })
 
 void t.test('who is told that the peering is gone does not come back soon', async t => {
@@ -118,14 +130,15 @@ void t.test('it sends the server name as authority', async t => {
 })
 
 void t.test('Terminated and the end of the half leave together', async t => {
-  let gap: number | undefined
+  // No timer sends the end.
+  holdTimers(t, 20)
+  const heard: string[] = []
   const { target } = await acceptor(t, call => {
-    let heard = 0
     call.on('data', (message: ReplicationMessage) => {
-      if (message.Payload?.$case === 'terminated') heard = performance.now()
+      heard.push(message.Payload!.$case)
     })
     call.on('end', () => {
-      gap = performance.now() - heard
+      heard.push('end')
       call.end()
     })
   })
@@ -139,8 +152,8 @@ void t.test('Terminated and the end of the half leave together', async t => {
       },
     }),
   )
-  await until(() => gap !== undefined)
-  t.ok(gap! < 20, `${gap}`)
+  await until(() => heard.includes('end'))
+  t.same(heard, ['terminated', 'end'])
 })
 
 void t.test('stopping ends the stream and the dialling', async t => {

@@ -4,7 +4,7 @@ import { startRelay } from '../../support/relay.ts'
 import { startSlowLink } from '../../support/slow-link.ts'
 import { Cluster, until } from './cluster.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 async function peerOver<Link extends { port: number }>(t: Test, startLink: (to: number) => Promise<Link>) {
   const [west, east] = [await Cluster.start('west'), await Cluster.start('east')]

@@ -3,8 +3,8 @@ import { createServer } from 'node:net'
 import t, { type Test } from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { decodeToken, encodeToken, type PeeringToken } from '../../../src/mesh/peering-token.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { Cluster, peer, until } from './cluster.ts'
+import { grpcTransport } from '../../../src/agent/peering/transport.ts'
 
 async function clusters<const N extends string[]>(t: Test, ...names: N): Promise<{ [K in keyof N]: Cluster }> {
   const made = await Promise.all(names.map(name => Cluster.start(name)))
@@ -132,12 +132,12 @@ void t.test('a refused secret answers at once and leaves a pending peering with 
   const [east, west] = await clusters(t, 'east', 'west')
   const old = await east.peerings.generateToken({ peerName: 'west' })
   await east.peerings.generateToken({ peerName: 'west' })
-  const start = ownNow()
+  const exchanges = t.capture(grpcTransport, 'exchange', grpcTransport.exchange.bind(grpcTransport))
   t.same(await errorOf(west.peerings.establish({ peerName: 'east', peeringToken: old })), {
     code: 'permission-denied',
     message: 'a new peering token must be generated: invalid peering establishment secret',
   })
-  t.ok(ownNow() - start < 1000)
+  t.equal(exchanges().length, 1, 'it is not tried again')
   t.match(west.peerings.read('east').value, { state: 'PENDING', peerId: read(old).peerId, remote: { datacenter: 'east' } })
   await peer(east, west)
 })
@@ -152,13 +152,15 @@ void t.test(
     // Checked here to save another 3 s: a server with the wrong name at the right address never receives the secret.
     const ownAddress = `127.0.0.1:${west.grpcServer!.port}`
     const thief = encodeToken({ ...token, serverAddresses: [ownAddress] })
-    const [start, ownStart] = [performance.now(), ownNow()]
+    const exchanges = t.capture(grpcTransport, 'exchange', grpcTransport.exchange.bind(grpcTransport))
+    const start = performance.now()
     const [error, wrongName] = await Promise.all([
       errorOf(west.peerings.establish({ peerName: 'east', peeringToken: encodeToken(token) })),
       errorOf(west.peerings.establish({ peerName: 'thief', peeringToken: thief })),
     ])
     const took = performance.now() - start
-    t.ok(took > 2500 && ownNow() - ownStart < 4000, `${took}`)
+    t.ok(took > 2500, `${took}`)
+    t.ok(exchanges().length <= 2 * 21, 'attempts are at least 150 ms apart, and end after 3 s')
     t.same([error.code, wrongName.code], ['unavailable', 'unavailable'])
     const failed = (to: string) =>
       `1 error occurred:\n\t* failed to exchange peering secret through address "${to}": rpc error: code = Unavailable desc = `

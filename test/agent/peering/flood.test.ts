@@ -106,7 +106,7 @@ void t.test('a peer neither, with any resource, and its stream goes on', async t
   for (const [i, [url, value]] of bombs.entries()) {
     const { deafMs } = await watched(async () => {
       stream.call.write(upsert(url, 'web', String(i + 1), value))
-      await until(() => refusals().length === i + 1, 10_000)
+      await until(() => refusals().length === i + 1)
     })
     t.match(refusals().at(-1), /failed to unmarshal resource: the message has too many fields/)
     t.ok(deafMs < 1500, `bomb ${i}: deaf for ${Math.round(deafMs)} ms`)
@@ -125,7 +125,7 @@ void t.test('enormous names are refused without being repeated or kept', async t
   stream.call.write(upsert(typeUrls.service, 'web', huge, Buffer.alloc(0)))
   const names = Array.from({ length: 100_000 }, (_, i) => `service-${i}`)
   stream.call.write(upsert(typeUrls.list, 'list', '5', list(...names)))
-  await until(() => refusals().length === 5, 10_000)
+  await until(() => refusals().length === 5)
   t.same(
     refusals().filter(text => text.length > 1000),
     [],

@@ -151,7 +151,7 @@ void t.test('a service that no message can carry shows its name without instance
   await register(0, 450)
   await east.register('n', 'web-1', 'web')
   await east.export({ big: ['west'], web: ['west'] })
-  await until(() => (east.peerings.read('west').value?.warnings ?? []).length === 1, 10_000)
+  await until(() => (east.peerings.read('west').value?.warnings ?? []).length === 1)
   await until(() => west.imported('web', 'east').length === 1)
   t.same(west.imported('big', 'east'), [])
   t.same(west.peerings.read('east').value?.streamStatus.importedServices, ['big', 'web'])

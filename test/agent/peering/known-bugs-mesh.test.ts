@@ -20,7 +20,7 @@ t.test('host-name WAN address: a gateway that is known by name is dialled, and f
     const served = async () => (await call(scene.apiPort, '/', { timeoutMs: 1000 }).catch(() => ({ status: 0 }))).status === 200
     await until('api is gone', async () => !(await served()))
     await scene.export(['api', 'db'])
-    await until('api is back', served, 30_000)
+    await until('api is back', served)
   })
 })
 

@@ -13,6 +13,7 @@ import { heartbeat, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
 import { Caller } from '../grpc/client.ts'
 import { Cluster, peer, until } from './cluster.ts'
 import { endCall, fakeAcceptor, fakeToken } from './fake-acceptor.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 async function clusters<const N extends readonly string[]>(t: Test, ...names: N): Promise<{ [K in keyof N]: Cluster }> {
   const made = await Promise.all(names.map(name => Cluster.start(name, { allowPlaintext: true })))
@@ -80,8 +81,10 @@ t.test('follower dial: a server that does not lead sends the dialer on at once, 
   const token = decodeToken(await east.peerings.generateToken({ peerName: 'west' }))
   if (!token.ok) throw new Error(token.message)
   const serverAddresses = [follower.address, `127.0.0.1:${east.plaintext!.port}`]
+  // No long backoff passes.
+  holdTimers(t, 1000)
   await west.peerings.establish({ peerName: 'east', peeringToken: encodeToken({ ...token.token, ca: [], serverAddresses }) })
-  t.ok((await until(() => west.state('east') === 'ACTIVE')) < 1000)
+  await until(() => west.state('east') === 'ACTIVE')
   t.equal(follower.streams.length, 1)
   t.equal(raftDials, 0)
 })
@@ -165,7 +168,7 @@ t.test('over 8 MB: a dialer takes what no real one would, and its stream stays',
   const sent = big.Payload?.$case === 'response' ? big.Payload.value.Resource!.value.length : 0
   t.ok(sent > 8 * 1024 * 1024, `${sent} bytes`)
   await west.peerings.establish({ peerName: 'east', peeringToken: fakeToken(address) })
-  await until(() => west.imported('big', 'east').length === 1800 && west.imported('web', 'east').length === 1, 15_000)
+  await until(() => west.imported('big', 'east').length === 1800 && west.imported('web', 'east').length === 1)
   t.equal(streams.length, 1, 'one stream, the first')
 })
 

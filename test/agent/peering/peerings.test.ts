@@ -1,8 +1,11 @@
 /** Two clusters in one process, peered over gRPC and TLS on loopback. */
 import t from 'tap'
 import { Cluster, peer, until } from './cluster.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 void t.test('a peering from token to the end', async t => {
+  // No heartbeat or periodic repair delivers a change.
+  const release = holdTimers(t, 1000)
   const east = await Cluster.start('east')
   const west = await Cluster.start('west')
   t.teardown(async () => {
@@ -31,10 +34,10 @@ void t.test('a peering from token to the end', async t => {
     })
   })
 
-  await t.test('an exported service arrives within a second, in both directions', async t => {
+  await t.test('an exported service arrives at once, in both directions', async t => {
     await east.register('n1', 'web-1', 'web')
     await east.export({ web: ['west'] })
-    t.ok((await until(() => west.imported('web', 'east').length > 0)) < 1000)
+    await until(() => west.imported('web', 'east').length > 0)
     t.same(west.imported('web', 'east'), ['web-1 passing'])
     t.same(west.peerings.read('east').value?.streamStatus.importedServices, ['web'])
     t.same(east.peerings.read('west').value?.streamStatus.exportedServices, ['web'])
@@ -45,9 +48,9 @@ void t.test('a peering from token to the end', async t => {
     t.same(west.tables.instances('web').value, [], 'nothing imported is local')
   })
 
-  await t.test('a change of health arrives within a second', async t => {
+  await t.test('a change of health arrives at once', async t => {
     await east.register('n1', 'web-1', 'web', 'critical')
-    t.ok((await until(() => west.imported('web', 'east')[0] === 'web-1 critical')) < 1000)
+    await t.resolves(until(() => west.imported('web', 'east')[0] === 'web-1 critical'))
   })
 
   await t.test('a mesh service has a virtual proxy for each gateway, with the name of the exporter for the importer', async t => {
@@ -85,7 +88,8 @@ void t.test('a peering from token to the end', async t => {
   await t.test('un-exporting removes it, and another takes its place', async t => {
     await east.register('n2', 'db-1', 'db')
     await east.export({ db: ['west'] })
-    t.ok((await until(() => west.imported('web', 'east').length === 0 && west.imported('db', 'east').length === 1)) < 1000)
+    await until(() => west.imported('web', 'east').length === 0 && west.imported('db', 'east').length === 1)
+    release()
     t.same(west.tables.connectInstances('web', 'east').value, [])
     t.same(
       west.tables.importedServices('east').value.map(each => each.service),

@@ -1,21 +1,20 @@
 /** Two clusters over gRPC and TLS on a clock that runs 40 times as fast: differences are found, repaired and counted. */
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { systemClock, type Clock } from '../../../src/lib/clock.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
 import type { Peering } from '../../../src/mesh/peering.ts'
 import { heartbeat, subscription, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { decodeToken } from '../../../src/mesh/peering-token.ts'
 import { readHeartbeat } from '../../../src/wire/freshness.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { Caller } from '../grpc/client.ts'
 import { Cluster, peer, until } from './cluster.ts'
 
-const speed = 40
-const fastClock: Clock = {
-  nowMs: () => systemClock.nowMs(),
-  monotonicMs: () => systemClock.monotonicMs() * speed,
-  after: (ms, callback) => systemClock.after(ms / speed, callback),
-}
+/** Up to 40 times as fast as real time. It moves in small steps, so that sockets are served in between however slowly the process runs. */
+const fastClock = new FakeClock(Date.now())
+let isOver = false
+t.teardown(() => (isOver = true))
+const step = () => void (isOver || setTimeout(() => void fastClock.advance(200).then(step), 5).unref())
+step()
 
 const freshness = (cluster: Cluster, name: string) => cluster.peerings.read(name).value?.streamStatus.freshness
 const stateOf = (cluster: Cluster, name: string) => freshness(cluster, name)?.state
@@ -152,16 +151,16 @@ void t.test('a peer without the mark gets no field, is never FRESH by heartbeats
   const states = new Set<string | undefined>()
   for (let beats = 0; beats < 8; beats += 1) {
     stream.call.write(heartbeat)
-    await new Promise(resolve => setTimeout(resolve, 15_000 / speed / 4))
+    await new Promise<void>(resolve => fastClock.after(15_000 / 4, resolve))
     states.add(stateOf(east, 'consul'))
   }
   await until(() => stream.received.filter(each => each.Payload?.$case === 'heartbeat').length >= 2)
   t.notOk(stream.received.some(message => readHeartbeat(message) !== undefined))
   t.same([...states], ['STALE'])
   t.equal(east.state('consul'), 'ACTIVE')
-  const silent = ownNow()
+  const silent = fastClock.monotonicMs()
   await until(() => east.state('consul') === 'FAILING')
-  t.ok((ownNow() - silent) * speed < 60_000)
+  t.ok(fastClock.monotonicMs() - silent < 60_000)
   t.equal(stream.over, false, 'long before the stream is given up')
   const seen: Peering = east.peerings.read('consul').value!
   t.match(seen.streamStatus.freshness, { state: 'STALE', ageMs: null, evidence: null })

@@ -89,7 +89,7 @@ void t.test('after a restore of etcd, the catalog and the store have what the ag
   await member.start()
   await eventually(async () => (await get(server, 'kv/lost?stale')) === '')
   // Sooner than the agents repeat themselves.
-  await eventually(async () => (await names(server, 'catalog/services')) === 'consul,hosted,own', 40_000)
+  await eventually(async () => (await names(server, 'catalog/services')) === 'consul,hosted,own')
   await client.close()
   await server.close()
   t.same(Object.keys(JSON.parse(await get(await start(onEtcd), 'agent/services')) as object), ['own'])

@@ -7,9 +7,8 @@ import { join } from 'node:path'
 import t from 'tap'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
-import { silentLogger } from '../../../src/lib/log.ts'
+import { silentLogger, createLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { collect, storeCompliance } from './compliance.ts'
 
 const logger = silentLogger()
@@ -276,9 +275,12 @@ void t.test('a holder in another container keeps the directory while it lives, a
   holder.kill('SIGKILL')
   await ended
   utimesSync(path, new Date(), new Date())
-  const before = ownNow()
-  const store = await openEmbeddedStore({ dir, logger })
-  t.ok(ownNow() - before < 3000, 'no heartbeat is waited for')
+  const lines: string[] = []
+  const store = await openEmbeddedStore({
+    dir,
+    logger: createLogger({ level: 'info', stream: { write: (line: string) => void lines.push(line) } }),
+  })
+  t.notMatch(lines.join(), 'for its heartbeat', 'no heartbeat is waited for')
   await store.close()
   t.same(readdirSync(dir), ['store'])
 })

@@ -114,7 +114,7 @@ t.test('a server that cannot write a new key writes it once it can', async t => 
   await one.sealAgain()
   t.same([two.seal.keyId, readKeyFile(fileOf('two'))![0]!.id], [next.id, former])
   rmSync(obstacle, { recursive: true })
-  await eventually(() => readKeyFile(fileOf('two'))![0]!.id === next.id, 10_000)
+  await eventually(() => readKeyFile(fileOf('two'))![0]!.id === next.id)
 })
 
 t.test('a key that was replaced while no server ran counts from the next start', async t => {

@@ -12,8 +12,8 @@ import { ListenerCertificates } from '../../../src/agent/tls/listener-certificat
 import { createLogger } from '../../../src/lib/log.ts'
 import { defaultTlsRules } from '../../../src/lib/tls-suites.ts'
 import { Mint, type Minted } from '../../support/mint.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { until } from '../../support/until.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 async function scene(t: Test, { verifyIncoming = false, handshakeTimeoutMs = 5000 } = {}) {
   const mint = new Mint()
@@ -107,6 +107,7 @@ void t.test('a client certificate is demanded and verified where the settings sa
 })
 
 void t.test('changed files are served within 2 s, open connections stay, and a pair that does not fit is refused', async t => {
+  holdTimers(t, 2000)
   const { mint, ca, port, install, get, lines } = await scene(t)
   const serialNow = async () => (await get()).serial
   const before = await serialNow()
@@ -114,12 +115,10 @@ void t.test('changed files are served within 2 s, open connections stay, and a p
   await new Promise(resolve => open.once('secureConnect', resolve))
   const second = await mint.leaf(ca, { san: 'DNS:localhost,IP:127.0.0.1' })
   install(second)
-  const began = ownNow()
   const after = await until('the new certificate', async () => {
     const serial = await serialNow()
     return serial !== before && serial
   })
-  t.ok(ownNow() - began < 2000)
   const heard = new Promise(resolve => open.once('data', bytes => resolve(String(bytes).slice(0, 15))))
   open.write('GET / HTTP/1.1\r\nhost: localhost\r\n\r\n')
   t.equal(await heard, 'HTTP/1.1 200 OK')

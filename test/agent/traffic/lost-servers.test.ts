@@ -4,7 +4,7 @@ import { against } from '../../cli/harness.ts'
 import { skipWithoutEtcd, startEtcd } from '../../support/etcd.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
 
-const skip = process.env['ISTHMUS_DEEP'] === '1' ? skipWithoutEtcd : 'ISTHMUS_DEEP=1'
+const skip = skipWithoutEtcd
 
 t.test('top names a lost member of etcd and a lost server', { skip, timeout: 600_000 }, async t => {
   const etcd = await startEtcd({ members: 3 })

@@ -84,7 +84,7 @@ function shows(called: string[], patterns: RegExp[]): Promise<TrafficView> {
     if (missing.length > 0) throw new Error(`${missing.join(', ')} not in\n${lines}`)
     return summary
   }
-  return until('the problems', look, 30_000, 100)
+  return until('the problems', look, undefined, 100)
 }
 
 const why = async (to: string) => (await isthmus(['why', 'web', to], { env: { CONSUL_HTTP_ADDR: url, CONSUL_HTTP_TOKEN: a } })).stdout

@@ -10,7 +10,8 @@ import { startSuccessor } from '../../../src/cli/process/successor.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { InheritedSockets } from '../../../src/proxy/sockets/inherited.ts'
 import { cliPath } from '../../support/processes.ts'
-import { eventually } from '../../support/until.ts'
+import { eventually, within } from '../../support/until.ts'
+import { holdTimers } from '../../support/timers.ts'
 
 const start = (count: number, logger = silentLogger()) =>
   Supervisor.start({
@@ -44,8 +45,8 @@ t.test('a worker that cannot be started is tried again, and not waited for at th
     return supervisor.close()
   })
   await new Promise(resolve => setTimeout(resolve, 50))
-  const late = new Promise(resolve => setTimeout(resolve, 2000, 'late').unref())
-  t.equal(await Promise.race([supervisor.drain().then(() => 'ended'), late]), 'ended')
+  holdTimers(t, 2000)
+  await within('it drains without a timeout', supervisor.drain())
   t.equal(timers(), before, 'nothing keeps the process')
 })
 

@@ -9,7 +9,6 @@ import type { Plan } from '../../../src/mesh/plan/plan.ts'
 import { Control } from '../../../src/proxy/control/control.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { parseLine } from '../../../src/proxy/control/snapshot-client.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { startSidecar, type SidecarOptions } from '../../support/sidecars.ts'
 import { AgentStandIn } from '../../support/agent-stand-in.ts'
 import { Mint } from '../../support/mint.ts'
@@ -26,6 +25,8 @@ import {
   westResources,
 } from '../../support/proxy-scene.ts'
 import { connect as connectTls } from 'node:tls'
+import { holdTimers } from '../../support/timers.ts'
+import { within } from '../../support/until.ts'
 
 async function start(t: Test) {
   const mint = new Mint()
@@ -127,13 +128,13 @@ t.test(
     t.equal(await restarted({ logger: createLogger({ level: 'warn', stream }) }), serial)
     t.match(lines, [{ ageSeconds: 60, msg: /^no server answers the agent of this host/ }])
 
+    // Its backoff never ends.
+    holdTimers(t, 100)
     const other = await open({ cacheDir: '' })
     await t.rejects(other.ready(), { code: 'unavailable', message: /No known Consul servers/ })
     agent.ageMs = 0
     agent.tell(proxyId, [['self', proxyId, self]])
-    const sinceMs = ownNow()
-    await other.serving()
-    t.ok(ownNow() - sinceMs < 2000, 'it asks at once when servers are back')
+    await t.resolves(within('it asks at once when servers are back', other.serving()))
   },
 )
 

@@ -193,7 +193,7 @@ t.test('a leaf that seemed expired while the clock was ahead is still renewed in
   agent.up = true
   clock.setWallClock(clock.nowMs() + 60 * hour)
   await pass(16_000)
-  await eventually(() => taken.length === 2, 10_000)
+  await eventually(() => taken.length === 2)
 })
 
 t.test("where the agent's clock is two minutes ahead, the first leaf is kept until it is valid", async t => {

@@ -32,7 +32,8 @@ import {
   type Scene,
 } from '../../support/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from '../http2/scene.ts'
-import { ownNow } from '../../support/own-time.ts'
+import { holdTimers } from '../../support/timers.ts'
+import { within } from '../../support/until.ts'
 
 const leafOf = async (gateway: RunningGateway) => {
   const certs = JSON.parse((await call(gateway.admin!.port, '/certs')).body) as { leaf?: { uri: string } }
@@ -268,10 +269,9 @@ t.test('what is taken back ends at once', async t => {
   const say = await startSessionless(scene)
   const ended = say('GET / HTTP/1.1\r\nhost: api\r\n\r\n', 'never')
   await until(() => scene.apiApp.seen.length === 1)
-  const beganMs = ownNow()
+  holdTimers(t, 1000)
   scene.west.tell('gateway', [['exported', apiSni, null]])
-  await ended
-  t.ok(ownNow() - beganMs < 1000)
+  await within('it is closed without a drain time', ended)
   const late = await startSessionless(scene)
   await t.rejects(late('GET / HTTP/1.1\r\nhost: api\r\n\r\n'), { code: 'ECONNRESET' }, 'as a name that does not exist')
 })

@@ -10,7 +10,7 @@ import { canary, hostileAnswers, hostileRequests, nodeAnswer, nodeReadings, weAn
 import { nodeReads, turn } from './node-reader.ts'
 
 const deep = process.env.ISTHMUS_DEEP === '1'
-t.setTimeout(deep ? 900_000 : 30_000)
+t.setTimeout(deep ? 900_000 : 600_000)
 
 const tokenChars = "!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 const chars = (text: string): string[] => text.split('')

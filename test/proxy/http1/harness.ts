@@ -3,6 +3,7 @@ import { connect, createServer, type AddressInfo, type Server, type Socket } fro
 import { defaultRetryLimits } from '../../../src/mesh/balance/config.ts'
 import { RequestAttempts, type AttemptEnd } from '../../../src/mesh/balance/request-attempts.ts'
 import { BodyReader } from '../../../src/proxy/http1/body.ts'
+import type { Clock } from '../../../src/lib/clock.ts'
 import {
   TimerWheel,
   defaultHttp1Limits,
@@ -253,11 +254,11 @@ export interface Served {
 /** A server whose every connection goes through `serveHttp1` to the app at `appPort`. */
 export async function serve(
   appPort: number,
-  options: { limits?: Partial<Http1Limits>; authorize?: (head: RequestHead) => Authorization; tickMs?: number } = {},
+  options: { limits?: Partial<Http1Limits>; authorize?: (head: RequestHead) => Authorization; clock?: Clock } = {},
 ): Promise<Served> {
   const pool = new TcpPool(appPort)
   const handler = new TestHandler(pool, options.authorize)
-  const timers = new TimerWheel(undefined, options.tickMs ?? 10)
+  const timers = new TimerWheel(options.clock, 10)
   const connections: HttpConnection[] = []
   const sockets: Socket[] = []
   const server = createServer({ noDelay: true, allowHalfOpen: true }, socket => {

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { RequestHead, ResponseHead } from '../../../src/proxy/http1/head.ts'
 import { bytes, cut, limits, parseRequest, parseResponse } from './harness.ts'
+import { ownNow } from '../../support/own-time.ts'
 
 const request = (text: string): unknown => parseRequest([bytes(text)])
 const H = 'Host: api\r\n'
@@ -310,11 +311,11 @@ t.test('a head of single bytes costs no more than its length', async t => {
   const whole = bytes(`GET / HTTP/1.1\r\n${H}X: ${'v'.repeat(60_000)}\r\n\r\n`)
   const head = new RequestHead(limits)
   head.begin()
-  const started = process.hrtime.bigint()
+  const started = ownNow()
   let at = 0
   for (let end = 1; end <= whole.length; end++) at = head.parse(whole, 0, end)
   t.equal(at, whole.length)
-  t.ok(Number(process.hrtime.bigint() - started) / 1e6 < 1_000, 'linear, not quadratic')
+  t.ok(ownNow() - started < 1_000, 'linear, not quadratic')
 })
 
 t.test('edits show in what is seen and in what is sent', async t => {

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { ok, raw } from './apps.ts'
 import { RawClient, type Authorization } from './harness.ts'
+import { tickClock } from '../../support/timers.ts'
 
 const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
 const limits = { bodyIdleTimeoutMs: 60, requestTimeoutMs: 0, idleTimeoutMs: 10_000 }
@@ -9,15 +10,19 @@ const events = 'GET /events HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n'
 const upgrade = 'GET /echo HTTP/1.1\r\nHost: api\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n'
 
 async function served(t: Parameters<typeof raw>[0], judged: Authorization) {
+  const clock = tickClock()
+  // By the clock of the proxy, so that the order of the app's and the proxy's timers is fixed.
+  const later = (write: () => void, dueMs = clock.monotonicMs() + 400): unknown =>
+    clock.monotonicMs() >= dueMs ? write() : setTimeout(later, 10, write, dueMs).unref()
   const answer = (socket: { write(text: string): void; end(text: string): void }, chunk: string) => {
     if (chunk.startsWith('GET /echo')) socket.write('HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n')
     else if (chunk.startsWith('GET /events')) {
       socket.write('HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\none\r\n')
-      setTimeout(() => socket.end('3\r\ntwo\r\n0\r\n\r\n'), 400)
-    } else if (chunk.startsWith('GET')) setTimeout(() => socket.write(ok('late')), 400)
+      later(() => socket.end('3\r\ntwo\r\n0\r\n\r\n'))
+    } else if (chunk.startsWith('GET')) later(() => socket.write(ok('late')))
     else if (!chunk.startsWith('POST')) socket.write(chunk)
   }
-  return raw(t, answer, { limits, authorize: () => judged })
+  return raw(t, answer, { limits, clock, authorize: () => judged })
 }
 
 t.test('without a setting it stays open', async t => {

@@ -4,18 +4,18 @@ import t, { type Test } from 'tap'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
 import { serveHttp1, type Http1Limits, type UpstreamStream } from '../../../src/proxy/http1/connection.ts'
 import { InterimRate } from '../../../src/proxy/http1/interim-rate.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { behind, get, ok, raw } from './apps.ts'
 import { eventually } from '../../support/until.ts'
 import { limits, once, RawClient, type Served } from './harness.ts'
 import { MemoryStream, turn } from './node-reader.ts'
+import { tickClock } from '../../support/timers.ts'
 
 const last = (start: string, fields = '', body = '') => `${start} HTTP/1.1\r\nHost: api\r\nConnection: close\r\n${fields}\r\n${body}`
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms))
 
 /** An app that answers each request that came with 200. */
-const plain = (t: Test, changed: Partial<Http1Limits>) =>
-  behind(t, (request, response) => void request.resume().on('end', () => response.end('app')), { limits: changed })
+const plain = (t: Test, changed: Partial<Http1Limits>, clock = tickClock()) =>
+  behind(t, (request, response) => void request.resume().on('end', () => response.end('app')), { limits: changed, clock })
 
 /** An app that answers with the raw text that the path of the request names. */
 const saying = (t: Test, changed: Partial<Http1Limits>, texts: Record<string, string>) =>
@@ -128,13 +128,13 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
   },
 
   async headTimeoutMs(t) {
-    const served = await plain(t, { headTimeoutMs: 100, lingerMs: 20 })
+    const clock = tickClock()
+    const served = await plain(t, { headTimeoutMs: 100, lingerMs: 20 }, clock)
     const slow = new RawClient(served.port)
     slow.send('GET / HTTP/1.1\r\nHost: api\r\nX: ')
-    const started = ownNow()
     const sent = await trickle(slow, 10)
     t.match(await slow.end(), /^HTTP\/1.1 408 .*connection: close\r\n\r\nrequest timeout$/s, 'slowloris')
-    t.ok(sent > 2 && ownNow() - started < 3000, `${sent} bytes did not prolong it`)
+    t.ok(sent > 2 && clock.monotonicMs() < 1000, `${sent} bytes did not prolong it`)
     const kept = new RawClient(served.port)
     kept.send(get())
     await kept.until('app')
@@ -191,7 +191,7 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
         else if (request.url === '/flood') response.end(Buffer.alloc(32 * 1024 * 1024))
         else request.resume().on('end', () => response.end('app'))
       },
-      { limits: changed },
+      { limits: changed, clock: tickClock() },
     )
     t.match(await once(served.port, last('POST /', 'Content-Length: 100\r\n', 'part')), /^HTTP\/1.1 408 /, 'a request that stops')
     const slow = new RawClient(served.port)
@@ -211,29 +211,29 @@ const tests: Record<keyof Http1Limits, (t: Test) => Promise<void>> = {
   },
 
   async lingerMs(t) {
-    const served = await plain(t, { lingerMs: 60 })
+    const clock = tickClock()
+    const served = await plain(t, { lingerMs: 60 }, clock)
     const client = new RawClient(served.port)
     client.send('GET / HTTP/1.1\r\n\r\n')
     await client.until('missing host')
-    const [started, ownStart] = [Date.now(), ownNow()]
     // Its side stays open: whether it sends more or not, the connection goes.
     await eventually(() => served.sockets[0]!.destroyed)
-    const tookMs = Date.now() - started
-    t.ok(tookMs >= 40 && ownNow() - ownStart < 2_000, `gone after ${tookMs} ms`)
+    const tookMs = clock.monotonicMs()
+    t.ok(tookMs >= 60 && tookMs < 1000, `gone after ${tookMs} ms`)
     client.socket.destroy()
   },
 
   async lingerTotalMs(t) {
-    const served = await plain(t, { lingerMs: 100, lingerTotalMs: 400 })
+    const clock = tickClock()
+    const served = await plain(t, { lingerMs: 100, lingerTotalMs: 400 }, clock)
     const client = new RawClient(served.port)
     client.send('GET / HTTP/1.1\r\n\r\n')
     await client.until('missing host')
-    const [started, ownStart] = [Date.now(), ownNow()]
     const sending = setInterval(() => client.send('x'), 10)
     await eventually(() => served.sockets[0]!.destroyed)
     clearInterval(sending)
-    const tookMs = Date.now() - started
-    t.ok(tookMs >= 300 && ownNow() - ownStart < 3_000, `gone after ${tookMs} ms, although it was never silent`)
+    const tookMs = clock.monotonicMs()
+    t.ok(tookMs >= 400 && tookMs < 1000, `gone after ${tookMs} ms, although it was never silent`)
     client.socket.destroy()
   },
 

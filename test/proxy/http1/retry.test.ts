@@ -1,8 +1,8 @@
 // Trying again: as often as the policy says, where it can do nothing twice, and never without leave.
 import t from 'tap'
-import { ownNow } from '../../support/own-time.ts'
 import { get, ok, raw } from './apps.ts'
 import { once, policy, RawClient } from './harness.ts'
+import { tickClock, pauseInTurns } from '../../support/timers.ts'
 
 const post = 'POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 2\r\n\r\nhi'
 const status = (code: number, body = '') => `HTTP/1.1 ${code} X\r\ncontent-length: ${body.length}\r\n\r\n${body}`
@@ -102,19 +102,18 @@ t.test('nothing is tried again without leave, or after a part of the answer', as
 })
 
 t.test('a try that takes too long is given up for the next one, within the time of the whole', async t => {
-  const retry = policy({ perTryMs: 50, retries: 5 })
+  const retry = policy({ perTryMs: 200, retries: 10 })
   let calls = 0
   let answersAt = 3
   const served = await raw(t, socket => void (++calls === answersAt && socket.write(ok('in time'))), {
-    authorize: () => ({ retry, timeoutMs: 180 }),
+    authorize: () => ({ retry, timeoutMs: 720 }),
+    clock: tickClock(),
   })
   t.match(await once(served.port, trailerToSend(get())), /in time$/)
   t.same([calls, retry.retried], [3, ['timeout', 'timeout']])
   calls = 0
   answersAt = -1
-  const begun = ownNow()
   t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 504 /)
-  t.ok(ownNow() - begun < 1000)
   t.ok(calls >= 2 && calls <= 4, `${calls} tries in the time of the whole`)
 })
 
@@ -152,6 +151,6 @@ t.test('a connection that comes when its try is given up is not used', async t =
   })
   t.match(await once(served.port, trailerToSend(get())), /second$/)
   late?.()
-  await new Promise(resolve => setTimeout(resolve, 20))
+  await pauseInTurns(20)
   t.same([connects, served.pool.destroyed, served.handler.outcomes.length], [2, 1, 1])
 })

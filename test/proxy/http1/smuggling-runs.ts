@@ -12,7 +12,7 @@ import type { Minted } from '../../support/mint.ts'
 
 /** Time to wait for responses that must not arrive. */
 const quietMs = 15
-const patienceMs = 5000
+const patienceMs = 60_000
 
 /** A raw connection and the data received on it. */
 export class Caller {

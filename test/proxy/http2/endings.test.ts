@@ -78,9 +78,9 @@ t.test('endings', async t => {
       }
     })
     return async () => {
+      await until(() => count > 8)
       state.stop = true
       await Promise.all(callers)
-      t.ok(count > 8, `${count} calls`)
       return lost
     }
   }

@@ -20,6 +20,8 @@ import {
 } from '../../support/proxy-scene.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { checkSpeed } from '../../support/speed.ts'
+import { within } from '../../support/until.ts'
 
 type Source = ReturnType<typeof source> & { audit?: boolean; jwt?: { providers: { name: string }[] }; permissions?: object[] }
 
@@ -151,12 +153,17 @@ t.test('a token is asked for by the source or by one permission, and its claims 
       t.match(await heard(socket), /^HTTP\/1\.1 101 /)
       return { socket, closed }
     }
-    const endsMs = Date.now() + 700
+    // The wall clock stands still until both tunnels are in use.
+    const beganMs = Date.now()
+    const stopped = t.capture(Date, 'now', () => beganMs)
+    const endsMs = beganMs + 700
     const [short, long] = await Promise.all([tunnel(endsMs / 1000), tunnel(endsMs / 1000 + 3600)])
     short.socket.write('early')
     t.equal(await heard(short.socket), 'early')
-    const tookMs = (await short.closed) - endsMs
-    t.ok(tookMs >= 0 && tookMs < 3000, `${tookMs} ms after its end`)
+    stopped.restore()
+    const tookMs = (await within('it is closed', short.closed)) - endsMs
+    t.ok(tookMs >= 0, `${tookMs} ms after its end`)
+    checkSpeed(t, 'it is closed', tookMs, 3000)
     long.socket.write('late')
     t.equal(await heard(long.socket), 'late')
   })

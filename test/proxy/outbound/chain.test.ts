@@ -19,7 +19,6 @@ import { internalSni } from '../../../src/mesh/sni.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
 import { listening, shopId, startChainScene, subsets } from '../../support/chain-scene.ts'
-import { ownNow } from '../../support/own-time.ts'
 import {
   call,
   converse,
@@ -35,6 +34,8 @@ import {
 } from '../../support/proxy-scene.ts'
 import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
 import { Socket } from 'node:net'
+import { within } from '../../support/until.ts'
+import { pauseInTurns } from '../../support/timers.ts'
 
 t.test('routes, splits and what they do to a request and its answer', async t => {
   const world = await startChainScene(t)
@@ -93,7 +94,7 @@ t.test('a route has its own tries and its own patience', async t => {
     route('/bad', { NumRetries: 4_000_000_000, RetryOnStatusCodes: [503] }),
   ]
   world.tell([
-    { Kind: 'service-resolver', Name: 'shop', DefaultSubset: 'v1', Subsets: subsets },
+    { Kind: 'service-resolver', Name: 'shop', DefaultSubset: 'v1', Subsets: subsets, RequestTimeout: '1h' },
     { Kind: 'service-router', Name: 'shop', Routes },
   ])
   await listening(world)
@@ -101,9 +102,7 @@ t.test('a route has its own tries and its own patience', async t => {
   t.equal(world.seen['v1']!.length, 3)
   t.equal((await call(world.port(), '/once')).status, 503, 'nobody asked for more tries')
   t.equal(world.seen['v1']!.length, 4)
-  const began = ownNow()
-  t.equal((await call(world.port(), '/slow')).status, 504)
-  t.ok(ownNow() - began < 2000)
+  t.equal((await within('the route times out', call(world.port(), '/slow'))).status, 504)
   t.equal((await call(world.port(), '/bad')).status, 503)
   t.equal(world.seen['v1']!.filter(({ url }) => url === '/bad').length, 1 + routeLimits.mostRetries, 'whatever is asked for')
 })
@@ -170,9 +169,9 @@ t.test('no fail-back: a resolver goes on to a peer when its own are unhealthy, a
   t.same([await changes('over'), await changes('back')], [1, 1])
   // Nobody asks and nobody looks meanwhile; the counter is read before the gauge, which looks itself.
   world.health({ v1: false })
-  await new Promise(resolve => setTimeout(resolve, 100))
+  await until(async () => (await changes('over')) === 2)
   world.health({ v1: true })
-  await new Promise(resolve => setTimeout(resolve, 1100))
+  await pauseInTurns(1100)
   t.same([await changes('over'), await changes('back')], [2, 2], 'it does not wait for a request to go back')
 })
 

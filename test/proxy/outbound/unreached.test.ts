@@ -11,9 +11,9 @@ import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import { listening, startChainScene, subsets, type ChainScene } from '../../support/chain-scene.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { call, endAtGateway, endpointAt, Load, metricOf, startInstance, startScene, until, webId } from '../../support/proxy-scene.ts'
 import { startRelay } from '../../support/relay.ts'
+import { holdTimers, pauseInTurns } from '../../support/timers.ts'
 
 const mark = 'x-isthmus-app-unreached'
 const large = 'x'.repeat(70_000)
@@ -35,7 +35,7 @@ function kill(app: Server): void {
 }
 
 /** Until the pooled streams to it are known to be gone, as they are a moment after it has died. */
-const noticed = () => new Promise(resolve => setTimeout(resolve, 20))
+const noticed = () => pauseInTurns(40)
 
 async function withChain(world: ChainScene, ...targets: object[]): Promise<void> {
   world.tell([shop(...targets)])
@@ -104,9 +104,10 @@ t.test('on to a peer and back to our own, whatever the method, through a gateway
     t.equal((await call(world.port(), '/', post(large))).body, 'v2')
     kill(world.apps['v2']!)
     await noticed()
-    const began = ownNow()
+    // It fails without a timeout.
+    const release = holdTimers(t, 1000)
     t.match(await call(world.port(), '/', post('a')), { status: 503, body: /remote connection failure/ }, 'until nobody is left')
-    t.ok(ownNow() - began < 1000)
+    release()
   }
 })
 
@@ -156,7 +157,7 @@ t.test('nor is a gateway left out for one of two where nothing is open yet, or w
   t.ok(told <= 1, 'does not go the same way again')
   for (let i = 0; i < 10; i += 1) await call(port, '/', post('a'))
   waitMs = 200
-  await new Promise(resolve => setTimeout(resolve, 500))
+  await pauseInTurns(500)
   const answers = await Promise.all(Array.from({ length: 40 }, () => call(port, '/', post('a'))))
   t.strictSame(new Set(answers.map(({ status, body }) => `${status} ${body}`)), new Set(['200 second']), 'many at once')
   t.equal(await metricOf(scene.web, 'isthmus_proxy_ejections_total\\{upstream="[^"]*",cause="app-unreached"[^}]*\\}'), 0)

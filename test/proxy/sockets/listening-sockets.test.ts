@@ -104,7 +104,7 @@ if (told !== undefined) {
     t.equal(await heard({ path: socketPath }), 'first', 'it still has its file')
     first.close()
     t.equal(existsSync(socketPath), false, 'what is closed is gone')
-    await until('the second one has it then', () => Promise.resolve(second.listening), 5000)
+    await until('the second one has it then', () => Promise.resolve(second.listening))
     t.same(readdirSync(dir), ['up.sock'], 'and nothing else lies about')
   })
 

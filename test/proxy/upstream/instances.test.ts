@@ -2,13 +2,14 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
+import { systemClock } from '../../../src/lib/clock.ts'
 import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
 import { poolLimits, type PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { endpointAt, Load, metricOf, sidecarSelf, startInstance, startScene, until } from '../../support/proxy-scene.ts'
-import { ownNow } from '../../support/own-time.ts'
+import { targetMs } from '../../support/speed.ts'
 
 const count = 10
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 t.test('ten instances behind one gateway', async t => {
   // Renewals within the test: three for each session.
@@ -54,11 +55,7 @@ t.test('ten instances behind one gateway', async t => {
     t.equal(each.filter(share => share > 0).length, among)
   }
   /** So many that chance has little say, however long they take. */
-  const next = async (count = 600) => {
-    const from = load.answers.length
-    await until(() => load.answers.length >= from + count)
-    return load.answers.slice(from)
-  }
+  const next = () => load.next(600)
 
   await t.test('each answers within 30 % of the mean', async t => {
     await until(async () => (await metricOf(scene.web, 'isthmus_proxy_mux_sessions')) >= count)
@@ -72,14 +69,16 @@ t.test('ten instances behind one gateway', async t => {
     while ((await renewed()) < 2 * count)
   })
 
-  await t.test('traffic that is kept alive leaves an instance that turns critical within a second, and no request fails', async t => {
+  await t.test('traffic that is kept alive leaves an instance that turns critical, and no request fails', async t => {
     const self = sidecarSelf('west', 'api', 'http', apps[3]!, { proxyId: 'api3', serviceId: 'api3', draining: true })
     scene.west.tell('api3', [['self', 'api3', self]])
     tell(name => name !== 'api3')
-    const flipped = ownNow()
-    await until(() => load.answers.findLast(({ body }) => body === 'api3')!.ownMs < ownNow() - 1000)
-    const last = load.answers.findLast(({ body }) => body === 'api3')!.ownMs - flipped
-    t.ok(last < 1000, `the last request after ${Math.round(last)} ms`)
+    // No session is renewed for its age meanwhile.
+    const nowMs = systemClock.monotonicMs()
+    const stopped = t.capture(systemClock, 'monotonicMs', () => nowMs)
+    await until(async () => (await metricOf(sidecars[3]!, 'isthmus_proxy_mux_sessions')) === 0, targetMs(1000))
+    stopped.restore()
+    await next()
     spread(t, await next(), count - 1)
   })
 

@@ -3,8 +3,9 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { call, endpointAt, Load, metricOf, startInstance, startScene, until } from '../../support/proxy-scene.ts'
+import { targetMs } from '../../support/speed.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 for (const [what, isCounted] of [
   ['the caller hears of it', true],
@@ -56,8 +57,8 @@ for (const [what, isCounted] of [
     second = await startInstance(scene, 'second', apps[1], { listen })
     t.equal(share('second'), 0)
     tell(true)
-    const tookMs = await until(isShared)
-    t.ok(tookMs < 15_000, `shared again after ${Math.round(tookMs)} ms`)
+    // Sooner than sessions are renewed for their age.
+    await until(isShared, targetMs(15_000))
     for (const answer of held) answer()
     t.strictSame([...new Set((await slow).map(({ status, body }) => `${status} ${body}`))], ['200 first'])
     await load.stop()

@@ -5,10 +5,10 @@ import { connect, type AddressInfo } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { defaultBalance } from '../../../src/mesh/balance/config.ts'
 import { internalSni } from '../../../src/mesh/sni.ts'
 import { names, type UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
 import { serviceId } from '../../../src/mesh/spiffe.ts'
-import { ownNow } from '../../support/own-time.ts'
 import { decode } from '../mux/wire.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { startSidecar, type RunningSidecar } from '../../support/sidecars.ts'
@@ -36,8 +36,9 @@ import {
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
+import { within } from '../../support/until.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(600_000)
 
 const sessionsOf = (proxy: RunningSidecar) => metricOf(proxy, 'isthmus_proxy_mux_sessions')
 const apiPort = (scene: Scene) => scene.web.port('api?peer=west')!
@@ -104,7 +105,7 @@ t.test('four sessions to a gateway, and not more however many requests there are
   const { scene } = await start(t)
   const load = new Load(() => apiPort(scene), 30)
   await until(async () => (await sessionsOf(scene.web)) === 4)
-  await new Promise(resolve => setTimeout(resolve, 300))
+  await load.next(200)
   await load.stop()
   t.strictSame([await sessionsOf(scene.web), await sessionsOf(scene.api)], [4, 4])
   t.strictSame(load.statuses, { 200: load.answers.length })
@@ -172,14 +173,15 @@ t.test('a server that offers http/1.1 only gets a connection for each request at
     server.close()
     server.closeAllConnections()
   })
+  // A request that waits for a connection in vain is not released by a timeout.
+  const upstream = { ...upstreamOf('api', 'http', apiSni, apiId), connectTimeoutMs: 600_000, requestTimeoutMs: 0 }
+  scene.east.tell('web-sidecar-proxy', [['upstream', 'api?peer=west', upstream]])
   tellWeb(scene, (server.address() as AddressInfo).port)
   await until(async () => (await sessionsOf(scene.web)) === 0)
-  const before = ownNow()
   for (let i = 0; i < 2; i += 1) {
     const answers = await Promise.all(Array.from({ length: 100 }, () => call(apiPort(scene), '/')))
     t.strictSame([...new Set(answers.map(({ body, status }) => `${status} ${body}`))], ['200 plain'])
   }
-  t.ok(ownNow() - before < 14_000, 'nobody waited for a connection until the time was up')
   t.ok(sockets.size <= 110, `${sockets.size} connections for 100 requests at a time`)
   t.equal(await sessionsOf(scene.web), 0)
 })
@@ -198,12 +200,11 @@ t.test('sessions that grow old are renewed, and no request fails', async t => {
   const long = slow(apiPort(scene))
   await long.begun
   await new Promise(resolve => setTimeout(resolve, 2500))
+  await until(async () => (await metricOf(scene.gateway, 'isthmus_proxy_connections_total')) - began >= 8)
   app.release()
   await load.stop()
   t.equal(await long.outcome, 'begun app')
   t.strictSame(load.statuses, { 200: load.answers.length })
-  const opened = (await metricOf(scene.gateway, 'isthmus_proxy_connections_total')) - began
-  t.ok(opened >= 8, `${opened} sessions were opened`)
   t.ok(most <= 8, `${most} sessions at a time`)
 })
 
@@ -243,10 +244,9 @@ t.test('an instance that says go-away is left for another, and no request fails'
   scene.west.tell('gateway', [['endpoints', 'api', { endpoints: [{ ...endpoints[0]!, healthy: false }, endpoints[1]!] }]])
   tellApi({ draining: true })
   await until(() => load.answers.slice(-100).every(({ body }) => body === 'other'))
-  await new Promise(resolve => setTimeout(resolve, 200))
+  await until(async () => (await sessionsOf(scene.api)) === 0)
   await load.stop()
   t.strictSame(load.statuses, { 200: load.answers.length })
-  t.equal(await sessionsOf(scene.api), 0)
   t.ok(app.callers.length > 0)
 })
 
@@ -262,16 +262,13 @@ t.test('an instance that drains is empty soon, one that is killed is replaced, a
   const load = new Load(() => apiPort(scene), 20)
   t.teardown(() => load.stop())
   await until(() => [1, 2, 3].every(i => load.answers.some(({ body }) => body === `app${i}`)))
-  const began = ownNow()
-  await instances[0]!.drain(5000)
-  // By itself, not because its time is up.
-  t.ok(ownNow() - began < 4000, `${Math.round(ownNow() - began)} ms`)
+  await within('it is empty before its drain time is up', instances[0]!.drain(3_600_000))
   t.strictSame(load.statuses, { 200: load.answers.length })
   await until(() => load.answers.slice(-100).every(({ body }) => body !== 'app1'))
   await until(async () => (await sessionsOf(scene.web)) === 4)
   await instances[1]!.close()
   await until(() => load.answers.slice(-100).every(({ body }) => body === 'app3'))
-  await new Promise(resolve => setTimeout(resolve, 300))
+  await load.next(200)
   await load.stop()
   t.strictSame(load.statuses, { 200: load.answers.length })
 })
@@ -281,7 +278,7 @@ t.test('a caller whose handshake was under way when the sidecar began to drain i
   const raw = connect({ port: scene.api.port('public')!, host: '127.0.0.1' })
   await new Promise(resolve => raw.once('connect', resolve))
   await until(async () => (await metricOf(scene.api, 'isthmus_proxy_connections_open')) > 0)
-  const drained = scene.api.drain(3000)
+  const drained = scene.api.drain(15_000)
   const leaf = await scene.mint.leaf(scene.eastRoot, { san: `URI:${webId}` })
   const identity = { cert: leaf.certPem, key: leaf.keyPem, ca: scene.westRoot.certPem, checkServerIdentity: () => undefined }
   const socket = connectTls({ socket: raw, ALPNProtocols: [muxProtocol], ...identity })
@@ -365,10 +362,10 @@ t.test('streams count as connections where those are limited', async t => {
   const { scene, app, tellApi } = await start(t)
   await until(async () => (await call(apiPort(scene), '/'), (await sessionsOf(scene.web)) === 4))
   tellApi({ maxInboundConnections: 12 })
-  await new Promise(resolve => setTimeout(resolve, 200))
-  const calls = Array.from({ length: 20 }, () => slow(apiPort(scene)).outcome)
-  await until(() => app.held.length > 0)
-  await new Promise(resolve => setTimeout(resolve, 500))
+  await until(() => JSON.stringify(scene.api.status.plan()).includes('"maxInboundConnections":12'))
+  let refused = 0
+  const calls = Array.from({ length: 20 }, () => slow(apiPort(scene)).outcome.finally(() => (refused += 1)))
+  await until(() => app.held.length + refused === 20)
   const most = app.most()
   t.ok(most > 0 && most <= 8, `${most} at a time, besides four sessions`)
   app.release()
@@ -378,28 +375,22 @@ t.test('streams count as connections where those are limited', async t => {
 })
 
 t.test('a gateway that goes silent in the middle is noticed, and its requests go elsewhere', async t => {
-  setLimits(t, linkLimits, { stalledAfterMs: 500 })
   const { scene } = await start(t)
   const ways = [await startRelay(t, scene.gateway.port('wan')!), await startRelay(t, scene.gateway.port('wan')!)] as const
+  // No timeout ends a request or a dial to the silent gateway.
+  setLimits(t, linkLimits, { outageToleranceMs: Infinity })
+  const upstream = { ...upstreamOf('api', 'http', apiSni, apiId), balance: defaultBalance, connectTimeoutMs: 600_000, requestTimeoutMs: 0 }
+  scene.east.tell('web-sidecar-proxy', [['upstream', 'api?peer=west', upstream]])
   tellWeb(scene, ways[0].port, ways[1].port)
   await hasEndpoint(scene.web, ways[0].port)
   const load = new Load(() => apiPort(scene), 10)
-  await until(async () => (await sessionsOf(scene.web)) === 8)
-  const before = load.answers.length
+  await until(async () => ways.every(({ answered }) => answered.length >= 4) && (await sessionsOf(scene.web)) === 8)
   ways[0].silence()
-  const silentAt = performance.now()
-  await until(() => load.answers.slice(before).some(({ tookMs }) => tookMs > 500))
-  const noticed = performance.now() - silentAt
-  await new Promise(resolve => setTimeout(resolve, 1000))
-  await load.stop()
+  // Each session stalls at its own time, which depends on its RTT.
+  await until(async () => (await metricOf(scene.web, 'isthmus_proxy_ejections_total')) > 0 && (await sessionsOf(scene.web)) === 4)
+  await load.next(200)
+  await within('no caller is left at the silent gateway', load.stop())
   t.strictSame(load.statuses, { 200: load.answers.length }, 'every one was answered')
-  t.ok(noticed < 3000, `noticed after ${Math.round(noticed)} ms; by the defaults ten times as long`)
-  const late = load.answers.filter(({ atMs, tookMs }) => atMs - tookMs > silentAt + noticed + 200)
-  t.ok(
-    late.length > 20 && late.every(({ tookMs }) => tookMs < 500),
-    `${Math.max(...late.map(({ tookMs }) => Math.round(tookMs)))} ms at most afterwards`,
-  )
-  t.equal(await sessionsOf(scene.web), 4)
 })
 
 t.test('nothing is left open by a dial that was under way when its peer was removed', async t => {
@@ -416,5 +407,5 @@ t.test('nothing is left open by a dial that was under way when its peer was remo
   await asked
   await until(async () => (await sessionsOf(scene.web)) === 0)
   await new Promise(resolve => setTimeout(resolve, 200))
-  t.strictSame([await sessionsOf(scene.web), await sessionsOf(scene.api)], [0, 0])
+  await t.resolves(until(async () => (await sessionsOf(scene.web)) + (await sessionsOf(scene.api)) === 0))
 })

@@ -18,10 +18,12 @@ import {
 } from '../../support/proxy-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 import { startRelay, type Relay } from '../../support/relay.ts'
+import { UpstreamDialer } from '../../../src/proxy/upstream/upstream-dialer.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
+import { checkSpeed } from '../../support/speed.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 /** `web` calls `api` through `count` ways to its gateway. A request to `/slow` is answered when `release` is called. */
 async function start(t: Test, count: number, limits: Partial<typeof linkLimits> = {}) {
@@ -74,7 +76,7 @@ t.test('new requests leave a silent gateway before its connections are given up'
   })
   const { beganMs } = batches.find(({ answered }) => answered === size)!
   t.ok(batches[0]!.answered < size, 'the first ones are lost')
-  t.ok(beganMs < 2500, `all are answered that began after ${Math.round(beganMs)} ms`)
+  checkSpeed(t, 'requests avoid it', beganMs, 2500)
   t.equal(await sessions(), 8, 'its sessions are still open')
 })
 
@@ -94,16 +96,13 @@ t.test('an app that is slow to answer is not taken for a silent connection', asy
 t.test('where all of a peer is silent calls fail at once, and go through again when it is back', async t => {
   const { ways, post } = await start(t, 2, { outageToleranceMs: 0 })
   for (const way of ways) way.silence()
-  const timed = async () => {
-    const began = ownNow()
-    const { status, body } = await post()
-    return { status, body, tookMs: ownNow() - began }
+  // Counts the dials that calls wait for. Probes run in the background and are not among them.
+  const dials = t.capture(UpstreamDialer.prototype, 'dial', Reflect.get(UpstreamDialer.prototype, 'dial'))
+  const failsWithoutDial = async () => {
+    const answers = await Promise.all(Array.from({ length: 20 }, () => post()))
+    return dials().length === 0 && answers.every(({ status, body }) => status === 503 && body.includes('connection timeout'))
   }
-  let last = await timed()
-  await until(async () => (last = await timed()).tookMs < 200)
-  t.match(last, { status: 503, body: /connection timeout/ })
-  const next = await Promise.all(Array.from({ length: 20 }, timed))
-  t.strictSame([...new Set(next.map(({ status, tookMs }) => `${status} ${tookMs < 1000}`))], ['503 true'])
+  await t.resolves(until(failsWithoutDial))
   for (const way of ways) way.resume()
   await until(async () => (await post()).status === 200)
 })

@@ -22,7 +22,7 @@ import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 
-t.setTimeout(120_000)
+t.setTimeout(600_000)
 
 const greeting = 'hello from db\n'
 

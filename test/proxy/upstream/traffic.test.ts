@@ -23,6 +23,7 @@ import {
   upstreamOf,
   westDomain,
 } from '../../support/proxy-scene.ts'
+import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 
 const upstreamName = 'api?peer=west'
 const proxyId = 'web-sidecar-proxy'
@@ -131,7 +132,19 @@ t.test('one request too many is answered at once, and one that ends makes room',
   t.same(await Promise.all([...under, third]), ['late', 'late', 'late'])
 })
 
+/** Follows the number of requests that wait for a connection. */
+function watchPending(t: Test): (count: number) => Promise<unknown> {
+  const circuits = new Set<Circuit>()
+  const begin = Reflect.get(Circuit.prototype, 'beginPending')
+  t.capture(Circuit.prototype, 'beginPending', function (this: Circuit) {
+    circuits.add(this)
+    return begin.call(this)
+  })
+  return count => until(() => [...circuits].reduce((sum, { pending }) => sum + pending, 0) === count)
+}
+
 t.test('with all connections taken requests wait in turn, up to a limit, and have the one that is given back', async t => {
+  const pending = watchPending(t)
   const limits = CircuitLimits.parse({ maxConnections: 1, maxPendingRequests: 2 })
   const { serve, tell, metric, ask, port } = await start(t, { limits })
   const server = await serve()
@@ -140,9 +153,9 @@ t.test('with all connections taken requests wait in turn, up to a limit, and hav
   const first = ask('/first')
   await until(() => server.heard.length === 1)
   const second = ask('/second')
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pending(1)
   const third = call(port(), '/third')
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pending(2)
   t.equal(await ask('/fourth'), overflowed)
   t.same([server.heard.length, server.open.size], [1, 1])
   server.release()
@@ -159,6 +172,7 @@ t.test('with all connections taken requests wait in turn, up to a limit, and hav
 })
 
 t.test('who has gone does not wait, and keeps no place', async t => {
+  const pending = watchPending(t)
   const limits = CircuitLimits.parse({ maxConnections: 1, maxPendingRequests: 1 })
   const { serve, tell, ask, port } = await start(t, { limits })
   const server = await serve()
@@ -168,11 +182,11 @@ t.test('who has gone does not wait, and keeps no place', async t => {
   await until(() => server.heard.length === 1)
   const left = request({ port: port(), host: '127.0.0.1', path: '/left', agent: false }).end()
   left.on('error', () => {})
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pending(1)
   left.destroy()
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pending(0)
   const second = ask('/second')
-  await new Promise(resolve => setTimeout(resolve, 50))
+  await pending(1)
   server.answer = () => ok('second')
   server.release()
   t.same(await Promise.all([first, second]), ['late', 'second'])

@@ -4,6 +4,7 @@ import { createServer, type IncomingMessage, type ServerResponse } from 'node:ht
 import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo, Server, Socket } from 'node:net'
 import t, { type Test } from 'tap'
+import { systemClock } from '../../../src/lib/clock.ts'
 import { defaultBalance } from '../../../src/mesh/balance/config.ts'
 import type { UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
@@ -164,7 +165,10 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     const opened = way.answered.length
     await until(() => way.answered.length > opened + 1 && way.answered.at(-1)! > 0)
     way.server.close()
-    await until(async () => (await send('/1')) === 'x', 2000)
+    // The last connection must not reach its maximum age meanwhile.
+    const nowMs = systemClock.monotonicMs()
+    setLimits(t, systemClock, { monotonicMs: () => nowMs })
+    await until(async () => (await send('/1')) === 'x')
     t.pass('it is answered although no connection can be opened')
   })
 }

@@ -9,6 +9,8 @@ import { askUdp, dig, digQuery } from '../../dns/client.ts'
 import { imported, startScene, type DnsScene } from '../../dns/golden-catalog.ts'
 import { startRecursor } from '../../dns/recursor.ts'
 import { serverCalls, startClient } from '../dns-scene.ts'
+import { checkSpeed } from '../../../support/speed.ts'
+import { holdTimers } from '../../../support/timers.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 200 : 5
 
@@ -29,6 +31,8 @@ const register = ({ catalog }: DnsScene, service: string, i: number, more: { sta
 const addresses = async (port: number, name: string) => (await dig(port, name, 'A')).answer.map(line => line.split(' ')[3])
 
 void t.test('a change of health reaches the answers at once, and cached names cost no calls', async t => {
+  // No periodic refresh brings the changes.
+  holdTimers(t, 1000)
   const scene = await serverScene(t)
   for (let i = 1; i <= 2; i++) await register(scene, 'web', i)
   const { dns, link } = await startClient(t, scene)
@@ -44,7 +48,7 @@ void t.test('a change of health reaches the answers at once, and cached names co
     await eventually(async () => (await addresses(dns.port, 'web.service.consul')).length === (status === 'critical' ? 1 : 2))
     took.push(ownNow() - began)
   }
-  t.ok(Math.max(...took) < 100, `${Math.max(...took).toFixed(0)} ms at most`)
+  checkSpeed(t, 'the slowest change', Math.max(...took), 100)
   t.same(await addresses(dns.port, 'late.service.consul'), [])
   await register(scene, 'late', 3)
   await eventually(async () => (await addresses(dns.port, 'late.service.consul')).length === 1)
@@ -95,7 +99,7 @@ void t.test('after every change of the catalog, the answers are those of the ser
   await fc.assert(
     fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 8 }), async changes => {
       for (const each of changes) await apply(each)
-      const took = await eventually(async () => names.updates.ageMs === 0 && (await differing()) === undefined, 10_000)
+      const took = await eventually(async () => names.updates.ageMs === 0 && (await differing()) === undefined)
       if (took > 5000) t.fail(`${took} ms after ${JSON.stringify(changes)}`)
     }),
     { numRuns: runs },

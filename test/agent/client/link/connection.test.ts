@@ -12,11 +12,11 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../../src/lib/log.ts'
 import { type Greeting, nodeProtocol } from '../../../../src/wire/node-link.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
-import { ownNow } from '../../../support/own-time.ts'
 import { startRelay } from '../../../support/relay.ts'
 import { startSlowLink } from '../../../support/slow-link.ts'
-import { eventually } from '../../../support/until.ts'
+import { eventually, within } from '../../../support/until.ts'
 import { joinScene } from '../../members/join-scene.ts'
+import { holdTimers } from '../../../support/timers.ts'
 
 /** Servers of one cluster, as after a restore on another host. */
 async function scene(t: Test) {
@@ -134,11 +134,14 @@ t.test('an agent does not wait for a server that takes connections and is silent
   )
   const live = (await startServer(7)).address
   const silent = { host: '127.0.0.1', port: (frozen.address() as AddressInfo).port }
+  // No attempt times out.
+  holdTimers(t, 2000)
   for (const isOneOfMany of [true, false]) {
-    const began = ownNow()
-    const { answers } = await connect(() => [silent, live].map(each => ({ ...each, isOneOfMany })), 0, { random: () => 0 })
+    const { answers } = await within(
+      'it connects',
+      connect(() => [silent, live].map(each => ({ ...each, isOneOfMany })), 0, { random: () => 0 }),
+    )
     t.equal(await answers(), '7')
-    t.ok(ownNow() - began < 3000, `${ownNow() - began} ms`)
     await eventually(() => taken.size === 0)
   }
   const fallback = connect(() => [silent, { ...live, isFallback: true }]).catch(() => {})

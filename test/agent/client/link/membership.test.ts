@@ -9,10 +9,10 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/join-token.ts'
-import { ownNow } from '../../../support/own-time.ts'
 import { eventually } from '../../../support/until.ts'
 import { scratch } from '../../ca/scene.ts'
 import { joinScene, type JoinScene } from '../../members/join-scene.ts'
+import { holdTimers } from '../../../support/timers.ts'
 
 const hourMs = 3_600_000
 
@@ -116,13 +116,13 @@ void t.test('an agent that is refused uses a new token at once, and its connecti
     certificates += 1
     return reply
   }
+  // No later renewal or retry helps.
+  holdTimers(t, 5000)
   const again = await member(t, scene, { directory, means: await meansOf(scene) })
-  const beganMs = ownNow()
   await eventually(async () => {
     const answer = await again.connection.call('/who', Buffer.alloc(0)).catch(() => undefined)
     return answer?.toString() === again.membership.identity.nodeId
   })
-  t.ok(ownNow() - beganMs < 5000)
   t.equal(certificates, 1)
 })
 

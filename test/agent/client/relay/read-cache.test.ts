@@ -6,10 +6,10 @@ import { ReadCache } from '../../../../src/agent/client/relay/read-cache.ts'
 import { Relay } from '../../../../src/agent/client/relay/relay.ts'
 import { systemClock } from '../../../../src/lib/clock.ts'
 import { agentWithHttp } from '../../../support/agent-parts.ts'
-import { ownNow } from '../../../support/own-time.ts'
 import { TestLink } from '../../../support/server-link.ts'
 import { withTokens } from '../../../support/test-tokens.ts'
-import { eventually } from '../../../support/until.ts'
+import { eventually, within } from '../../../support/until.ts'
+import { holdTimers } from '../../../support/timers.ts'
 
 async function scene(t: Test) {
   const agent = await agentWithHttp()
@@ -31,7 +31,8 @@ async function scene(t: Test) {
   const link = new TestLink({}, () => connect(port, '127.0.0.1'))
   const defaultToken = () => ''
   let passedMs = 0
-  const relay = new Relay({ link, node: 'web-1', defaultToken, clock: { ...systemClock, monotonicMs: () => performance.now() + passedMs } })
+  const clock = { ...systemClock, monotonicMs: () => performance.now() + passedMs }
+  const relay = new Relay({ link, node: 'web-1', defaultToken, clock })
   const cache = new ReadCache({
     link,
     defaultToken,
@@ -85,19 +86,21 @@ void t.test('the first answer is a miss, later ones are hits, and a change repla
 void t.test('without a server, cached answers say their age, and other requests fail at once', async t => {
   const { get, register, link, endHold } = await scene(t)
   await register('web')
+  const beganMs = performance.now()
   await get('/v1/health/service/web?cached')
   link.cut()
   await new Promise(resolve => setTimeout(resolve, 1100))
   const old = await get('/v1/health/service/web?cached')
-  t.same([old.status, old.cache, old.age, addressOf(old)], [200, 'HIT', '1', ['10.0.0.1']])
+  t.same([old.status, old.cache, addressOf(old)], [200, 'HIT', ['10.0.0.1']])
+  t.ok(Number(old.age) >= 1 && Number(old.age) <= Math.ceil((performance.now() - beganMs) / 1000), `age ${old.age}`)
   endHold()
+  const release = holdTimers(t, 500)
   for (const path of ['/v1/health/service/web', '/v1/health/service/other?cached', '/v1/kv/a?cached']) {
-    const began = ownNow()
-    const failed = await get(path)
+    const failed = await within('it fails without a timeout', get(path))
     t.equal(failed.status, 500)
     t.match(failed.text, /^No known Consul servers/)
-    t.ok(ownNow() - began < 1000)
   }
+  release()
   await register('web', '10.0.0.3')
   link.connect()
   await eventually(async () => {

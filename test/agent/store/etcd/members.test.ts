@@ -5,6 +5,7 @@ import { silentLogger } from '../../../../src/lib/log.ts'
 import { leaderAmong, skipWithoutEtcd, startEtcd, type EtcdMember } from '../../../support/etcd.ts'
 import { ownNow } from '../../../support/own-time.ts'
 import { eventually } from '../../../support/until.ts'
+import { checkSpeed } from '../../../support/speed.ts'
 
 const logger = silentLogger()
 /** Writes go on within this time after etcd has a leader again. On an idle machine it takes less than a second. */
@@ -66,7 +67,7 @@ void t.test(
     }
 
     const killed = await leaderAmong(etcd.members)
-    t.ok((await gapAfter('SIGKILL', killed)) < lateMs, 'the leader was killed')
+    checkSpeed(t, 'the leader was killed', await gapAfter('SIGKILL', killed), lateMs)
     const members = (await stores[0]!.members!())!
     t.same(
       new Map(members.map(({ address, isHealthy }) => [address, isHealthy])),
@@ -74,11 +75,11 @@ void t.test(
     )
     await killed.start()
     const still = await leaderAmong(etcd.members)
-    t.ok((await gapAfter('SIGSTOP', still)) < lateMs, 'the leader stands still')
+    checkSpeed(t, 'the leader stands still', await gapAfter('SIGSTOP', still), lateMs)
     still.child.kill('SIGCONT')
     const leader = await leaderAmong(etcd.members)
     const follower = etcd.members.find(member => member !== leader)!
-    t.ok((await gapAfter('SIGSTOP', follower)) < lateMs, 'another one stands still')
+    checkSpeed(t, 'another one stands still', await gapAfter('SIGSTOP', follower), lateMs)
     follower.child.kill('SIGCONT')
 
     over.abort()

@@ -250,14 +250,14 @@ void t.test('what etcd deletes with the lease of a server that died raises floor
 
 void t.test('a lease ends on time, even a short one, unless it is renewed', beside, async t => {
   const [a, b] = (await servers(t, 2, { floors })) as [Store, Store]
-  const lease = await a.lease(600)
+  const lease = await a.lease(1800)
   const start = performance.now()
   const { revision } = await a.txn({ ops: [put('k', 'gone', lease.id)] })
   await new Promise(resolve => setTimeout(resolve, 300))
   t.equal(await lease.renew(), true)
   const seen = collect(b, '', revision)
   await seen.until(1)
-  t.ok(performance.now() - start >= 850)
+  t.ok(performance.now() - start >= 2050)
   t.same(
     seen.batches.map(({ events }) => events.map(({ key }) => key)),
     [['floor/gone', 'k']],

@@ -163,7 +163,7 @@ t.test('what we write is read by node as the list that we had, whatever size it 
             ...(parts[1]!.length === 0 ? [] : [frame(frames.continuation, endHeaders, stream, parts[1])]),
           )
           stream += 2
-          await until('the list', async () => arrived.length > 0 || client.closed, 15_000, 0)
+          await until('the list', async () => arrived.length > 0 || client.closed, undefined, 0)
           const got = arrived.shift()
           if (JSON.stringify(got) !== JSON.stringify({ fields, sensitive: [...secrets] }))
             throw new Error(`${JSON.stringify(fields)} arrived as ${JSON.stringify(got)}`)
@@ -207,7 +207,7 @@ t.test('a block is a fault for node if and only if it is one for us', async t =>
       const client = new RawClient(port)
       client.send(frame(frames.headers, endHeaders | endStream, 1, block), frame(frames.ping, 0, 0, Buffer.alloc(8)))
       const answered = () => client.goaway !== undefined || client.closed || client.heard.some(each => each.type === frames.ping)
-      await until('an answer', async () => answered(), 15_000, 0)
+      await until('an answer', async () => answered(), undefined, 0)
       client.socket.destroy()
       const theirs = client.goaway === compressionError
       const ours = !new HpackDecoder(4096).decode(block, 0, block.length, limits)

@@ -567,7 +567,7 @@ async function clean(session: Http2Session, other: Http2Session | undefined, tal
     return [...counts, ...windows]
   }
   try {
-    await eventually(() => session.isClosed || state().every(each => each === 0), 5000)
+    await eventually(() => session.isClosed || state().every(each => each === 0))
   } catch {
     tally.wrong.push(`a session is left with ${state().join(' ')}`)
   }
@@ -604,18 +604,13 @@ async function transfer(seed: number, client: Kind, server: Kind): Promise<Tally
   )
   let timer: NodeJS.Timeout | undefined
   const late = new Promise<void>(resolve => {
-    timer = setTimeout(
-      () => {
-        for (const plan of [...open].slice(0, 5)) {
-          const side = ends.opened.get(plan.id)
-          tally.wrong.push(
-            `stream ${plan.id} has no end: ${JSON.stringify({ ...plan, request: 0, response: 0 })}, ${side?.heardBytes} heard`,
-          )
-        }
-        resolve()
-      },
-      deep ? 300_000 : 25_000,
-    )
+    timer = setTimeout(() => {
+      for (const plan of [...open].slice(0, 5)) {
+        const side = ends.opened.get(plan.id)
+        tally.wrong.push(`stream ${plan.id} has no end: ${JSON.stringify({ ...plan, request: 0, response: 0 })}, ${side?.heardBytes} heard`)
+      }
+      resolve()
+    }, 300_000)
   })
   await Promise.race([all, late])
   clearTimeout(timer)

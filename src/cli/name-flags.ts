@@ -2,6 +2,7 @@
 import { InvalidArgumentError, type Command } from 'commander'
 import type { HostPort } from '../lib/address.ts'
 import { parseServiceName } from '../mesh/explain/why-report.ts'
+import { parseMeshName } from '../mesh/mesh-names.ts'
 import { names } from '../mesh/plan/snapshot.ts'
 import { nameKey } from '../mesh/service-name.ts'
 import { parseLoopback } from './address.ts'
@@ -17,7 +18,7 @@ export function withNameFlags(command: Command, { hasChild }: { hasChild: boolea
   const form = hasChild ? 'SERVICE[@PEER][:PORT]' : 'SERVICE[@PEER]:PORT'
   const addUpstream = (text: string, before: NameFlags['upstream']) => {
     const [, given = '', port = 0] = /^([^:\s]+)(?::(\d+))?$/.exec(text) ?? []
-    const name = parseServiceName(nameKey(given))
+    const name = parseMeshName(given) ?? parseServiceName(nameKey(given))
     if (name === undefined || Number(port) > 65_535 || (!hasChild && Number(port) === 0))
       throw new InvalidArgumentError(`write ${form}, such as db@west:5432.`)
     if (before?.has(names.of(name))) throw new InvalidArgumentError('name each service once.')

@@ -6,6 +6,7 @@ import type { Socket } from 'node:net'
 import { messageOf } from '../lib/errors.ts'
 import { clientOnlyService } from '../mesh/client-only.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
+import { names } from '../mesh/plan/snapshot.ts'
 import { NameListeners, type NameListenerOptions } from './by-name/name-listeners.ts'
 import { NameResolver } from './by-name/name-resolver.ts'
 import type { Capture } from './capture/capture.ts'
@@ -97,6 +98,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     })
     this.resolver = new NameResolver(this.control, this.#outbound, logger)
     this.#nameListeners = new NameListeners(options, { resolver: this.resolver, outbound: this.#outbound, logger, sockets })
+    if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
     this.#expose = new Expose(logger, sockets)
     const onChange = () => {

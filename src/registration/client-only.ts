@@ -1,5 +1,6 @@
 /** Stands in for the registration of a client-only sidecar, which has none (mesh/client-only.ts). */
 import type { AgentClient } from '../api-client/client.ts'
+import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import { clientOnlyId, clientOnlyService } from '../mesh/client-only.ts'
 import type { Registration } from './registration.ts'
@@ -15,7 +16,9 @@ export function clientOnly(service: string, client: AgentClient): Registration {
     app: undefined,
     agent: client.endpoint,
     begin: nothing,
-    problem: nothing,
+
+    // The client explains a wrong address or CA.
+    problem: () => client.call('GET', '/v1/agent/version', {}, [403, 500, 503]).then(nothing, messageOf),
     again() {},
     end: nothing,
   }

@@ -2,26 +2,24 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { captureAddress } from '../../src/mesh/transparent.ts'
-import { parseConnect } from '../../src/proxy/by-name/connect-request.ts'
+import { hostIn } from '../../src/proxy/capture/host-peek.ts'
 import { Subscriptions } from '../../src/proxy/by-name/subscriptions.ts'
 import { nameLimits, namesHeader, namesHeaders, parseNames } from '../../src/wire/name-subscriptions.ts'
 
 const runs = { seed: 40, numRuns: process.env['ISTHMUS_DEEP'] === '1' ? 200_000 : 2000 }
 
-t.test('a damaged CONNECT request gives a clean address or none, however it is split', async t => {
-  const valid = fc.constantFrom('CONNECT a.b:443 HTTP/1.1\r\nHost: a\r\n\r\nrest', 'CONNECT [::1]:1 HTTP/1.0\n\n')
-  let accepted = 0
-  const property = fc.property(valid, fc.nat(40), fc.string({ unit: 'binary-ascii', maxLength: 3 }), fc.nat(45), (text, at, added, cut) => {
-    const damaged = text.slice(0, at) + added + text.slice(at)
-    const [whole, part] = [parseConnect(damaged), parseConnect(damaged.slice(0, cut))]
-    if (part !== undefined && JSON.stringify(part) !== JSON.stringify(whole)) return false
-    if (typeof whole?.request !== 'object') return true
-    accepted += 1
-    return /^[\w.:~-]+$/.test(whole.request.host) && whole.request.port > 0 && whole.request.port < 65_536
+t.test('a damaged request gives a clean host or none, however it is split', async t => {
+  const text = 'GET / HTTP/1.1\r\nHost: A.test:80\r\n\r\n\r\nHost: b'
+  const property = fc.property(fc.nat(45), fc.string({ unit: 'binary-ascii', maxLength: 3 }), fc.nat(50), (at, added, cut) => {
+    const damaged = Buffer.from(text.slice(0, at) + added + text.slice(at))
+    const [whole, part = whole] = [hostIn(damaged), hostIn(damaged.subarray(0, cut))]
+    return part === whole && /^[\w.-]*$/.test(whole ?? '')
   })
   fc.assert(property, runs)
-  t.ok(accepted > 100)
-  t.equal(parseConnect(`CONNECT ${'a'.repeat(100_000)}`)?.request, 'malformed')
+  t.strictSame(
+    [text, `GET /${'a'.repeat(20_000)}`, '\0'].map(each => hostIn(Buffer.from(each))),
+    ['a.test', '', ''],
+  )
 })
 
 t.test('any name survives the header', async t => {

@@ -43,6 +43,8 @@ if (enterNetwork()) {
     legacy: { Destination: { Addresses: [a.ipv4, 'fd09:0::3'], Port: 81 } },
     site: { Protocol: 'http', Destination: { Addresses: ['site.test'], Port: 80 } },
     secure: { Destination: { Addresses: ['Secure.test'], Port: 443 } },
+    // Its protocol would break the calls to this address.
+    younger: { Protocol: 'http', Destination: { Addresses: ['secure.test'], Port: 443 } },
   }
   for (const [Name, more] of Object.entries(defaults)) await write({ Kind: 'service-defaults', Name, ...more })
   await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ Name: 'legacy' }, { Name: '*' }] })

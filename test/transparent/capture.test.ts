@@ -38,6 +38,8 @@ if (enterNetwork()) {
     await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Mode: 'transparent' })
     await east.api('PUT', '/v1/agent/service/register', { Name: 'job', Port: 9, Connect: { SidecarService: {} } })
     await east.proxy('job', 'sidecar', '--for', 'job', '--workers', '2')
+    await until('web listens', async () => (await redirect('--service web --app-uid 1001')).stderr === '')
+    t.match((await redirect('--service wbe --app-uid 1001')).stderr, /no transparent sidecar of wbe listens/)
     for (const flags of ['--proxy-id web-sidecar-proxy --app-uid 1001', '--service job --app-uid 1002', '--service job --app-uid 1002'])
       t.match(await redirect(`${flags} --dns --proxy-uid root`), { code: 0, stderr: /^$/ })
     await until('web is captured', async () => /svc\/web/.test((await curl(web, api)).output))

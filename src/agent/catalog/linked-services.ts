@@ -27,14 +27,14 @@ export function linkOf(
   entry: TerminatingGateway,
   service: string,
   instances: () => Instances,
-  defaults?: () => ServiceDefaults | undefined,
+  defaults: () => ServiceDefaults | undefined,
 ): TerminatingLink | undefined {
   let links = byName.get(entry)
   if (links === undefined) byName.set(entry, (links = new Map(entry.services?.toReversed().map(link => [nameKey(link.name), link]))))
   if (service === '*') return undefined
   const named = links.get(nameKey(service))
   if (named !== undefined || !links.has('*') || isSameName(service, neverExported)) return named
-  return plainInstances(instances()).length > 0 || destinationOf(defaults?.()) ? links.get('*') : undefined
+  return plainInstances(instances()).length > 0 || destinationOf(defaults()) ? links.get('*') : undefined
 }
 
 const plain = new WeakMap<Instances, Instances>()

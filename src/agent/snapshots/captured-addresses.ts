@@ -12,7 +12,7 @@ import { serviceId } from '../../mesh/spiffe.ts'
 import { destinationOf, isDormant } from '../../mesh/transparent.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
-import { lanEndpoints } from './endpoints.ts'
+import { isDown, lanEndpoints, servingStatus } from './endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 
@@ -38,10 +38,14 @@ export function capturedAddresses(builder: SnapshotBuilder, { tables }: Snapshot
     : entries.filter(isDirect).map(each => each.name)
   const captured = new Map<string, CapturedAddress>()
   for (const service of direct) {
-    for (const each of builder.read(tables.connectInstances(service)))
-      if (!isTerminating(each)) captured.set(addressOfApp(each), { service })
+    for (const each of builder.read(tables.connectInstances(service))) {
+      // The address of a failed instance may have been given to another one.
+      const key = addressOfApp(each)
+      if (!isTerminating(each) && !(captured.has(key) && isDown(servingStatus(each)))) captured.set(key, { service })
+    }
   }
-  for (const entry of entries) {
+  // Of several entries with one address, the oldest keeps it.
+  for (const entry of entries.toSorted((a, b) => b.createIndex - a.createIndex)) {
     const { addresses = [], port = 0 } = destinationOf(entry) ?? {}
     // Also while no gateway runs: the connection must fail, and not bypass the intentions.
     if (

@@ -1,6 +1,5 @@
 /** Adds the names that a sidecar has subscribed to: each with its upstream, or with the reason why it has none. The called sidecar applies the intentions. */
 import { isIP } from 'node:net'
-import { clientOnlyService } from '../../mesh/client-only.ts'
 import { hostOf } from '../../mesh/mesh-names.ts'
 import { hasEnded } from '../../mesh/peering.ts'
 import { names, type NameResource, type UpstreamName } from '../../mesh/plan/snapshot.ts'
@@ -17,7 +16,7 @@ type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
 /** A name that is also `listed` keeps the settings of the registration. */
 export function addSubscribedNames(
-  { id, kind, proxy }: NodeService,
+  { kind, proxy }: NodeService,
   listed: readonly Upstream[],
   add: AddUpstream,
   builder: SnapshotBuilder,
@@ -31,7 +30,7 @@ export function addSubscribedNames(
     return captureSettings(proxy, part.read(tables.configEntry('service-defaults', caller)), global).transparent !== undefined
   })
   const captured =
-    isTransparent || clientOnlyService(id) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
+    isTransparent || subscribed.includes(names.captured) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
   if (captured.size > 0) builder.add('captured', caller, { addresses: [...captured.keys()] })
   if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
@@ -55,7 +54,7 @@ export function addSubscribedNames(
       : 'it redirects to a service that is not imported'
     return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
   }
-  for (const key of subscribed) if (key !== names.allCallable) builder.part(part => part.add('name', key, resolve(key, part)))
+  for (const key of subscribed) if (!names.isReserved(key)) builder.part(part => part.add('name', key, resolve(key, part)))
   if (!isTransparent || !subscribed.includes(names.allCallable)) return
   const callable = [
     ...builder.part(part => callableNames(caller, part, context)),

@@ -67,6 +67,8 @@ export function registerRun(program: Command, context: CliContext): void {
         `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
       )
     const code = await whileAlive(new Run(registration, flags, args, context).end())
+    // A shell stops its loop or script only if the command itself has died of the signal.
+    if (as !== undefined && code === exitCode('SIGINT')) process.removeAllListeners('SIGINT').kill(process.pid, 'SIGINT')
     if (code !== 0) throw new UserError('', code)
   })
     .argument('[child...]', 'program to run, with its arguments')
@@ -229,9 +231,10 @@ class Run {
 
   /** Resolves when the sidecar serves; says why it does not yet. */
   async #ready(sidecar: RunningSidecar): Promise<undefined> {
-    await sidecar.ready().catch((error: unknown) => {
+    await sidecar.ready().catch(async (error: unknown) => {
       if (this.#signal !== undefined) return
-      if (this.#flags.as !== undefined) throw new UserError(`isthmus: cannot call as ${this.#flags.as}: ${messageOf(error)}`)
+      if (this.#flags.as !== undefined)
+        throw new UserError(`isthmus: cannot call as ${this.#flags.as}: ${(await this.#registration.problem()) ?? messageOf(error)}`)
       this.#say(`the program starts when its sidecar is ready: ${messageOf(error)}`)
       return sidecar.serving()
     })

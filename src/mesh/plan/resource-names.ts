@@ -21,6 +21,9 @@ export const names = {
   partitionSource: (partition: string) => `partition:${partition}`,
   /** The subscription of an Envoy: to every service that it may call, if it is transparent. */
   allCallable: '?all',
+  /** That of a sidecar with an HTTP proxy port: to the `captured` resource. */
+  captured: '?captured',
+  isReserved: (name: string) => name.startsWith('?'),
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
   /** Cannot be the name of a peer. */

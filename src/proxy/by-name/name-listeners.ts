@@ -6,16 +6,12 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
-import { localReply } from '../http1/writer.ts'
 import { resetWhenHeard } from '../outbound/outbound-tcp.ts'
 import type { Outbound } from '../outbound/outbound.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
-import { openTunnel } from '../sockets/tunnel.ts'
-import { readConnect } from './connect-request.ts'
 import type { NameResolver } from './name-resolver.ts'
-import { passConnection } from './pass-through.ts'
-import { keyOfHost, ProxyRequests, refusedName, refusedOutside, refusedWith } from './proxy-requests.ts'
+import { ProxyRequests } from './proxy-requests.ts'
 
 export interface NameListenerOptions {
   /** A loopback address for an HTTP proxy, through which the app calls any service by name. Port 0 selects a free port. */
@@ -30,8 +26,6 @@ export interface ByNameParts {
   logger: Logger
   sockets: ListeningSockets
 }
-
-const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
 
 export class NameListeners {
   readonly #options: NameListenerOptions
@@ -81,32 +75,7 @@ export class NameListeners {
 
   #serveProxyClient(socket: Socket): void {
     const { resolver, outbound } = this.#parts
-    readConnect(socket, request => {
-      if (request === 'malformed') return refuse(socket, refusedWith(400, 'malformed request: send CONNECT HOST:PORT HTTP/1.1'))
-      if (request !== 'other') return void this.#tunnel(socket, request)
-      outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, this.#formerProxy), defaultHttp1Limits))
-      socket.resume()
-    })
-  }
-
-  async #tunnel(socket: Socket, to: HostPort): Promise<void> {
-    const { resolver } = this.#parts
-    const key = keyOfHost(to.host, resolver) ?? resolver.capturedKey(to)
-    if (key === undefined) {
-      const server = refusedOutside(to, resolver) ?? (await passConnection(to, this.#formerProxy))
-      if (!('write' in server)) return refuse(socket, server)
-      if (socket.destroyed) return void server.destroy()
-      socket.write(established)
-      return void openTunnel(socket, server, { idleMs: Infinity, lingers: true })
-    }
-    const found = await resolver.resolve(key)
-    if ('reason' in found) {
-      // Most clients do not show the body of a response to CONNECT.
-      resolver.logRefusal(key, found)
-      return refuse(socket, refusedName(found))
-    }
-    socket.write(established)
-    found.adopt(socket)
+    outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, this.#formerProxy), defaultHttp1Limits))
   }
 }
 
@@ -116,10 +85,4 @@ export async function serveName(socket: Socket, key: string, resolver: NameResol
   if (!('reason' in found)) return found.adopt(socket)
   resolver.logRefusal(key, found)
   resetWhenHeard(socket)
-}
-
-function refuse(socket: Socket, { status = 502, body = '' }: { status?: number; body?: string }): void {
-  socket.end(localReply(status, body, 'connection: close\r\n', false), 'latin1')
-  socket.resume()
-  setTimeout(() => socket.destroy(), defaultHttp1Limits.lingerMs).unref()
 }

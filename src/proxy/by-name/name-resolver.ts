@@ -55,7 +55,8 @@ export class NameResolver {
 
   /** What the agent says about the name. */
   async lookUp(key: string): Promise<NameResource> {
-    if (key.length > nameLimits.nameLength) return { refusal: { reason: 'unknown', text: 'the name is too long for a service' } }
+    if (key.length > nameLimits.nameLength || names.isReserved(key))
+      return { refusal: { reason: 'unknown', text: 'the name is malformed, or too long for a service' } }
     const control = this.#control
     const isNew = control.subscriptions.use(key)
     if (!control.names?.has(key)) {

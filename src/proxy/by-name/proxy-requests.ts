@@ -4,22 +4,26 @@ import { splitHostPort, type HostPort } from '../../lib/address.ts'
 import type { ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { parseMeshName } from '../../mesh/mesh-names.ts'
 import { names, type NameRefusal } from '../../mesh/plan/snapshot.ts'
-import type { RequestHead, ResponseHead } from '../http1/head.ts'
+import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'
+import { defaultHttp1Limits } from '../http1/limits.ts'
+import { localReply } from '../http1/writer.ts'
 import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-handler.ts'
 import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
+import { openTunnel } from '../sockets/tunnel.ts'
 import type { NameResolver } from './name-resolver.ts'
-import { passRequests } from './pass-through.ts'
+import { passConnection, passRequests } from './pass-through.ts'
 
 /** Destinations whose handler and connection one client keeps. */
 const maxHandlers = 16
+const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
 const notForProxy = refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
 
-export function refusedWith(status: number, text: string): Refused {
+function refusedWith(status: number, text: string): Refused {
   return { ok: false, status, body: `isthmus: ${text}\n`, reason: 'no-route' }
 }
 
 /** Never 404, which the app would take for a response of the service. */
-export function refusedName({ reason, text }: NameRefusal): Refused {
+function refusedName({ reason, text }: NameRefusal): Refused {
   return refusedWith(reason === 'unavailable' ? 503 : 502, text)
 }
 
@@ -29,7 +33,7 @@ export function keyOfHost(host: string, resolver: NameResolver): string | undefi
   return name && names.of(name)
 }
 
-export function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | undefined {
+function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | undefined {
   if (!self?.meshDestinationsOnly) return undefined
   return refusedWith(403, `${host} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
 }
@@ -68,7 +72,7 @@ export class ProxyRequests implements RequestHandler {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
     // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
-    if (this.#address === undefined || (this.#key === undefined && !head.isHttpUrl)) return notForProxy
+    if (this.#address === undefined || (this.#key === undefined && !/^http:/i.test(head.received.target))) return notForProxy
     if (resolved === undefined) return this.#pass(this.#address, head, startedMs)
     if ('reason' in resolved) return refusedName(resolved)
     this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
@@ -85,6 +89,33 @@ export class ProxyRequests implements RequestHandler {
 
   internalError(error: unknown): void {
     this.#current?.internalError?.(error)
+  }
+
+  tunnel(authority: string): void {
+    this.#closeHandlers()
+    const to = validHost(authority) ? splitHostPort(authority) : undefined
+    if (to) void this.#connect(to)
+    else refuse(this.#socket, refusedWith(400, 'malformed request: send CONNECT HOST:PORT HTTP/1.1'))
+  }
+
+  async #connect(to: HostPort): Promise<void> {
+    const [socket, resolver] = [this.#socket, this.#resolver]
+    const key = keyOfHost(to.host, resolver) ?? resolver.capturedKey(to)
+    if (key === undefined) {
+      const server = refusedOutside(to, resolver) ?? (await passConnection(to, this.#formerProxy))
+      if (!('write' in server)) return refuse(socket, server)
+      if (socket.destroyed) return void server.destroy()
+      socket.write(established)
+      return void openTunnel(socket, server, { idleMs: Infinity, lingers: true })
+    }
+    const found = await resolver.resolve(key)
+    if ('reason' in found) {
+      // Most clients do not show the body of a response to CONNECT.
+      resolver.logRefusal(key, found)
+      return refuse(socket, refusedName(found))
+    }
+    socket.write(established)
+    found.adopt(socket)
   }
 
   #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {
@@ -104,4 +135,10 @@ export class ProxyRequests implements RequestHandler {
     for (const handler of this.#handlers.values()) handler.close?.()
     this.#handlers.clear()
   }
+}
+
+function refuse(socket: Socket, { status = 502, body = '' }: { status?: number; body?: string }): void {
+  socket.end(localReply(status, body, 'connection: close\r\n', false), 'latin1')
+  socket.resume()
+  setTimeout(() => socket.destroy(), defaultHttp1Limits.lingerMs).unref()
 }

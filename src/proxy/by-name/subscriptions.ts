@@ -8,6 +8,8 @@ import { withinNameLimits } from '../../wire/name-subscriptions.ts'
 const maxRefused = 64
 
 export class Subscriptions {
+  /** Sent with every request. */
+  readonly pinned: string[] = []
   readonly #lastUse = new Map<string, number>()
   #uses = 0
 
@@ -24,6 +26,7 @@ export class Subscriptions {
     const fresh = all.filter(name => !known.has(name))
     // A burst of wrong names must not displace the upstreams that are in use.
     const kept = withinNameLimits([
+      ...this.pinned,
       ...fresh.slice(0, maxRefused),
       ...all.filter(name => known.get(name)?.upstream !== undefined),
       ...fresh,

@@ -6,7 +6,7 @@ import { maxHelloBytes, peekServerName } from '../gateway/sni-peek.ts'
 const timeoutMs = 1000
 
 /** Empty if there is none; undefined if more bytes are needed. */
-function hostIn(bytes: Buffer): string | undefined {
+export function hostIn(bytes: Buffer): string | undefined {
   const hello = peekServerName(bytes)
   if (hello.state !== 'refused') return hello.state === 'done' ? hello.sni : undefined
   const [head = '', rest] = bytes.toString('latin1', 0, maxHelloBytes).split('\r\n\r\n')

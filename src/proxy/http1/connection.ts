@@ -242,6 +242,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
       this.holdUntil(prepared)
       return at
     }
+    if (after === bad.connect && this.handler.tunnel) return this.handOver(buffer, at, end)
     if (after < 0) return this.malformed(after, end)
     if (this.phase === idle) {
       if (at === end) return end
@@ -250,6 +251,17 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
       this.pending.append(buffer, at, end)
       this.headAt = 0
     } else this.headAt = at
+    return end
+  }
+
+  private handOver(buffer: Buffer, at: number, end: number): number {
+    const { target, length } = this.exchange.request.received
+    const stream = this.stream as Socket & SharedBufferReader
+    this.closed()
+    stream.acceptsSharedBuffer = false
+    stream.pause()
+    if (at + length < end) stream.unshift(copyIfShared(buffer.subarray(at + length)))
+    this.handler.tunnel!(target)
     return end
   }
 

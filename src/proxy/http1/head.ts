@@ -79,9 +79,9 @@ export class RequestHead extends Fields {
     this.isStartLineUnchanged = false
   }
 
-  /** The target was received in absolute-form, with the scheme http. */
-  get isHttpUrl(): boolean {
-    return this.text.slice(this.targetAt, this.targetAt + 5).toLowerCase() === 'http:'
+  /** Also valid after the refusal of a CONNECT request. */
+  get received(): { target: string; length: number } {
+    return { target: this.text.slice(this.targetAt, this.targetEnd), length: this.text.length }
   }
 
   /** The received bytes equal `forwarded()`. */

@@ -258,6 +258,8 @@ export class Outbound {
       serve: socket => accept(socket, 'memory'),
       adopt: socket => {
         if (socket.destroyed) return
+        // `track` has counted it.
+        if (this.#shared.get(socket)) this.#accepted.count -= 1
         this.#shared.delete(socket)
         accept(socket, 'socket')
         if (isHttpLike(protocol)) socket.resume()
@@ -300,13 +302,16 @@ export class Outbound {
     }
     const tally = metrics.unanswered(name)
     const denial = `${shown(names.parse(name))} closed the connection without a response: its intentions deny this caller, or its app is down`
-    const unanswered = () => {
+    const unanswered = (socket: Socket) => {
       tally.count += 1
       // A short command exits before the warning from the traffic counts.
-      if (isOnDemand) failures.report('warn', name, denial)
+      if (!isOnDemand) return
+      // No denial while another connection is served: psql cancels a query in this way.
+      for (const other of this.#listeners.get(name)?.connections.keys() ?? []) if (other !== socket && other.bytesWritten > 0) return
+      failures.report('warn', name, denial)
     }
     return {
-      serve: socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, unanswered),
+      serve: socket => serveOutboundTcp(socket, router(), recorded(socket).recordAtClose(), unreachable, () => unanswered(socket)),
       http1(socket) {
         const record = recorded(socket).recordAtClose()
         return new PlainHttp1({

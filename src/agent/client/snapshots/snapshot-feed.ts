@@ -119,7 +119,7 @@ export class SnapshotFeed {
       const kept = this.#snapshot?.resources
       const leftMs =
         sinceMs +
-        (kept && names.every(name => name === resourceNames.allCallable || kept.has(`name/${name}`)) ? keptMs : firstMs) -
+        (kept && names.every(name => resourceNames.isReserved(name) || kept.has(`name/${name}`)) ? keptMs : firstMs) -
         clock.monotonicMs()
       if (leftMs <= 0) return
       await this.#changed.within(leftMs)

@@ -56,7 +56,9 @@ export class VisibleGateways {
   /** The terminating gateways that link a service. */
   exitsOf(service: string): string[] {
     const instances = () => this.#reads.read(this.#call.unfiltered.instances(service))
-    return this.entries.all('terminating-gateway').flatMap(entry => (linkOf(entry, service, instances) ? [entry.name] : []))
+    return this.entries
+      .all('terminating-gateway')
+      .flatMap(entry => (linkOf(entry, service, instances, () => this.#defaultsOf(service)) ? [entry.name] : []))
   }
 
   names(): string[] {
@@ -124,12 +126,26 @@ export class VisibleGateways {
 
   #links(entry: Extract<ConfigEntry, { kind: 'terminating-gateway' }>): LinkRow[] {
     const named = (entry.services ?? []).map(({ name }) => name)
-    const names = named.includes('*') ? [...this.#services(), ...named] : named
+    const destinations = () =>
+      this.#reads
+        .read(this.#call.agent.tables.configEntries('service-defaults'))
+        .filter(each => each.destination)
+        .map(each => each.name)
+    const names = named.includes('*') ? [...this.#services(), ...destinations(), ...named] : named
     return [...new Map(names.map(name => [nameKey(name), name])).values()].flatMap(service => {
       const instances = this.#reads.read(this.#call.agent.tables.instances(service))
-      const link = linkOf(entry, service, () => instances)
+      const link = linkOf(
+        entry,
+        service,
+        () => instances,
+        () => this.#defaultsOf(service),
+      )
       return link ? [{ service, hasTls: Boolean(link.caFile), sni: link.sni ?? '', ...healthOf(plainInstances(instances)) }] : []
     })
+  }
+
+  #defaultsOf(service: string) {
+    return this.#reads.read(this.#call.unfiltered.configEntry('service-defaults', service))
   }
 
   #services(): string[] {

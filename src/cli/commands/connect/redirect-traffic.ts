@@ -50,16 +50,17 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     "Redirect an app's connections to its transparent sidecar",
     context,
     async ({ flags, client }) => {
-      const rules = flags.undo ? undoRules(flags.appUid) : redirectRules(await redirectionOf(flags, client))
+      const redirection = flags.undo ? undefined : await redirectionOf(flags, client)
+      const rules = redirection ? redirectRules(redirection) : undoRules(flags.appUid)
       if (flags.print) return void context.stdout.write(rules)
-      if (flags.undo) return say(context, undo(rules, flags, context))
+      if (redirection === undefined) return say(context, undo(rules, flags, context))
       // Only the host's own network namespace has this file.
       if (flags.appUid === undefined && flags.netns === undefined && existsSync('/proc/sys/net/core/netdev_max_backlog'))
         throw new UserError(
           `these rules would capture every user of this host and close its ports, also that of ssh: ${onHost}; or add --netns /proc/1/ns/net`,
         )
       nft(['-f', '-'], rules, flags, context)
-      for (const warning of warningsOf(flags, context)) context.stderr.write(`Warning: ${warning}\n`)
+      for (const warning of warningsOf(redirection, flags, context)) context.stderr.write(`Warning: ${warning}\n`)
       say(context, 'Successfully applied traffic redirection rules')
     },
   )
@@ -140,7 +141,10 @@ async function readSelf(proxyId: string, { nodeName: node }: Flags, client: Agen
   })
   await snapshots.resubscribe()
   snapshots.close()
-  if (self === undefined) throw new UserError(`cannot read the configuration of ${proxyId} from ${client.address}: ${snapshots.problem}`)
+  const isUnknown = node === undefined && snapshots.permanentError?.error.code === 'not-found'
+  const hint = isUnknown ? '; for a sidecar without a local agent, add --node-name (see: isthmus catalog nodes)' : ''
+  if (self === undefined)
+    throw new UserError(`cannot read the configuration of ${proxyId} from ${client.address}: ${snapshots.problem}${hint}`)
   if (self.transparent) return self
   throw new UserError(`${proxyId} is not transparent: set Mode = "transparent" in its registration, service-defaults or proxy-defaults`)
 }
@@ -158,7 +162,12 @@ function undo(rules: string, flags: Flags, context: CliContext): string {
   )
 }
 
-function* warningsOf(flags: Flags, context: CliContext): Generator<string> {
+function* warningsOf({ app, outboundPort }: Redirection, flags: Flags, context: CliContext): Generator<string> {
+  const listening = run(['ss', '-Hltn', 'src', `${app?.address ?? '127.0.0.1'}:${outboundPort}`], '', flags, context)
+  if (listening.status === 0 && listening.stdout === '') {
+    const lost = flags.dns ? 'captured connections and all DNS queries' : 'captured connections'
+    yield `no transparent sidecar${flags.service ? ` of ${flags.service}` : ''} listens yet, so ${lost} fail: start it, or check its name and Mode`
+  }
   try {
     loadSystemCalls()
   } catch (error) {

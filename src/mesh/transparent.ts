@@ -4,7 +4,8 @@ import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from './config/confi
 import type { Self } from './plan/snapshot.ts'
 import type { NodeService } from './service.ts'
 
-export const capturePorts = { outbound: 15_001, dns: 8653 } as const
+/** `dns` gets the captured queries of the app, `stubZone` those that the host's resolver forwards. */
+export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654 } as const
 export const virtualNetwork = '240.0.0.0/4'
 
 export function isVirtualAddress(address: string): boolean {

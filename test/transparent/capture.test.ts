@@ -54,6 +54,11 @@ if (enterNetwork()) {
     t.match(address, /^240\.0\.0\.\d+$/)
     t.match(await dig('api.virtual.west.consul', 'AAAA'), /NOERROR.*ANSWER: 0/s)
     t.match(await dig('none.virtual.west.consul'), /NXDOMAIN/)
+    const [, server, port] = /server=.consul.(.*)#(\d+)/.exec(
+      (await east.cli('connect', 'dns-config', 'dnsmasq', '--service', 'web')).stdout,
+    )!
+    t.equal(await dig('+short', `@${server}`, '-p', port!, 'api.virtual.west.consul'), `${address}\n`)
+    t.match(await dig(`@${server}`, '-p', port!, 'other.test'), /REFUSED/, "nothing goes back to the host's resolver")
     await until('the reason is logged', async () => /does not export none/.test(east.proxies.get('web')!.log()))
 
     const served = scene.apiApp.requests()

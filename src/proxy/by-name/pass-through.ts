@@ -47,5 +47,6 @@ async function dial({ host, port, isTls = false }: HostPort & { isTls?: boolean 
 
 function failureOf({ host, port }: HostPort, error: unknown): ConnectFailure {
   const cause = messageOf(error) || (error as NodeJS.ErrnoException).code
-  return { reset: 'remote connection failure', status: 502, body: `isthmus: cannot connect to ${hostPort(host, port)}: ${cause}\n` }
+  const hint = /\.consul\.?$/i.test(host) ? '; names in the mesh are SERVICE.virtual.consul and SERVICE.virtual.PEER.consul' : ''
+  return { reset: 'remote connection failure', status: 502, body: `isthmus: cannot connect to ${hostPort(host, port)}: ${cause}${hint}\n` }
 }

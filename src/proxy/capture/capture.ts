@@ -24,6 +24,7 @@ import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
 
 const passTimeoutMs = 30_000
+const usualHosts = ['127.0.0.1', '::1']
 
 export class Capture {
   readonly #parts: ByNameParts
@@ -60,7 +61,12 @@ export class Capture {
     if (listensAt !== this.#listensAt) {
       this.#stopListening()
       this.#listensAt = listensAt
-      if (transparent) for (const host of [own, '127.0.0.1', '::1']) this.#listen(host, transparent.outboundPort, host === own)
+      if (!transparent) return
+      for (const host of [own, ...usualHosts]) {
+        this.#listen('capture', { host, port: transparent.outboundPort }, socket => this.#serve(socket))
+        this.#serveDns({ host, port: capturePorts.dns })
+      }
+      this.#serveDns({ host: own, port: capturePorts.stubZone })
     }
     await Promise.all(this.#listeners.map(each => each.firstAttempt()))
   }
@@ -86,32 +92,34 @@ export class Capture {
   }
 
   /** The usual loopback addresses are for a network namespace with one sidecar. On a shared host another one may have them. */
-  #listen(host: string, outboundPort: number, isOwn: boolean): void {
+  #listen(what: string, { host, port }: HostPort, onConnection: (socket: Socket) => void): Listener {
     const { logger, sockets } = this.#parts
-    const listen = (what: string, port: number, onConnection: (socket: Socket) => void) => {
-      const options = { logger, sockets, plain: true, optional: isOwn ? 'warn' : 'debug', onConnection } as const
-      const listener = new Listener({ ...options, at: { address: host, port }, purpose: `${what} at ${host.replace('::1', 'IPv6')}` })
-      this.#listeners.push(listener)
-      return listener
-    }
-    listen('capture', outboundPort, socket => this.#serve(socket))
+    const options = { logger, sockets, plain: true, optional: usualHosts.includes(host) ? 'debug' : 'warn', onConnection } as const
+    const listener = new Listener({ ...options, at: { address: host, port }, purpose: `${what} at ${host.replace('::1', 'IPv6')}` })
+    this.#listeners.push(listener)
+    return listener
+  }
+
+  #serveDns(at: HostPort): void {
+    const { logger } = this.#parts
+    const isStubZone = at.port === capturePorts.stubZone
     const respond = (message: Buffer, transport: Transport) =>
-      this.#dns.respond(message, transport, isOwn).catch((error: unknown) => {
+      this.#dns.respond(message, transport, isStubZone).catch((error: unknown) => {
         logInternalError(logger, error, 'answering a DNS query')
         return undefined
       })
     const { server } = createTcpServer({ respond: message => respond(message, 'tcp'), clock: systemClock, onConnections() {} })
     // Whoever has the TCP port serves UDP, too.
-    listen('DNS', capturePorts.dns, socket => server.emit('connection', socket)).whenListening(() => {
+    this.#listen(isStubZone ? 'DNS zone' : 'DNS', at, socket => server.emit('connection', socket)).whenListening(() => {
       try {
-        const udp = bindSharedUdp({ host, port: capturePorts.dns }).on('error', () => {})
+        const udp = bindSharedUdp(at).on('error', () => {})
         this.#udp.push(udp)
         udp.on('message', (message, { address, port }) => {
           void respond(message, 'udp').then(reply => reply && port > 0 && this.#udp.includes(udp) && udp.send(reply, port, address))
         })
       } catch (error) {
         logger.warn(
-          { address: hostPort(host, capturePorts.dns), code: messageOf(error) },
+          { address: hostPort(at.host, at.port), code: messageOf(error) },
           'cannot serve DNS over UDP: free the port, then restart',
         )
       }

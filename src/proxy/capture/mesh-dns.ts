@@ -25,15 +25,15 @@ export class MeshDns {
     this.#resolver = resolver
   }
 
-  /** `isStubZone`: the query may come from the host's resolver, so other names in `.consul` go to the agent instead of back to it. */
+  /** `isStubZone`: the query comes from the host's resolver, so it must not go back there. systemd-resolved also sends names outside `.consul`. */
   async respond(message: Buffer, transport: Transport, isStubZone: boolean): Promise<Buffer | undefined> {
     const read = readQuery(message)
     if (read.kind !== 'query') return read.kind === 'refused' ? writeRefusal(read) : undefined
     const { query } = read
     const key = isPlain(query) ? keyOfHost(query.name, this.#resolver) : undefined
     if (key !== undefined) return this.#answer(query, key)
-    const isOfAgent = isStubZone && query.labels.at(-1)?.toLowerCase() === 'consul'
-    const forwarded = await (isOfAgent ? this.#agent : this.#systemRecursors()).ask(query, transport)
+    if (isStubZone && query.labels.at(-1)?.toLowerCase() !== 'consul') return reply(query, rcodes.refused)
+    const forwarded = await (isStubZone ? this.#agent : this.#systemRecursors()).ask(query, transport)
     forwarded?.writeUInt16BE(query.id, 0)
     return forwarded ?? reply(query, rcodes.serverFailure)
   }

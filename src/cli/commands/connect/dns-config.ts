@@ -1,7 +1,7 @@
 /** `isthmus connect dns-config`: prints or installs the snippet with which the host's resolver forwards `.consul`. */
 import { Argument, Option, type Command } from 'commander'
 import { spawnSync } from 'node:child_process'
-import { mkdirSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
 import { dirname } from 'node:path'
 import { hostPort, type HostPort } from '../../../lib/address.ts'
@@ -41,7 +41,10 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
     .action((name: keyof typeof resolvers, { service, server = { host: '127.0.0.1', port: 8600 }, install }: Flags) => {
       if (isIP(server.host) === 0) throw new UserError('--server must be an IP address with a port')
       const { file, snippet } = resolvers[name]
-      const text = snippet(service === undefined ? server : { host: captureAddress(service), port: capturePorts.dns })
+      const text = snippet(service === undefined ? server : { host: captureAddress(service), port: capturePorts.stubZone })
+      const conflict = name === 'systemd-resolved' ? conflictInResolved(file, text) : undefined
+      if (conflict && install) throw new UserError(conflict)
+      if (conflict) context.stderr.write(`Warning: ${conflict}\n`)
       if (!install) return void context.stdout.write(`# ${file}\n${text}`)
       try {
         mkdirSync(dirname(file), { recursive: true })
@@ -54,4 +57,19 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
         throw new UserError(`wrote ${file}, but cannot restart ${name} (${stderr?.trim() ?? 'no systemctl'}): restart it yourself`)
       say(context, `Wrote ${file} and restarted ${name}. To undo this, delete the file and restart it again.`)
     })
+}
+
+/** It takes all global servers for equivalent, so the snippet works only where the other servers belong to network links. */
+function conflictInResolved(file: string, snippet: string): string | undefined {
+  const { status, stdout } = spawnSync('resolvectl', ['dns'], { encoding: 'utf8', timeout: 5000 })
+  if (status !== 0) return undefined
+  const own = snippet + (existsSync(file) ? readFileSync(file, 'utf8') : '')
+  const [global = '', ...links] = stdout.replace(/^Global:/, '').split(/^Link [^)]*\):/m)
+  const others = global.split(/\s+/).filter(server => server !== '' && !own.includes(`=${server}\n`))
+  if (others.length === 0 && links.join('').trim() !== '') return undefined
+  const cause =
+    others.length > 0
+      ? `has the global DNS server ${others[0]}, which would get queries for .consul`
+      : 'has no DNS server on a network link'
+  return `systemd-resolved ${cause}: configure the host's DNS servers on its network links, or use redirect-traffic --dns instead`
 }

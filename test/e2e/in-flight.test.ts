@@ -41,6 +41,15 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
     )
   const callerHas = (name: string) =>
     until(`the caller has ${name}`, async () => (await call(east.adminPort('web'), '/plan')).text.includes('"http"') === (name === 'http'))
+  async function proxiesKnowApi(isKnown: boolean) {
+    for (const port of [east.adminPort('web'), west.adminPort('gateway')])
+      await until(
+        `api is ${isKnown ? 'in' : 'gone from'} the plan`,
+        async () => (await call(port, '/plan')).text.includes(`api.default.default.${eastName}`) === isKnown,
+      )
+  }
+  /** West cuts the calls before east learns of it. Without the wait, the removal could reach the caller during the next case. */
+  const unexport = () => scene.export(['db']).then(() => proxiesKnowApi(false))
   await protocol('http')
   await west.api('DELETE', '/v1/config/service-defaults/api')
   await east.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: 'api', RequestTimeout: '1h' })
@@ -51,8 +60,9 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   /** Restores the set-up and starts a POST and an event stream. */
   async function begin(Protocol = 'http'): Promise<{ results: Promise<string[]> }> {
     held.length = 0
-    await Promise.all([protocol(Protocol), upstreamAt(apiPort), scene.export(['api', 'db']), scene.allow('web', 'v2')])
     await write('service-resolver', 'api', { Redirect: { Service: 'v2' } })
+    await Promise.all([protocol(Protocol), upstreamAt(apiPort), scene.export(['api', 'db']), scene.allow('web', 'v2')])
+    await proxiesKnowApi(true)
     await callerHas(Protocol)
     await leadsTo('v2')
     const results = ['/order', '/events'].map(path =>
@@ -96,7 +106,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   await delay(holdMs)
   held.find(each => !each.headersSent)!.end('done')
   await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
-  await scene.export(['db'])
+  await unexport()
   t.same(await overTcp.results, ['done', 'cut'], 'TCP connections outlast a deleted redirect, but not a removed export')
 
   const withoutInstance = await begin('tcp')
@@ -107,7 +117,7 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
   await delay(11_000)
   held.find(each => !each.headersSent)!.end('done')
   await until('the client has the response', async () => held.some(each => each.req.socket.destroyed))
-  await scene.export(['db'])
+  await unexport()
   t.same(await withoutInstance.results, ['done', 'cut'], 'they outlast the deregistration of the last instance, too')
   await west.api('PUT', '/v1/agent/service/register', v2)
 
@@ -118,9 +128,9 @@ t.test('a peer calls api, which redirects to a service that is not exported', as
       .then(revoke)
   const revocations = {
     'a deny': deny,
-    'a removed export': () => scene.export(['db']),
+    'a removed export': unexport,
     'a deny during a drain': whileDraining(deny),
-    'a removed export during a drain': whileDraining(() => scene.export(['db'])),
+    'a removed export during a drain': whileDraining(unexport),
     async 'a deleted peering during a drain, which the peer does not learn of'() {
       await changes['the last upstream of the peer is removed']()
       await west.killAgent()

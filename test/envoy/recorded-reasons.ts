@@ -67,6 +67,12 @@ export const reasons: Record<string, Row[]> = {
     [/ (?:web|tp)-sidecar cluster\[\w+\.default\.cluster-two\..*\.outlier_detection\.max_ejection_percent$/, '100', lacking],
     [/^08 web-sidecar cluster\[failover-target~1~v1\.fo\..*\.outlier_detection$/, '{}', lacking],
   ],
+  'A failed connect is retried, because an instance whose app is down may refuse connections.': [
+    [/\.max_connect_attempts$/, lacking, '5'],
+    [/\.retry_policy\.(?:retry_on|num_retries|retry_back_off\.base_interval)$/, lacking, /^(?:connect-failure|2|0\.001s)$/],
+    [/\.retry_policy\.retry_on$/, 'retriable-status-codes', 'retriable-status-codes,connect-failure'],
+    [/\.retry_policy\.(?:retry_host_predicate|host_selection_retry_max_attempts)/, lacking, any],
+  ],
   'An Envoy offers TLS 1.3 as a client, too.': [[/ cluster.*\.tls_maximum_protocol_version$/, lacking, 'TLSv1_3']],
   'A sidecar verifies callers by their trust domain even if its service is not exported. It trusts the same roots.': [
     [/ (?:web|tp)-sidecar listener.*\.validation_context\.trusted_ca\./, 'spiffe://dc1.consul', lacking],

@@ -78,7 +78,8 @@ export class Callers {
 
   #forBytes({ stats, cluster }: Onward): Json[] {
     const { self } = this.#plan
-    return [this.#ofConnections(), ...limitOf(self), tcpProxy(self, stats, cluster, { idle_timeout: seconds(self.localIdleTimeoutMs) })]
+    const toApp = { idle_timeout: seconds(self.localIdleTimeoutMs), max_connect_attempts: undefined }
+    return [this.#ofConnections(), ...limitOf(self), tcpProxy(self, stats, cluster, toApp)]
   }
 
   #forRequests({ stats, routes }: Onward): Json[] {

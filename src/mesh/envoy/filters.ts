@@ -40,10 +40,17 @@ export function alpnOf(protocol: string): string[] {
   return isHttp2(protocol) ? ['h2', 'http/1.1'] : protocol === 'http' ? ['http/1.1'] : []
 }
 
+/** An instance whose app is down may refuse connections (`Self.refusesCallers`). Envoy's TCP proxy may pick the same one again. */
+const connectAttempts = 5
+
+/** Not the app, an original destination, or a hop of a mesh gateway, whose caller retries. */
+const isMeshUpstream = (stats: string) => /^(?:ingress_)?upstream(?!\.original-destination$)/.test(stats)
+
 export function tcpProxy(self: Self, stat_prefix: string, cluster: string, more: Json = {}): Json {
   return extension('envoy.filters.network.tcp_proxy', 'filters.network.tcp_proxy.v3.TcpProxy', {
     stat_prefix,
     cluster,
+    max_connect_attempts: isMeshUpstream(stat_prefix) ? connectAttempts : undefined,
     access_log: logsOf(self),
     ...more,
   })

@@ -5,7 +5,7 @@ import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, readsOriginalDestination, refusalLogs, tcpProxy } from './filters.ts'
-import { balanced, listenerAt } from './forms.ts'
+import { balanced, listenerAt, type Json } from './forms.ts'
 import { guarded, readEscapeHatch } from './escape-hatches.ts'
 import { routeTable } from './routes.ts'
 
@@ -30,7 +30,10 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   })
   const usual = () =>
     listenerAt('public_listener', self.listen, {
-      filter_chains: [chain(), ...(self.transparent?.isPermissive && ![0, self.listen.port].includes(self.app!.port) ? [plaintext()] : [])],
+      filter_chains: [
+        ...(self.refusesCallers ? refusing(chain(), plan.l7) : [chain()]),
+        ...(self.transparent?.isPermissive && ![0, self.listen.port].includes(self.app!.port) ? [plaintext()] : []),
+      ],
       listener_filters: self.transparent && [readsOriginalDestination],
       traffic_direction: 'INBOUND',
       access_log: refusalLogs(self),
@@ -41,6 +44,15 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
   else if (publicListenerJson === undefined) into.add('listener', listenerAt('public_listener', self.listen, {}).name, usual, callers.from)
   addExposed(into, self, self.expose)
   if (self.exposedChecks) addExposed(into, self, self.exposedChecks.paths, self.exposedChecks.sources)
+}
+
+/**
+ * A more specific chain without filters closes new connections before their handshake. Envoy leaves the connections of an unchanged chain
+ * alone. HTTP connections would carry new calls, so their chain is renamed, which drains them.
+ */
+function refusing(chain: Json, hasRequests: boolean): Json[] {
+  const source_prefix_ranges = ['0.0.0.0', '128.0.0.0', '::', '8000::'].map(address_prefix => ({ address_prefix, prefix_len: 1 }))
+  return [hasRequests ? { ...chain, name: 'suspended' } : chain, { filter_chain_match: { source_prefix_ranges } }]
 }
 
 function addExposed(into: Configuration, self: Self, all: Self['expose'], sources?: readonly string[]): void {

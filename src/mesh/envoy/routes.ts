@@ -93,7 +93,7 @@ export class Called {
       prefix_rewrite: prefixRewrite || undefined,
       timeout: seconds(plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),
-      retry_policy: retriesOf(destination),
+      retry_policy: { ...retriesOf(destination), ...atAnotherEndpoint },
       hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
     }
   }
@@ -132,15 +132,35 @@ function queryMatcher({ name, present, exact = '', regex: pattern }: QueryMatch)
   return present ? { name, present_match: true } : { name, string_match: pattern ? regex(pattern) : { exact } }
 }
 
-function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryOnStatusCodes = [] }: RouteDestination): Json | undefined {
+/** For a route without retries of its own. No byte of the request was sent, so this is safe for every method. */
+const connectRetries = {
+  retry_on: 'connect-failure',
+  num_retries: 2,
+  retry_back_off: { base_interval: '0.001s' },
+}
+
+const atAnotherEndpoint = {
+  retry_host_predicate: [
+    {
+      name: 'envoy.retry_host_predicates.previous_hosts',
+      typed_config: {
+        '@type': 'type.googleapis.com/xds.type.v3.TypedStruct',
+        type_url: 'type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate',
+      },
+    },
+  ],
+  host_selection_retry_max_attempts: 10,
+}
+
+function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryOnStatusCodes = [] }: RouteDestination): Json {
   const conditions = [
     ...retryOn,
     ...(retryOnConnectFailure ? ['connect-failure'] : []),
     ...(retryOnStatusCodes.length > 0 ? ['retriable-status-codes'] : []),
   ]
-  if (numRetries === 0 && conditions.length === 0) return undefined
+  if (numRetries === 0 && conditions.length === 0) return connectRetries
   return {
-    retry_on: conditions.join(),
+    retry_on: [...new Set([...conditions, 'connect-failure'])].join(),
     num_retries: Math.min(numRetries || 1, routeLimits.mostRetries),
     retriable_status_codes: retryOnStatusCodes,
   }

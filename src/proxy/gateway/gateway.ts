@@ -172,7 +172,7 @@ export class Gateway {
     for (const connection of this.#forwarded) {
       const route = connection.lookUp(connection.sni)
       const { scope, hasRequests, isStillExported: was } = connection
-      const isOrphan = !route && scope === 'exported' && !hasRequests
+      const isOrphan = !route && scope === 'exported' && (connection.peer !== '' || !hasRequests)
       connection.isStillExported = isOrphan && keepsExport(connection, before, plan)
       if (connection.isStillExported) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
       else if (isOrphan && was) connection.tunnel.destroy()

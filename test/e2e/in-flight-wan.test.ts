@@ -1,0 +1,79 @@
+// Drains and half-closed clients over a link with 80 ms and 1 % loss, on each way to a peer.
+import { connect } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
+import t from 'tap'
+import { appPorts } from '../../bench/wan/client.ts'
+import { enterNetwork, networkUnavailable } from '../../bench/wan/network.ts'
+import { api, isthmusPath, ports, ways } from '../../bench/wan/paths.ts'
+import { loudly } from '../support/go-program.ts'
+import { until } from '../support/until.ts'
+
+const skip = loudly(networkUnavailable())
+if (!skip) enterNetwork()
+t.setTimeout(900_000)
+/** With ISTHMUS_DEEP=1, requests also outlast the time that idle connections get. */
+const holdMs = process.env['ISTHMUS_DEEP'] === '1' ? 12_000 : 1500
+
+/** Sends the first of two bytes. The returned function sends the second, half-closes, and resolves to the body of a successful response. */
+function post(host: string, port: number, path = '/'): () => Promise<string> {
+  const socket = connect({ host, port, allowHalfOpen: true }).on('error', () => {})
+  let received = ''
+  socket.on('data', data => (received += data.toString()))
+  const closed = new Promise(resolve => socket.once('close', resolve))
+  socket.write(`POST ${path} HTTP/1.1\r\nhost: app\r\ncontent-length: 2\r\n\r\na`)
+  return async () => {
+    socket.end('b')
+    await closed
+    return /HTTP\/1\.1 200 .*\r\n\r\n(.*)$/s.exec(received)?.[1] ?? `failed: ${received}`
+  }
+}
+
+for (const way of ways)
+  t.test(way, { skip }, async t => {
+    const path = await isthmusPath('http', { way, shape: { rtt: 80, rate: 100, loss: 1 } }, appPorts.http)
+    t.teardown(() => path.stop())
+    const { home, west } = path
+    const halfClosed = await Promise.all(
+      Array.from({ length: 40 }, (_, i) => post(home.address, ports.upstream, i % 2 ? '/' : '/wait/3')()),
+    )
+    t.same([...new Set(halfClosed)], ['2'], 'a client that half-closes gets its response')
+
+    const write = (Kind: string, Name: string, members: object) => api(west, 'PUT', '/v1/config', { Kind, Name, ...members })
+    const protocol = (name: string, Protocol: string) => write('service-defaults', name, { Protocol, LocalRequestTimeoutMs: 3_600_000 })
+    const exportOnly = (...names: string[]) =>
+      write('exported-services', 'default', { Services: names.map(Name => ({ Name, Consumers: [{ Peer: 'home' }] })) })
+    async function survive(name: string, upstreams: number[], change: () => Promise<unknown>) {
+      for (const port of upstreams) await until(`calls succeed before ${name}`, async () => (await post(home.address, port)()) === '2')
+      const before = await path.uploaded()
+      const open = upstreams.map(port => post(home.address, port))
+      await until('the app has the requests', async () => (await path.uploaded()) >= before + open.length)
+      await change()
+      await delay(holdMs)
+      t.same(await Promise.all(open.map(finish => finish())), ['2', '2'], name)
+    }
+
+    const aliases = [
+      { name: 'to-app', Service: 'app', Protocol: 'http', LocalBindPort: 7002 },
+      { name: 'to-extra', Service: 'extra', Protocol: 'tcp', LocalBindPort: 7003 },
+    ]
+    const aliasNames = aliases.map(({ name }) => name)
+    const plain = [ports.upstream, ports.extraUpstream]
+    await survive('an export is added', plain, () => exportOnly('app', 'extra', 'added'))
+    await survive('the protocols change', plain, () => Promise.all([protocol('app', 'tcp'), protocol('extra', 'http')]))
+
+    for (const { name, Service, Protocol } of aliases) {
+      await Promise.all([protocol(name, Protocol), protocol(Service, Protocol)])
+      await write('service-resolver', name, { Redirect: { Service } })
+      await api(home, 'PUT', '/v1/config', { Kind: 'service-resolver', Name: name, RequestTimeout: '1h' })
+    }
+    await exportOnly(...aliasNames)
+    const upstream = { DestinationPeer: 'west', LocalBindAddress: home.address }
+    const Upstreams = aliases.map(({ name, LocalBindPort }) => ({ DestinationName: name, LocalBindPort, ...upstream }))
+    const SidecarService = { Address: home.address, Proxy: { Upstreams } }
+    await api(home, 'PUT', '/v1/agent/service/register', { Name: 'web', Port: 8080, Connect: { SidecarService } })
+    await survive(
+      'the redirects are deleted',
+      aliases.map(each => each.LocalBindPort),
+      () => Promise.all(aliasNames.map(name => api(west, 'DELETE', `/v1/config/service-resolver/${name}`))),
+    )
+  })

@@ -10,6 +10,8 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
+import { keepsExports } from '../../mesh/plan/consumer-exports.ts'
+import { nameKey } from '../../mesh/service-name.ts'
 import { noRouter } from '../outbound/router.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
@@ -66,6 +68,8 @@ export class Terminator {
   /** By server name. */
   readonly #former = new Map<string, FormerRoute>()
   readonly #failures: FailureLog
+  /** Names with open connections that have left the plan while their export stayed. */
+  #orphans = new Map<string, GatewayRoute>()
   #plan: GatewayPlan | undefined
   #identity: ProxyIdentity | undefined
 
@@ -95,6 +99,7 @@ export class Terminator {
   /** Applies a new plan or certificate, and closes or drains the connections that no longer fit. */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     this.#keepFormerRoutes(plan)
+    this.#keepOrphans(plan)
     this.#plan = plan
     this.#identity = identity
     // The handshake accepts the roots of every peer. `#rootsOf` then narrows them to one.
@@ -137,6 +142,18 @@ export class Terminator {
     }
   }
 
+  /** Called before `next` is applied. */
+  #keepOrphans(next: GatewayPlan): void {
+    const orphans = new Map<string, GatewayRoute>()
+    for (const { socket } of this.#tlsServer.callers) {
+      const servername = normalizedServerName(socket.servername)
+      const route = this.#routeOf(servername) ?? this.#orphans.get(servername)
+      if (route === undefined || next.wan.has(servername)) continue
+      if (keepsExports({ names: [nameKey(route.service)] }, next.self.consumerExports?.[route.peer])) orphans.set(servername, route)
+    }
+    this.#orphans = orphans
+  }
+
   #endFormerRoute(servername: string): void {
     this.#forgetRoute(servername)
     // Their next request would find no route.
@@ -173,7 +190,7 @@ export class Terminator {
 
   /** Roots of the peer that the server name is for. */
   #rootsOf(servername: string): RootsOf | undefined {
-    const route = this.#routeOf(servername)
+    const route = this.#routeOf(servername) ?? this.#orphans.get(servername)
     if (route === undefined) return undefined
     return realm => {
       const roots = this.#plan!.roots.get(realm)
@@ -219,6 +236,7 @@ export class Terminator {
     const servername = normalizedServerName(socket.servername)
     if (this.#serviceOf(servername) !== service || this.#former.has(servername) || this.#plan!.self.draining) served.drain()
     else served.reauthorize()
+    if (this.#orphans.has(servername)) served.closeWhenIdle?.()
   }
 }
 

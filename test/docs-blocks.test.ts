@@ -271,7 +271,7 @@ async function tryOnHosts(t: Test, page: string, blocks: Block[], { second, setU
 }
 
 for (const page of pages) {
-  const blocks = blocksOf(readFileSync(page, 'utf8'))
+  const blocks = blocksOf(readFileSync(page, 'utf8')).filter(({ language }) => language !== 'mermaid')
   if (blocks.length === 0) continue
   t.test(`what ${page} says comes true`, async t => {
     for (const { language, line, host } of blocks) {

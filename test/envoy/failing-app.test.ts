@@ -59,6 +59,8 @@ for (const Protocol of ['tcp', 'http'])
       await reaches(port, 'healthy')
       t.equal(await reached(port), 'healthy')
     }
+    if (Protocol === 'http')
+      t.same([...new Set(await Promise.all(Array.from({ length: 30 }, () => post(ports[0]!))))], ['healthy'], 'a burst')
     for (const response of held) response.end('done')
     t.same((await inFlight).sort(), ['done', 'healthy'])
     isSick = false

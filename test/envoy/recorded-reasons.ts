@@ -129,6 +129,7 @@ export const reasons: Record<string, Row[]> = {
   'The original port is always read, so that a change of MutualTLSMode drains no mTLS connection.': [
     [/^09 tp-sidecar listener\[public_listener:.*\.listener_filters/, lacking, /original_dst/],
   ],
+  'All calls of a burst may retry a failed connect.': [[/\.circuit_breakers\.thresholds\[0\]\.max_retries$/, lacking, '1024']],
   'The exposed check has other ports here than in the recording; exposed-checks.test.ts runs one.': [
     [/^09 tp-sidecar listener\[exposed_path_health:/, any, lacking],
     [/^09 tp-sidecar (?:listener\[exposed_path_health:127\.0\.0\.1:21500|cluster\[exposed_cluster_\d+_http)\]/, lacking, any],

@@ -10,6 +10,9 @@ import { clientTls, verifiedBy } from './tls.ts'
 /** Has no endpoints: for a target that cannot be reached. */
 export const nowhere = 'no_target'
 
+/** With Envoy's default of 3 concurrent retries, a burst of calls fails when one instance refuses connections. */
+const retryLimit = { max_retries: 1024 }
+
 const speaksHttp2 = {
   'envoy.extensions.upstreams.http.v3.HttpProtocolOptions': typed('upstreams.http.v3.HttpProtocolOptions', {
     explicit_http_config: { http2_protocol_options: {} },
@@ -45,7 +48,12 @@ export class Clusters {
     if (usable.length === 1) return this.#add(name, first, first)
     const clusters = usable.map((each, i) => this.#add(`failover-target~${i}~${name}`, each, first))
     const cluster_type = extension('envoy.clusters.aggregate', 'clusters.aggregate.v3.ClusterConfig', { clusters })
-    this.#into.add('cluster', name, () => ({ name, alt_stat_name: name, lb_policy: 'CLUSTER_PROVIDED', cluster_type }), clusters)
+    this.#into.add(
+      'cluster',
+      name,
+      () => ({ name, alt_stat_name: name, lb_policy: 'CLUSTER_PROVIDED', cluster_type, circuit_breakers: { thresholds: [retryLimit] } }),
+      clusters,
+    )
     return name
   }
 
@@ -167,7 +175,7 @@ function meshCluster(resource: UpstreamResource, realm: string, tls?: Self['outg
   }
   return {
     connect_timeout: seconds(resource.connectTimeoutMs),
-    circuit_breakers: thresholds && { thresholds: [thresholds] },
+    circuit_breakers: { thresholds: [{ ...thresholds, ...retryLimit }] },
     outlier_detection: ejectionsOf(resource),
     transport_socket: clientTls(
       sni,

@@ -120,7 +120,7 @@ class EdgeGateway extends ProxyBase {
 
   protected closeServers(): void {
     this.#health?.listener.close()
-    for (const port of this.#ports.values()) port.cut()
+    for (const port of [...this.#ports.values(), ...this.#closedPorts]) port.cut()
     for (const socket of this.#clients) socket.destroy()
     this.#owner.certificates.close()
     this.#keys.close()

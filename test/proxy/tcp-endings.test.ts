@@ -111,3 +111,17 @@ t.test('a sidecar that stops resets transfers that have no length', async t => {
   await scene.web.close()
   t.same(await Promise.all(endings), ['ECONNRESET', 'ECONNRESET'])
 })
+
+for (const proxy of ['web', 'gateway', 'api'] as const)
+  t.test(`an upgraded connection is reset when the proxy ${proxy} stops`, async t => {
+    const scene = await startScene()
+    t.teardown(() => scene.close())
+    const client = connect(scene.web.port('api?peer=west')!, '127.0.0.1')
+    client.write('GET / HTTP/1.1\r\nhost: api\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n')
+    const [[, app]] = await Promise.all([once(scene.apiApp.server, 'upgrade'), once(client, 'data')])
+    const [atClient, atApp] = [outcomeOf(client), outcomeOf((app as Socket).unpipe().resume())]
+    await scene[proxy].close()
+    t.same(await atClient, ['', 'ECONNRESET'])
+    // The app's own sidecar closes its connection pool without a reset.
+    if (proxy !== 'api') t.same(await atApp, ['', 'ECONNRESET'])
+  })

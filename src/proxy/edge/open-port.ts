@@ -213,7 +213,7 @@ export class OpenPort implements EdgePort {
     const reauthorize = () => {
       if (tcpServiceOf(this.#plan!) !== name) retire(socket, served)
     }
-    return { drain: () => {}, reauthorize }
+    return { ...served, reauthorize }
   }
 
   #refuse(socket: Socket, reason: RefusalReason): void {

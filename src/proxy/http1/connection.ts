@@ -2,13 +2,12 @@
  * Serves an HTTP/1.1 connection of a client. Requests are parsed, authorized and answered one at a time, in order. While a request is in
  * progress the client is not read, and at most the rest of one read is buffered.
  */
-import { Socket } from 'node:net'
+import type { Socket } from 'node:net'
 import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { copyIfShared, type SharedBufferReader } from '../../lib/node-internals/read-buffer.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
-import { TLSSocket } from 'node:tls'
+import { resetStream } from '../io/reset-stream.ts'
 import { CR, LF } from './chars.ts'
 import { TimerWheel, sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { RequestHandler, UpstreamStream } from './request-handler.ts'
@@ -109,7 +108,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
 
   /** `disconnected` includes a stream that was handed over after CONNECT. */
   get isUnframed(): boolean {
-    return this.phase === disconnected || this.exchange.isResponseUnframed
+    return this.phase === tunnelling || this.phase === disconnected || this.exchange.isResponseUnframed
   }
 
   drain(): void {
@@ -344,9 +343,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   }
 
   abort(hard: boolean): void {
-    // On TLS, the missing close_notify shows that the stream is incomplete.
-    if (hard && this.stream instanceof Socket && !(this.stream instanceof TLSSocket)) resetSocket(this.stream)
-    else if (hard && this.stream instanceof RawSocket) this.stream.reset()
+    if (hard) resetStream(this.stream)
     else this.stream.destroy()
   }
 

@@ -1,5 +1,6 @@
 /** Forwards bytes in both directions after a 101 response, with backpressure and half-close. Neither stream is reused. */
 import type { ByteStream } from '../io/byte-stream.ts'
+import { cutConnection } from '../io/retire.ts'
 import type { UpstreamStream } from './request-handler.ts'
 import type { StreamListeners, UpstreamOwner } from './stream-listeners.ts'
 import { sliceForWrite } from './writer.ts'
@@ -79,12 +80,12 @@ export class UpgradeTunnel implements UpstreamOwner {
     this.close(this.upstreamEnded ? 'ok' : 'upstream-reset')
   }
 
-  /** Closes the upstream, and the client unless the reason is 'ok'. */
+  /** Closes the upstream. Unless the reason is 'ok', also closes the client, and resets each side that has not been sent everything. */
   close(reason: string): void {
     if (!this.open) return
     this.open = false
+    if (reason !== 'ok') for (const side of [this.upstream.stream, this.client]) cutConnection(side, true)
     this.upstream.destroy()
-    if (reason !== 'ok') this.client.destroy()
     this.closed(reason)
   }
 }

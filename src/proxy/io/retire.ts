@@ -1,8 +1,6 @@
 /** Drains a connection that a configuration change has made obsolete. Only a revoked permission closes one at once. */
-import { Socket } from 'node:net'
-import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
-import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ByteStream } from './byte-stream.ts'
+import { resetStream } from './reset-stream.ts'
 import type { ServedConnection } from './served-connection.ts'
 
 export const retireLimits = {
@@ -28,8 +26,6 @@ export function retire(socket: ByteStream, served: ServedConnection | undefined)
 
 /** Closes a connection at once: with a reset if a truncated transfer would otherwise look complete. */
 export function cutConnection(socket: ByteStream, isUnframed: boolean | undefined): void {
-  const resets = isUnframed === true && (socket.writable || socket.writableLength > 0)
-  if (resets && socket instanceof RawSocket) socket.reset()
-  else if (resets && socket instanceof Socket) resetSocket(socket)
+  if (isUnframed === true && (socket.writable || socket.writableLength > 0)) resetStream(socket)
   else socket.destroy()
 }

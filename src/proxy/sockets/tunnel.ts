@@ -4,10 +4,9 @@
  */
 import { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
-import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { SharedBufferReader } from '../../lib/node-internals/read-buffer.ts'
-import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
+import { resetStream } from '../io/reset-stream.ts'
 import { WriteCoalescer } from '../io/write-coalescer.ts'
 import { readAfterFailedWrite } from '../io/write-failure.ts'
 
@@ -51,7 +50,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     if (closed) return
     closed = true
     clearTimeout(timer)
-    for (const side of [left, right]) if (side !== broken) abort(side)
+    for (const side of [left, right]) if (side !== broken) resetStream(side)
     broken?.destroy()
     options.onClose?.()
   }
@@ -152,10 +151,4 @@ function forwardEnd(side: Socket, other: ByteStream, writeFailed: () => void): v
     isProbing = true
     side.write(noBytes, end)
   })
-}
-
-function abort(side: ByteStream): void {
-  if (side instanceof Socket) resetSocket(side)
-  else if (side instanceof RawSocket) side.reset()
-  else side.destroy()
 }

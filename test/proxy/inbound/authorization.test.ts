@@ -146,6 +146,7 @@ t.test('a token is asked for by the source or by one permission, and its claims 
     const tunnel = async (exp: number) => {
       const socket = connect({ port: scene.web.port('api?peer=west')!, host: '127.0.0.1' })
       t.teardown(() => socket.destroy())
+      socket.on('error', () => {})
       const closed = new Promise<number>(resolve => socket.once('close', () => resolve(Date.now())))
       const { authorization } = bearer({ roles: 'admin', exp })
       const head = `GET /admin/ws HTTP/1.1\r\nhost: api\r\nauthorization: ${authorization}\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n`
@@ -162,6 +163,7 @@ t.test('a token is asked for by the source or by one permission, and its claims 
     t.equal(await heard(short.socket), 'early')
     stopped.restore()
     const tookMs = (await within('it is closed', short.closed)) - endsMs
+    t.match(short.socket.errored, { code: 'ECONNRESET' })
     t.ok(tookMs >= 0, `${tookMs} ms after its end`)
     checkSpeed(t, 'it is closed', tookMs, 3000)
     long.socket.write('late')

@@ -1,0 +1,11 @@
+/** Aborts a stream of any kind so that the other side can tell it from an ordinary end: a socket with a TCP reset. */
+import { Socket } from 'node:net'
+import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
+import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
+import type { ByteStream } from './byte-stream.ts'
+
+export function resetStream(stream: ByteStream): void {
+  if (stream instanceof Socket) resetSocket(stream)
+  else if (stream instanceof RawSocket) stream.reset()
+  else stream.destroy()
+}

@@ -4,7 +4,6 @@
  * signed by peer B could claim an identity of peer A. Requests are authorized by the resulting `PeerIdentity`.
  */
 import { X509Certificate } from 'node:crypto'
-import type { TLSSocket } from 'node:tls'
 import { LRUCache } from 'lru-cache'
 import { certificateBlocks } from '../../lib/pem.ts'
 import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/spiffe.ts'
@@ -16,14 +15,12 @@ export interface PeerIdentity {
   realm: string
   /** Undefined if the path of the SPIFFE id has no form that Consul uses. Such a caller is authenticated, but no intention allows it. */
   identity: Identity | undefined
-  /** As presented, leaf first. */
+  /** Leaf first. Issuers may be left out if a root has signed the leaf (peer-chain.ts). */
   chain: X509Certificate[]
   /** Wall clock at which the first certificate of the verified path expires. The identity is void from then on. */
   validUntilMs: number
 }
 
-/** Most certificates in a chain, leaf included. A longer chain is refused. */
-const maxChain = 8
 /** Most signature checks for one chain. */
 const maxChecks = 64
 
@@ -50,24 +47,6 @@ export function readBundle(pems: readonly string[]): X509Certificate[] {
     }
   }
   return certificates
-}
-
-const chains = new WeakMap<TLSSocket, X509Certificate[]>()
-
-/** The chain as the peer sent it, leaf first. Empty if it sent none, or more than `maxChain` certificates. */
-export function presentedChain(socket: TLSSocket): X509Certificate[] {
-  // Node 20 returns the full chain only at the first call for a connection, so the result is cached.
-  const known = chains.get(socket)
-  if (known) return known
-  const chain: X509Certificate[] = []
-  let next = socket.getPeerX509Certificate()
-  while (next && chain.length <= maxChain) {
-    chain.push(next)
-    next = next.issuerCertificate
-  }
-  if (chain.length > maxChain) chain.length = 0
-  chains.set(socket, chain)
-  return chain
 }
 
 /**

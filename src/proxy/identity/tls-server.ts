@@ -9,7 +9,8 @@ import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import { authenticate, presentedChain, type PeerIdentity, type RootsOf } from './peer-identity.ts'
+import { authenticatePeer } from './peer-chain.ts'
+import type { PeerIdentity, RootsOf } from './peer-identity.ts'
 import { contextKey, contextOptions, type ProxyIdentity } from './tls.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
@@ -117,9 +118,9 @@ export class TlsServer<C extends Caller> {
   }
 
   /** Whether the caller of an open connection would still be accepted. */
-  isStillTrusted({ socket, tlsPeer }: C): boolean {
+  isStillTrusted({ socket }: C): boolean {
     const rootsOf = this.#options.rootsOf(socket)
-    return rootsOf !== undefined && authenticate(tlsPeer.chain, rootsOf, Date.now()).ok
+    return rootsOf !== undefined && authenticatePeer(socket, rootsOf).ok
   }
 
   drain(): void {
@@ -140,7 +141,7 @@ export class TlsServer<C extends Caller> {
     options.handshakeDone?.(socket)
     const roots = this.#closed ? undefined : options.rootsOf(socket)
     if (roots === undefined) return void socket.destroy()
-    const result = socket.authorized ? authenticate(presentedChain(socket), roots, Date.now()) : untrusted
+    const result = socket.authorized ? authenticatePeer(socket, roots) : untrusted
     if (!result.ok) {
       this.#countRefused(result.reason, socket)
       options.logger.debug({ door: options.direction, reason: result.reason, remote: socket.remoteAddress }, 'caller refused')

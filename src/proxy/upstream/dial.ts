@@ -11,7 +11,8 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { timerDelay } from '../../lib/duration.ts'
 import { unrefInApp } from '../../lib/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../../lib/node-internals/socket-reads.ts'
-import { dateFault, authenticate, presentedChain, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
+import { authenticatePeer, knownChain } from '../identity/peer-chain.ts'
+import { dateFault, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
 
 export type Dialed<S> = DialSuccess<S> | DialFailure
 interface DialSuccess<S> {
@@ -130,15 +131,20 @@ export async function dialTls(
   }
   socket.setNoDelay(true)
   if (!tcp) keepAlive(socket, target.isOfPeer || leavesCluster)
+  let identity: PeerIdentity | undefined
   // Node destroys a socket whose certificate it rejects, and the certificate with it. Read it first, for the log.
-  socket.prependOnceListener('secure', () => presentedChain(socket))
+  socket.prependOnceListener('secure', () => {
+    identity = serverIdentity(socket, target)
+    // Node would now copy the chain and follow it through the roots of a peer, only to pass it to `checkServerIdentity`.
+    Object.assign(socket, { getPeerCertificate: () => ({}) })
+  })
   const leftMs = tcp ? Math.max(1, Math.round(startedAt + timeoutMs - performance.now())) : timeoutMs
   const dialled = await settle(socket, 'secureConnect', leftMs, () => {
-    if (serverIdentity(socket, target) === undefined) return wrongIdentity
+    if (identity === undefined) return wrongIdentity
     return { ok: true, stream: useSharedBuffer(socket), connectMs: tcp?.connectMs }
   })
   if (dialled.ok || dialled.reason === 'timeout') return dialled
-  return { ...dialled, dateFault: dateFault(presentedChain(socket), target.roots, Date.now()) }
+  return { ...dialled, dateFault: dateFault(knownChain(socket), target.roots, Date.now()) }
 }
 
 /** The identity of the server; undefined if the upstream does not accept it. Checked again when the plan changes. */
@@ -147,7 +153,7 @@ export function serverIdentity(
   target: Pick<TlsTarget, 'trustDomain' | 'spiffeIds' | 'roots'>,
 ): PeerIdentity | undefined {
   // The accepted ids name the partition.
-  const made = authenticate(presentedChain(socket), (_, domain) => (domain === target.trustDomain ? target.roots : undefined), Date.now())
+  const made = authenticatePeer(socket, (_, domain) => (domain === target.trustDomain ? target.roots : undefined))
   return made.ok && target.spiffeIds.has(made.tlsPeer.uri) ? made.tlsPeer : undefined
 }
 

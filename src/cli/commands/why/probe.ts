@@ -9,7 +9,8 @@ import { connect as connectTls } from 'node:tls'
 import { isHttp2, isHttpLike } from '../../../mesh/protocol.ts'
 import type { Verdict, WhyProbe, WhyReport } from '../../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../../mesh/failure-reasons.ts'
-import { dateFault, authenticate, presentedChain, readBundle, spiffeUriOf } from '../../../proxy/identity/peer-identity.ts'
+import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
+import { dateFault, authenticate, readBundle, spiffeUriOf } from '../../../proxy/identity/peer-identity.ts'
 import { dialTcp } from '../../../proxy/upstream/dial.ts'
 
 /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */

@@ -4,7 +4,8 @@
  */
 import type { TLSSocket } from 'node:tls'
 import type { RootsPlan } from '../../../mesh/plan/plan.ts'
-import { authenticate, presentedChain, readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
+import { authenticatePeer } from '../../identity/peer-chain.ts'
+import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
 import type { ClientContexts, ProxyIdentity } from '../../identity/tls.ts'
 import { dialTls, type Dialed } from '../../upstream/dial.ts'
 
@@ -32,7 +33,7 @@ export function parseReverseServerName(sni: string, trustDomain: string): Sessio
 
 /** The identity of the other end, if that is a mesh gateway of this peer. */
 export function gatewayOf(socket: TLSSocket, roots: RootsPlan): PeerIdentity | undefined {
-  const made = authenticate(presentedChain(socket), realm => (realm === roots.realm ? readBundle(roots.pems) : undefined), Date.now())
+  const made = authenticatePeer(socket, realm => (realm === roots.realm ? readBundle(roots.pems) : undefined))
   return made.ok && made.tlsPeer.identity?.kind === 'mesh-gateway' ? made.tlsPeer : undefined
 }
 

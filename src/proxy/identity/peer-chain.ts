@@ -1,0 +1,51 @@
+/**
+ * Reads the certificates of a TLS connection. Node's `getPeerX509Certificate` never frees the issuers that were sent with the leaf, 4 KiB each, so it is
+ * called only if neither the roots nor the intermediates that this leaf presented earlier vouch for it. `getPeerCertificate(true)` is no substitute: it
+ * follows only one path, and continues it in the local trust store.
+ */
+import { X509Certificate } from 'node:crypto'
+import type { PeerCertificate, TLSSocket } from 'node:tls'
+import { LRUCache } from 'lru-cache'
+import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
+
+/** Most certificates that are read of a chain, leaf included. A longer chain counts as none. */
+const maxChain = 8
+
+const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
+/** By the fingerprint of an authenticated leaf. They are verified again at each use. */
+const knownIssuers = new LRUCache<string, X509Certificate[]>({ max: 4096 })
+
+/** May be called again with other roots. */
+export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnType<typeof authenticate> {
+  const known = authenticate(knownChain(socket), rootsOf, Date.now())
+  if (known.ok || known.reason !== 'untrusted' || chains.get(socket)!.isPresented) return known
+  const presented = authenticate(presentedChain(socket), rootsOf, Date.now())
+  if (presented.ok) {
+    const [leaf, ...issuers] = presented.tlsPeer.chain
+    // Leaves with the same issuers share one copy.
+    knownIssuers.set(leaf!.fingerprint256, readBundle(issuers.map(String)))
+  }
+  return presented
+}
+
+/** What has been read of the chain so far, leaf first. It outlives the connection. Empty if the peer sent no certificate. */
+export function knownChain(socket: TLSSocket): X509Certificate[] {
+  const known = chains.get(socket)
+  if (known) return known.chain
+  const leaf = socket.getPeerCertificate() as PeerCertificate | null
+  const chain = leaf?.raw ? [new X509Certificate(leaf.raw), ...(knownIssuers.get(leaf.fingerprint256) ?? [])] : []
+  chains.set(socket, { chain, isPresented: false })
+  return chain
+}
+
+/** The chain as the peer sent it. This is the call that leaks. */
+export function presentedChain(socket: TLSSocket): X509Certificate[] {
+  // Node returns it only once for a connection.
+  const known = chains.get(socket)
+  if (known?.isPresented) return known.chain
+  const chain: X509Certificate[] = []
+  for (let next = socket.getPeerX509Certificate(); next && chain.length <= maxChain; next = next.issuerCertificate) chain.push(next)
+  if (chain.length > maxChain) chain.length = 0
+  chains.set(socket, { chain, isPresented: true })
+  return chain
+}

@@ -181,6 +181,11 @@ export abstract class ProxyBase implements RunningProxy {
     return Boolean(this.control.permanentError ?? this.sockets.failures[0] ?? this.#planError)
   }
 
+  /** The agent refuses the token or the registration, and there is no cached plan. */
+  get isRefused(): boolean {
+    return ['permission-denied', 'not-found'].includes(this.control.permanentError?.error.code ?? '')
+  }
+
   metricsText(): Promise<string> {
     return this.metrics.registry.metrics()
   }

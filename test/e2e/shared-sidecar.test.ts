@@ -124,31 +124,48 @@ for (const workers of [1, 2]) {
   })
 }
 
-t.test('with ACLs, each service uses its own token', async t => {
-  const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: rootToken } }
-  const host = await startSharedHost({ acl, default_intention_policy: 'allow' })
-  t.teardown(() => host.stop())
-  const tokens = join(host.cluster.directory, 'tokens')
-  mkdirSync(tokens)
-  const issue = async (ServiceName: string) => {
-    const { text, json } = await host.api('PUT', '/v1/acl/token', { ServiceIdentities: [{ ServiceName }] })
-    writeFileSync(join(tokens, `${ServiceName}.token`), text)
-    return (json as { AccessorID: string }).AccessorID
-  }
-  const accessors = [await issue('api')]
-  const api = await host.register('api', 'api')
-  const web = await host.register('web', 'api')
-  const all = await host.start('--token-dir', tokens)
-  t.equal(await host.callerAt(api), 'api')
-  await host.state('web', /service:write/)
-  accessors.push(await issue('web'))
-  t.equal(await host.callerAt(web), 'web')
-  for (const each of accessors) await host.api('DELETE', `/v1/acl/token/${each}`)
-  await eventually(() => all.log().includes('cannot list the sidecars'))
-  await issue('zone')
-  t.equal(await host.callerAt(await host.register('zone', 'api')), 'zone', 'any valid token lists the sidecars')
-  t.equal((await call(web, '/')).text, 'web', 'a sidecar with a deleted token keeps its plan')
-})
+for (const workers of ['1', '2'])
+  t.test(`with ACLs and ${workers} workers, each service uses its own token`, async t => {
+    const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: rootToken } }
+    const host = await startSharedHost({ acl, default_intention_policy: 'allow' })
+    t.teardown(() => host.stop())
+    const tokens = join(host.cluster.directory, 'tokens')
+    mkdirSync(tokens)
+    const issue = async (ServiceName: string) => {
+      const { text, json } = await host.api('PUT', '/v1/acl/token', { ServiceIdentities: [{ ServiceName }] })
+      writeFileSync(join(tokens, `${ServiceName}.token`), text)
+      return (json as { AccessorID: string }).AccessorID
+    }
+    const accessors = [await issue('api')]
+    const api = await host.register('api', 'api')
+    const web = await host.register('web', 'api')
+    const all = await host.start('--token-dir', tokens, '--workers', workers)
+    t.equal(await host.callerAt(api), 'api')
+    await host.state('web', /service:write/)
+    accessors.push(await issue('web'))
+    t.equal(await host.callerAt(web), 'web')
+    for (const each of accessors) await host.api('DELETE', `/v1/acl/token/${each}`)
+    await eventually(() => all.log().includes('cannot list the sidecars'))
+    await issue('zone')
+    t.equal(await host.callerAt(await host.register('zone', 'api')), 'zone', 'any valid token lists the sidecars')
+    t.equal((await call(web, '/')).text, 'web', 'a sidecar with a deleted token keeps its plan')
+
+    const restarted = host.cluster.restartProxy('all')
+    await eventually(() => all.log().includes('the agent refuses most sidecars'))
+    t.equal((await call(web, '/')).text, 'web', 'a hot restart waits while most tokens are refused')
+    await issue('api')
+    const ofWeb = await issue('web')
+    await restarted
+    await host.api('DELETE', `/v1/acl/token/${ofWeb}`)
+    const traffic = new SteadyTraffic(api, { keepAlive: 1, fresh: 1 })
+    await host.cluster.restartProxy('all')
+    await until('the port of web is closed', () => isFree(web))
+    await traffic.end()
+    t.same(traffic.failures, [], 'but not for one')
+    t.match(all.log(), /"proxy":"web-sidecar-proxy".*the hot restart stops this sidecar/)
+    await issue('web')
+    t.equal(await host.callerAt(web), 'web')
+  })
 
 t.test('multiplexed calls count against the limit, and an agent that lost its data removes nothing', async t => {
   const host = await startSharedHost({ limits: { http_max_conns_per_client: 3 } })

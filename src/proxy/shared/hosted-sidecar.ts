@@ -28,13 +28,14 @@ const times = { probeMs: 500, takeOverMs: 15_000, pollMs: 100, startMs: 20_000 }
 export class HostedSidecar {
   entry: HostSidecar
   sidecar: Sidecar | undefined
-  /** Resolves when it serves, is on standby or has failed. One that a predecessor serves must serve here, too. */
+  /** Resolves when it serves, is on standby or has failed. One that a predecessor serves must serve here, too, unless the agent refuses it. */
   readonly settled: Promise<void>
   readonly logger: Logger
   readonly #parts: HostParts
   #settle!: () => void
   #scope: SocketScope | undefined
   #problem = 'starting'
+  #isInherited = false
   #isUnknown = false
   #isStopping = false
 
@@ -50,6 +51,11 @@ export class HostedSidecar {
           this.logger.error({ problem: this.#problem }, 'this sidecar failed to start; fix the cause, then hot-restart')
       })
       .then(this.#settle)
+  }
+
+  /** It stops serving when the predecessor hands over. */
+  get isLostByRestart(): boolean {
+    return this.#isInherited && this.sidecar?.isRefused === true
   }
 
   update(entry: HostSidecar): void {
@@ -85,7 +91,7 @@ export class HostedSidecar {
     const { proxyId } = this.entry
     // On demand, which keeps the data plane out of the bundle of other commands.
     const loaded = await import('../sidecar.ts')
-    const isInherited = (await this.#awaitPort()) === 'inherited'
+    const isInherited = (this.#isInherited = (await this.#awaitPort()) === 'inherited')
     if (this.#isStopping) return
     this.#scope = scopes.open(proxyId, isInherited)
     const sidecar = (this.sidecar = new loaded.Sidecar({
@@ -111,9 +117,10 @@ export class HostedSidecar {
     const isStarting = () => isPending && !sidecar.isBlocked && performance.now() < endMs
     while (isStarting()) await delay(times.pollMs)
     if (!isPending) return
-    const text = isInherited ? 'the hot restart waits for this sidecar' : 'this sidecar is not ready; retrying'
+    const isAwaited = () => isPending && isInherited && !sidecar.isRefused
+    const text = isAwaited() ? 'the hot restart waits for this sidecar' : 'this sidecar is not ready; retrying'
     this.logger.warn({ problem: (await this.notReady()).join('; ') }, text)
-    if (isInherited) await sidecar.served
+    while (isAwaited()) await delay(times.pollMs)
   }
 
   async #awaitPort(): Promise<PortState> {

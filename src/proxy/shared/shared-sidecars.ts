@@ -160,10 +160,21 @@ export class SharedSidecars implements ProcessProxy {
 
   async #becomeReady(): Promise<void> {
     await Promise.all([...this.#hosted.values()].map(each => each.settled))
+    await this.#acceptLosses()
     if (this.#stopping.signal.aborted) throw new MeshError('unavailable', 'the proxy was closed')
     this.#state = 'serving'
     await this.#openAdmin()
     this.#adminSockets.settled()
+  }
+
+  /** A deleted token does not block the hot restart of the others. If most tokens are refused, the fault is probably the host's. */
+  async #acceptLosses(): Promise<void> {
+    const started = [...this.#hosted.values()].filter(each => each.sidecar)
+    const lost = started.filter(each => each.isLostByRestart)
+    if (lost.length > started.length / 2) {
+      this.#options.logger.error('the hot restart waits, because the agent refuses most sidecars: check their tokens')
+      await Promise.allSettled(lost.map(each => each.sidecar!.served))
+    } else for (const { logger } of lost) logger.error('the hot restart stops this sidecar, because the agent refuses it: check its token')
   }
 
   async #openAdmin(): Promise<void> {

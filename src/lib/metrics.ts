@@ -64,6 +64,18 @@ export function createRegistry(component: string): Registry {
   return registry
 }
 
+/** A counter whose series are kept elsewhere. prom-client's own would hold a copy of each between scrapes. Series at 0 are left out. */
+export function registerCounter(
+  registry: Registry,
+  { name, help, labelNames }: { name: string; help: string; labelNames: string[] },
+  read: () => Iterable<[labels: object, value: number]>,
+): void {
+  const about = { name, help, type: 'counter', aggregator: 'sum' }
+  // A registry writes its default labels into what it reads.
+  const values = () => [...read()].filter(([, value]) => value > 0).map(([labels, value]) => ({ labels: { ...labels }, value }))
+  registry.registerMetric({ ...about, labelNames, get: async () => ({ ...about, values: values() }) } as unknown as Metric)
+}
+
 /** What a registry reads of a metric. */
 interface Readable {
   name: string

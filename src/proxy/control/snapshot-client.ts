@@ -197,18 +197,14 @@ export class SnapshotClient {
         if (!this.#closed) refused ??= this.#apply(resources, sync, changed)
       },
     })
-    const dataReceived = () => {
-      clearTimeout(this.#silence)
-      this.#silence = setTimeout(() => end('no message from the agent'), silenceMs)
-      this.#silence.unref()
-    }
-    dataReceived()
+    clearTimeout(this.#silence)
+    const silence = (this.#silence = setTimeout(() => end('no message from the agent'), silenceMs).unref())
     answer.on('data', (chunk: Buffer) => {
       if (this.#request !== request) return
       try {
         reader.push(chunk)
         if (refused !== undefined) end(refused)
-        else dataReceived()
+        else silence.refresh()
       } catch (error) {
         end(`invalid message from the agent: ${messageOf(error).slice(0, 512)}`)
       }

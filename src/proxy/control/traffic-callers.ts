@@ -6,12 +6,21 @@ export type CallerSample = Map<Usage, CallerCounts>
 
 const totals = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections', 'receivedBytes', 'sentBytes'] as const
 
-export function sampleCallers(callers: CallerUsage): CallerSample {
-  return new Map(callers.read().map(usage => [usage, countsOf(usage)]))
+/** An idle or departed caller shares its counts with the previous sample. */
+export function sampleCallers(callers: CallerUsage, previous: CallerSample | undefined): CallerSample {
+  const sample: CallerSample = new Map()
+  for (const usage of callers.read()) {
+    const [counts, before] = [countsOf(usage), previous?.get(usage)]
+    sample.set(usage, before && totals.every(key => before[key] === counts[key]) ? before : counts)
+  }
+  return sample
 }
 
 export function callersBetween(before: CallerSample, after: CallerSample): { callers?: CallerCounts[] } {
-  const active = [...after].map(([usage, counts]) => added(counts, before.get(usage), -1)).filter(each => totals.some(key => each[key] > 0))
+  const active = [...after]
+    .filter(([usage, counts]) => counts !== before.get(usage))
+    .map(([usage, counts]) => added(counts, before.get(usage), -1))
+    .filter(each => totals.some(key => each[key] > 0))
   const callers = busiestCallers(active, rest => ({ ...rest.reduce((sum, each) => added(sum, each, 1)), service: '' }))
   return callers.length === 0 ? {} : { callers: callers.slice(0, reportLimits.usage) }
 }

@@ -7,10 +7,11 @@ type Totals = Map<string, { calls: number; errors: number }>
 
 const { points, stepMs, series } = historyLimits
 const none = { calls: 0, errors: 0 }
+const idle: Totals = new Map()
 
 export class TrafficHistory {
   /** Rates, oldest first. */
-  readonly #points: Totals[] = Array.from({ length: points }, () => new Map())
+  readonly #points: Totals[] = Array.from({ length: points }, () => idle)
   #last: { atMs: number; totals: Totals }
 
   constructor(first: TrafficSample) {
@@ -30,7 +31,7 @@ export class TrafficHistory {
       if (calls + errors > before.calls + before.errors)
         rates.set(peer, { calls: rate(calls - before.calls), errors: rate(errors - before.errors) })
     }
-    for (let i = 0; i < Math.min(steps, points); i++) this.#points.push(rates)
+    for (let i = 0; i < Math.min(steps, points); i++) this.#points.push(rates.size > 0 ? rates : idle)
     this.#points.splice(0, this.#points.length - points)
     this.#last = { atMs: sample.atMs, totals }
   }

@@ -61,7 +61,7 @@ export class TrafficReporter {
     const isDue = ask !== undefined && nowMs >= this.#dueMs && !this.#isSending
     const samples = this.#samples
     if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs.unasked) return
-    samples.push(takeSample(this.#options.metrics, nowMs))
+    samples.push(takeSample(this.#options.metrics, nowMs, samples.at(-1)))
     this.#history.add(samples.at(-1)!)
     while (nowMs - samples[1]!.atMs >= trafficWindowMs) samples.shift()
     const { plan } = this.#options.state

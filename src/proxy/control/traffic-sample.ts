@@ -23,7 +23,7 @@ export interface TrafficSample {
 
 const inbound = ''
 
-export function takeSample(metrics: ProxyMetrics, atMs: number): TrafficSample {
+export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: TrafficSample): TrafficSample {
   const counts = new Map<string, Counts>()
   const row = (name: string) => counts.get(name) ?? counts.set(name, noCounts()).get(name)!
   // A request that a gateway receives is also one to its upstream.
@@ -57,7 +57,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number): TrafficSample {
   const denials = new Map(metrics.counted('isthmus_proxy_denials_total'))
   const remoteDenials = new Map([...metrics.remoteDenials].map(([upstream, byTarget]) => [upstream, new Map(byTarget)]))
   const failovers = new Map([...metrics.gauges.failover].map(([resolver, read]) => [resolver, read()]))
-  const callers = sampleCallers(metrics.callers)
+  const callers = sampleCallers(metrics.callers, previous?.callers)
   return { atMs, counts, callers, denials, failures, unanswered, unbound: metrics.gauges.unbound(), remoteDenials, failovers }
 }
 

@@ -24,7 +24,7 @@ export interface PeerIdentity {
 /** Most signature checks for one chain. */
 const maxChecks = 64
 
-/** Parsed certificates by PEM block. Every plan contains the same roots again. */
+/** Parsed CA certificates by PEM block. Every plan contains the same roots again. */
 const parsed = new LRUCache<string, X509Certificate>({ max: 1024 })
 
 /** Parses the PEM certificates of a bundle and skips text that is not a certificate. */
@@ -39,7 +39,7 @@ export function readBundle(pems: readonly string[]): X509Certificate[] {
       }
       try {
         const certificate = new X509Certificate(block)
-        parsed.set(block, certificate)
+        if (certificate.ca) parsed.set(block, certificate)
         certificates.push(certificate)
       } catch {
         // Not a certificate.

@@ -9,6 +9,7 @@ import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
+import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import { authenticatePeer } from './peer-chain.ts'
 import type { PeerIdentity, RootsOf } from './peer-identity.ts'
 import { contextKey, contextOptions, type ProxyIdentity } from './tls.ts'
@@ -17,8 +18,6 @@ import type { Reason } from '../../mesh/records/request-facts.ts'
 
 export const tlsServerLimits = {
   handshakeMs: 10_000,
-  /** Interval at which connections with expired certificates are closed. */
-  expiryMs: 1000,
 } as const
 
 /** An authenticated connection. */
@@ -62,7 +61,7 @@ export class TlsServer<C extends Caller> {
   readonly #options: TlsServerOptions<C>
   readonly #server: Server
   readonly #callers = new Set<C>()
-  readonly #expiry: NodeJS.Timeout
+  readonly #expiry: Watched = { check: () => this.#closeExpired() }
   #contextKey = ''
   #draining = false
   #closed = false
@@ -93,8 +92,6 @@ export class TlsServer<C extends Caller> {
       options.logger.debug({ door: options.direction, error: error.message }, 'TLS handshake failed')
       socket.destroy()
     })
-    this.#expiry = setInterval(() => this.#closeExpired(), tlsServerLimits.expiryMs)
-    this.#expiry.unref()
   }
 
   get callers(): ReadonlySet<C> {
@@ -130,7 +127,7 @@ export class TlsServer<C extends Caller> {
 
   close(): void {
     this.#closed = true
-    clearInterval(this.#expiry)
+    sharedTimers.delete(this.#expiry)
     for (const { socket } of this.#callers) socket.destroy()
   }
 
@@ -150,6 +147,7 @@ export class TlsServer<C extends Caller> {
     const caller = options.serve(socket, result.tlsPeer)
     if (caller === undefined) return void socket.destroy()
     this.#callers.add(caller)
+    sharedTimers.add(this.#expiry)
     socket.once('close', () => this.#callers.delete(caller))
     if (this.#draining || options.isDraining()) caller.served.drain()
   }
@@ -159,6 +157,7 @@ export class TlsServer<C extends Caller> {
    * any.
    */
   #closeExpired(): void {
+    if (this.#callers.size === 0) return sharedTimers.delete(this.#expiry)
     const now = Date.now()
     for (const { socket, tlsPeer } of this.#callers) if (now >= tlsPeer.validUntilMs) socket.destroy()
   }

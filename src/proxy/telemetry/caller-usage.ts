@@ -2,7 +2,7 @@
  * Inbound usage by peer and caller. A peer signs its own certificates and can invent callers, so each peer has its own limit of names.
  * Bytes cost a request nothing: they are read from the open streams when somebody asks.
  */
-import { Counter, type Registry } from '../../lib/metrics.ts'
+import { registerCounter, type Registry } from '../../lib/metrics.ts'
 import type { UpstreamName } from '../../mesh/plan/snapshot.ts'
 import { durationBoundsMs, registerDurations } from './durations.ts'
 import type { RequestTallies } from './metrics.ts'
@@ -35,17 +35,9 @@ export class CallerUsage {
 
   constructor(registry: Registry) {
     const counter = (name: string, help: string, more: string[], read: (usage: Usage) => [number, object?][]) => {
-      const metric = new Counter({
-        name,
-        help,
-        labelNames: [...labelNames, ...more],
-        registers: [registry],
-        collect: () => {
-          metric.reset()
-          for (const usage of this.read())
-            for (const [count, labels] of read(usage)) if (count > 0) metric.inc({ ...usage.labels, ...labels }, count)
-        },
-      })
+      registerCounter(registry, { name, help, labelNames: [...labelNames, ...more] }, () =>
+        this.read().flatMap(usage => read(usage).map(([count, labels]): [object, number] => [{ ...usage.labels, ...labels }, count])),
+      )
     }
     counter(
       'isthmus_proxy_caller_requests_total',

@@ -2,7 +2,7 @@
  * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; names of
  * callers have a limit. Requests increment plain numbers that are looked up beforehand; prom-client reads them at a scrape.
  */
-import { Counter, createRegistry, Gauge, Registry } from '../../lib/metrics.ts'
+import { createRegistry, Gauge, registerCounter, Registry } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { WhyCode } from '../../mesh/failure-reasons.ts'
@@ -314,18 +314,8 @@ export class ProxyMetrics {
   }
 
   #counter(name: string, help: string, labelNames: string[]): void {
-    const family: Family = { tallies: new Map() }
-    this.#families.set(name, family)
-    const counter = new Counter({
-      name,
-      help,
-      labelNames,
-      registers: [this.registry],
-      collect() {
-        counter.reset()
-        for (const { labels, tally } of family.tallies.values()) if (tally.count > 0) counter.inc(labels, tally.count)
-      },
-    })
+    this.#families.set(name, { tallies: new Map() })
+    registerCounter(this.registry, { name, help, labelNames }, () => this.counted(name))
   }
 
   #tally(name: string, labels: Record<string, string>): Tally {

@@ -152,7 +152,13 @@ function* ofApp({ traffic: all, failures, isEdge }: ServiceRows): Generator<Foun
   if (!isEdge && isSlow(traffic)) yield { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
   // The sidecar has accepted the connections that it cannot pass on.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
-  if (share > problemLimits.errorShare) {
+  if (share > problemLimits.errorShare && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {
+    yield {
+      kind: 'calls-denied',
+      text: `${service} refuses ${percent(share)} of its connections: their callers are over a quota.`,
+      advice: `Raise the quota, or have the callers open fewer connections. To see it: isthmus why CALLER ${shellWord(service)}`,
+    }
+  } else if (share > problemLimits.errorShare) {
     const text = `${service} fails ${percent(share)} of its ${traffic.requests > 0 ? 'requests' : 'connections'}`
     const cause = isByProxy(traffic, failures.inbound) ? withCause(text, explainFailures(failures.inbound)) : { text: `${text}.` }
     yield { kind: 'app-failing', severity: severityOf(share), advice, ...cause }
@@ -244,9 +250,13 @@ function* ofUpstreams(
     const lacks = `${partition ? `partition ${partition}` : 'the peer'} may lack an intention for them`
     if (isSlow(each)) yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow${at(only)}: ${slowness(each)}.` }
     if (requests > 0 && each.clientErrors === requests && denials.size === 0)
-      yield { ...calls, kind: 'upstream-refusing', text: `All calls ${between} get a 4xx status${at(only)}; ${lacks}.` }
+      yield {
+        ...calls,
+        kind: 'upstream-refusing',
+        text: `All calls ${between} get a 4xx status${at(only)}; ${lacks}, or they are over a quota.`,
+      }
     if (known.unanswered > connections * problemLimits.unansweredShare) {
-      const text = `Connections ${between} are closed without a response${at(only)}; ${lacks}, or its app is down.`
+      const text = `Connections ${between} are closed without a response${at(only)}; ${lacks}, they may be over a quota, or its app is down.`
       yield { ...calls, kind: 'upstream-refusing', text }
     }
   }

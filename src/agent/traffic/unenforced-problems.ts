@@ -92,7 +92,9 @@ function entryWithQuota({ kind, service: own, proxy }: NodeService, tables: Tabl
   if (kind === 'mesh-gateway') return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
   const linked = tables.configEntry('terminating-gateway', own).value?.services?.map(each => each.name) ?? []
   for (const service of proxy.destinationServiceName ? [proxy.destinationServiceName] : linked) {
-    const limited = entriesTo(tables, service).value.find(entry => entry.sources.some(each => quotaText(each.limits)))
+    const limited = entriesTo(tables, service).value.find(entry =>
+      entry.sources.some(each => each.action !== 'deny' && quotaText(each.limits)),
+    )
     if (limited) return `service-intentions/${limited.name}`
     const peers = consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service)
     if (peers.map(peer => limitOfPeer(peerLimits, peer)).some(each => each?.requestsPerSecond || each?.maxConcurrentRequests))

@@ -272,7 +272,10 @@ function unreachableCode({ peer }: ProbeTarget): WhyCode {
 /** A gateway closes the connection before the handshake if it does not serve the name. */
 function refusedAs({ peer, sni }: ProbeTarget, what: string): [string, WhyCode] {
   if (peer === '') return [`does not finish a TLS handshake (${what})`, 'endpoint-unreachable']
-  return [`closes the connection for server name ${sni} (${what}): it does not serve this name, or cannot reach an instance`, 'wrong-sni']
+  return [
+    `closes the connection for server name ${sni} (${what}): it does not serve this name, cannot reach an instance, or limits this cluster's connections`,
+    'wrong-sni',
+  ]
 }
 
 function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, chain: ReturnType<typeof presentedChain>): [string, WhyCode?] {

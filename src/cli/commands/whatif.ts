@@ -3,6 +3,7 @@ import type { Command } from 'commander'
 import { UserError } from '../../lib/user-error.ts'
 import { readText } from '../../lib/user-input.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../mesh/config/config-entry.ts'
+import { restrictionWarnings } from '../../mesh/config/restrictions.ts'
 import type { EntryName } from '../../mesh/explain/entry-set.ts'
 import { gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../mesh/explain/what-if.ts'
 import type { Outcome } from '../../mesh/explain/outcome.ts'
@@ -35,7 +36,10 @@ export function registerWhatif(program: Command, context: CliContext): void {
       whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),
     )
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
-    say(context, format === 'json' ? JSON.stringify(found.changed.map(changeView)) : changeText(found))
+    const warnings = [...restrictionWarnings(entries, after)]
+    if (format !== 'json') return say(context, [changeText(found), ...warnings].join('\n'))
+    say(context, JSON.stringify(found.changed.map(changeView)))
+    for (const warning of warnings) context.stderr.write(`Warning: ${warning}\n`)
   })
   withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')
 }

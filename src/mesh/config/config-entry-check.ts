@@ -10,7 +10,6 @@ import { checkGatewayEntry } from './gateway-entry-check.ts'
 import { precedenceOf } from './intention.ts'
 import { checkJwtProvider, defaultClockSkewSeconds } from './jwt-provider.ts'
 import { peerLimitProblems, quotaProblem, rateLimitProblems } from './quotas.ts'
-import { grantsAccess } from './shares.ts'
 import type { Route } from './routing-entry.ts'
 import { checkResolver, checkRouter, checkSplitter } from './routing-entry-check.ts'
 import { partitionProblem, withoutOwnPartition } from './entry-partition.ts'
@@ -286,7 +285,7 @@ function checkSource(source: ServiceIntentions['sources'][number], toAll: boolea
   if (source.type !== 'consul') return ".Type must be set to 'consul'"
   const quota = quotaProblem(source.limits)
   if (quota !== undefined) return `.Limits: ${quota}`
-  if (source.expiresAt && !(peer && grantsAccess(source))) return '.ExpiresAt is only for a source that allows a caller of a peer'
+  if (source.expiresAt && !peer) return '.ExpiresAt is only for a caller of a peer'
   if (source.expiresAt && !isTime(source.expiresAt)) return '.ExpiresAt must be a time with a zone, such as 2027-01-31T12:00:00Z'
   if (permissions.length === 0) return isAction(action) ? undefined : ".Action must be set to 'allow' or 'deny'"
   if (action !== '') return '.Action must be omitted if Permissions are specified'

@@ -41,7 +41,7 @@ export const IntentionSource = z.object({
   precedence: z.number().int().default(0),
   type: z.string().default('consul'),
   description: z.string().optional(),
-  /** RFC 3339. From then on, this caller of a peer is denied. */
+  /** RFC 3339. From then on, this caller of a peer is denied. A denial does not end then: it keeps the time for a later allow. */
   expiresAt: z.string().optional(),
   /** For all callers that the source matches, together. */
   limits: Quota.optional(),

@@ -117,7 +117,8 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
     const isRevoked = (source: IntentionSource) =>
       (grantsAccess(source) || hasExpired(source)) &&
       revoked.get(service)?.some(each => (each.name === '' ? each.peer === source.peer : isCaller(source, each)))
-    return entries.intentions(service)?.sources.filter(each => !isRevoked(each)) ?? []
+    const revoke = (source: IntentionSource) => (wasDenied(source) ? { ...source, description: undefined, limits: undefined } : [])
+    return entries.intentions(service)?.sources.flatMap(each => (isRevoked(each) ? revoke(each) : each)) ?? []
   }
   let { exports } = entries
   const intentions = [...revoked].map(([service, callers]) => {
@@ -146,12 +147,22 @@ export function hasExpired({ action, description }: IntentionSource): boolean {
   return action === 'deny' && description?.startsWith(expiredMark) === true
 }
 
-/** The denial describes the former terms, so that a renewal does not drop them unnoticed. */
+/** An expired source that the operator has also denied. */
+function wasDenied(source: IntentionSource): boolean {
+  return hasExpired(source) && /^[^(]*\(denied/.test(source.description!)
+}
+
+/** Records the operator's denial of an expired source, so that `unshare` does not remove it. */
+export function withDenial(expired: IntentionSource): IntentionSource {
+  return wasDenied(expired) ? expired : { ...expired, description: expired.description!.replace('(', '(denied; ') }
+}
+
+/** The denial keeps the limits and describes the former terms, so that a renewal does not drop them unnoticed. */
 export function deniedIfExpired(source: IntentionSource, nowMs: number): IntentionSource {
   const { name, peer, limits, expiresAt } = source
   if (!(peer && expiryMsOf(source) <= nowMs)) return source
   const terms = [accessText(source).slice(0, 120), quotaText(limits)].filter(Boolean).join('; ')
-  return IntentionSource.parse({ name, peer, action: 'deny', description: `${expiredMark}${expiresAt} (${terms})` })
+  return IntentionSource.parse({ name, peer, action: 'deny', limits, description: `${expiredMark}${expiresAt} (${terms})` })
 }
 
 export function expire(entries: ShareEntries, service: string, nowMs: number): ShareEntry[] {
@@ -169,13 +180,17 @@ function withoutExport(entry: ExportedServices, service: string, peer: string): 
   return { ...entry, services: rows.filter(row => row.consumers.length > 0) }
 }
 
+export function pathText({ pathExact, pathPrefix, pathRegex }: NonNullable<Permission['http']>): string | undefined {
+  return pathExact || (pathPrefix && `${pathPrefix}*`) || (pathRegex && `~${pathRegex}`)
+}
+
 /** Which requests a source allows, in a few words. */
 export function accessText(source: IntentionSource): string {
   const { action, description, permissions = [] } = source
   if (hasExpired(source)) return description!
   if (permissions.length === 0) return action === 'allow' ? 'all' : 'denied'
   const texts = permissions.map(({ action: verdict, jwt, http = {} }) => {
-    const path = http.pathExact || (http.pathPrefix && `${http.pathPrefix}*`) || (http.pathRegex && `~${http.pathRegex}`)
+    const path = pathText(http)
     const words = [verdict === 'deny' && 'not', http.methods?.join('|'), path, http.header?.length && '(by header)', jwt && '(with JWT)']
     return words.filter(Boolean).join(' ')
   })

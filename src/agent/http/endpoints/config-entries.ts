@@ -17,7 +17,7 @@ import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../.
 import { datacenterNotes, entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
-import { restrictionNotes } from '../../../mesh/config/restrictions.ts'
+import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../mesh/config/restrictions.ts'
 import { resolverTimeoutNotes } from '../../../mesh/config/timeout-notes.ts'
 import { beginsChain } from '../../catalog/chains.ts'
 import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
@@ -51,9 +51,13 @@ async function write(call: Call): Promise<Reply> {
   call.caller.demandAll(writePermissions(decoded.value, call.partition))
   const entry = decoded.value
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
+  const stored = call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value
+  const normal = normaliseConfigEntry(entry, call.partition)
+  const exports = () => call.agent.tables.configEntry('exported-services', call.partition).value
   const notes = [
     ...entryNotes(entry),
-    ...restrictionNotes(call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value, normaliseConfigEntry(entry, call.partition)),
+    ...restrictionNotes(stored, normal),
+    ...renewalNotes(stored, keepRestrictions(stored, normal), exports),
     ...datacenterNotes(entry, call.agent.config.datacenter),
     ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
     ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),

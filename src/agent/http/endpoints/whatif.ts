@@ -7,6 +7,7 @@ import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../../mesh/config/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
+import { restrictionWarnings } from '../../../mesh/config/restrictions.ts'
 import { EntrySet, readEntry, type EntryName } from '../../../mesh/explain/entry-set.ts'
 import type { CallEnds, Outcome } from '../../../mesh/explain/outcome.ts'
 import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../mesh/explain/what-if.ts'
@@ -73,7 +74,14 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
     ChangedCount: found.changed.length,
     Breaks: found.changed.some(breaks),
     Tried: found.tried,
-    Notes: [...gapsOf(found), ...hidden, ...write.flatMap(each => entryNotes(each)), ...closing, ...remote.failoverNotes(scope.calls)],
+    Notes: [
+      ...restrictionWarnings(before, after),
+      ...gapsOf(found),
+      ...hidden,
+      ...write.flatMap(each => entryNotes(each)),
+      ...closing,
+      ...remote.failoverNotes(scope.calls),
+    ],
   } satisfies WhatIfAnswer)
 }
 

@@ -66,10 +66,9 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
     const chosen = { service: source.Name, peer: source.Peer ?? '', partition: source.Partition }
     const { service, peer, partition } = source.Name === named.Name || stored ? chosen : typedService(chosen, peers)
     const decision = isPerRequest ? { Action: undefined, Permissions: permissions } : { Action: action, Permissions: undefined }
-    const terms = action === 'deny' && { ExpiresAt: undefined, Limits: undefined }
     return [
       ...(needsHttp && becomesHttp === destination ? [await toHttp(destination)] : []),
-      await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision, ...terms }]),
+      await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }]),
     ]
   }
   const typedLocal = [source.Peer || source.Partition || stored || isForeign(source.Name) ? '*' : source.Name, to ? '*' : destination]

@@ -107,12 +107,12 @@ function Decision({ entry, source: { Action, ExpiresAt = '' } }: { entry: Intent
   return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
 }
 
-function rulesOf(entry: Intentions, { Name: caller, Peer, Permissions = [], ExpiresAt }: Source): string[] {
+function rulesOf(entry: Intentions, { Name: caller, Peer, Action, Permissions = [], ExpiresAt }: Source): string[] {
   const permissions = Permissions.map(each => `${each.Action} ${[matchText(each.HTTP), jwtText(each.JWT)].filter(Boolean).join(', ')}`)
   return [
     !Peer && caller.includes('@') ? 'does not apply to a peer' : '',
     jwtText(entry.JWT),
     ...permissions,
-    ExpiresAt ? `until ${date(ExpiresAt)}` : '',
+    ExpiresAt && Action !== 'deny' ? `until ${date(ExpiresAt)}` : '',
   ].filter(Boolean)
 }

@@ -30,7 +30,7 @@ function useShares(): Loaded<ShareRow[]> {
 }
 
 function termsOf({ Access, Exported, Limits, ExpiresAt }: ShareRow): string {
-  const expiry = ExpiresAt && `${Date.parse(ExpiresAt) < Date.now() ? 'expired' : 'until'} ${date(ExpiresAt)}`
+  const expiry = Access !== 'denied' && ExpiresAt && `${Date.parse(ExpiresAt) < Date.now() ? 'expired' : 'until'} ${date(ExpiresAt)}`
   return [!Exported && 'not exported', Access, Limits, expiry].filter(Boolean).join('; ')
 }
 

@@ -1,5 +1,6 @@
 /** The native handles below Node's sockets and servers, for the jobs that have no public API. */
 import { Socket, type AddressInfo, type SocketConstructorOpts } from 'node:net'
+import { getSystemErrorName } from 'node:util'
 
 /** All that code outside this folder knows of a handle. */
 export interface Handle {
@@ -30,6 +31,12 @@ export interface StreamHandle extends Handle {
   /** TLS only: the handle and the socket below it. */
   _parent?: StreamHandle
   _parentWrap?: { stream?: unknown }
+}
+
+/** The error that a socket reports for a negative status of its handle. */
+export function systemError(syscall: string, status: number): Error {
+  const code = getSystemErrorName(status)
+  return Object.assign(new Error(`${syscall} ${code}`), { code, syscall })
 }
 
 export function streamHandleOf(socket: object): StreamHandle | undefined {

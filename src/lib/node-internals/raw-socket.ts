@@ -4,7 +4,7 @@
  */
 import { Socket, type AddressInfo, type Server, type SocketConstructorOpts } from 'node:net'
 import { getSystemErrorName } from 'node:util'
-import { streamHandleOf, type StreamHandle } from './handles.ts'
+import { streamHandleOf, systemError, type StreamHandle } from './handles.ts'
 import { HandleWriter, type WriterOwner } from './handle-writer.ts'
 import { beginRead, endRead, readBuffer } from './read-buffer.ts'
 import { socketOptions, useSharedBuffer } from './socket-reads.ts'
@@ -295,8 +295,7 @@ export class RawSocket implements WriterOwner {
 
   private fail(syscall: string, status: number): void {
     if (this.destroyed) return
-    const code = getSystemErrorName(status)
-    this.nodeSocket().destroy(Object.assign(new Error(`${syscall} ${code}`), { code, syscall }))
+    this.nodeSocket().destroy(systemError(syscall, status))
     this.stop()
   }
 

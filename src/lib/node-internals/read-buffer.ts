@@ -23,8 +23,9 @@ export function copyIfShared(bytes: Buffer): Buffer {
 /** The class that `subarray` constructs, after a call into C++ for the memory. */
 const View = Reflect.get(Buffer, Symbol.species) as (new (memory: ArrayBufferLike, at: number, length: number) => Buffer) | undefined
 
-function view(from: number, to: number): Buffer {
-  return View === undefined ? readBuffer.subarray(from, to) : new View(memory, from, to - from)
+/** A faster `Buffer.from` for a part of an ArrayBuffer. */
+export function view(of: ArrayBufferLike, from: number, to: number): Buffer {
+  return View === undefined ? Buffer.from(of, from, to - from) : new View(of, from, to - from)
 }
 
 /** The bytes that listeners are handling. */
@@ -33,7 +34,7 @@ let deferred: (() => void) | undefined
 
 /** Returns the bytes of a read. `endRead` must follow when its listeners have returned. */
 export function beginRead(length: number): Buffer {
-  return (current = view(0, length))
+  return (current = view(memory, 0, length))
 }
 
 export function endRead(): void {
@@ -52,5 +53,5 @@ export function afterRead(task: () => void): boolean {
 /** A faster `subarray`. */
 export function slice(bytes: Buffer, from: number, to: number): Buffer {
   if (from === 0 && to === bytes.length) return bytes
-  return bytes === current ? view(from, to) : bytes.subarray(from, to)
+  return bytes === current ? view(memory, from, to) : bytes.subarray(from, to)
 }

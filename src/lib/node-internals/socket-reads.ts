@@ -51,9 +51,10 @@ export function readDirectly(socket: Duplex & SharedBufferReader, listener: (byt
     if (streamBinding && handle && isSharedBuffer(bytes) && socket.listenerCount('data') === 1) {
       const { streamBaseState, kReadBytesOrError } = streamBinding
       const usual = handle.onread
+      // Node replaces it when the socket is destroyed.
       handle.onread = memory => {
         const length = streamBaseState[kReadBytesOrError]!
-        if (length <= 0 || (socket as { _handle?: unknown })._handle !== handle) return usual.call(handle, memory)
+        if (length <= 0) return usual.call(handle, memory)
         listener(beginRead(length))
         endRead()
       }

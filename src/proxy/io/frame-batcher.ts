@@ -5,6 +5,7 @@
  * Only one write runs at a time; the stream below would copy any further one.
  */
 import type { Duplex } from 'node:stream'
+import { DirectWriter } from '../../lib/node-internals/direct-writer.ts'
 import { afterRead } from '../../lib/node-internals/read-buffer.ts'
 import { Batch } from './batch.ts'
 
@@ -31,13 +32,14 @@ export class FrameBatcher {
   /** The connection was half-closed: nothing more may be written. */
   protected ending = false
   private readonly socket: Duplex
+  private readonly writer: DirectWriter
   private readonly isEncrypted: boolean
   private readonly limits: BatchLimits
   private readonly onRoom: () => void
   /** Full batches, in order, before the one being filled. */
   private readonly full: Batch[] = []
   private batch: Batch | undefined
-  private writing = false
+  private writing: Batch | undefined
   private scheduled = false
   /** Of the current batch: its messages, the number of them one turn ago, and the turns that it has waited. */
   private messages = 0
@@ -48,6 +50,7 @@ export class FrameBatcher {
 
   constructor(socket: Duplex, limits: BatchLimits, onRoom: () => void) {
     this.socket = socket
+    this.writer = new DirectWriter(socket, () => this.wrote())
     this.isEncrypted = 'encrypted' in socket
     this.limits = limits
     this.onRoom = onRoom
@@ -67,8 +70,9 @@ export class FrameBatcher {
 
   /** Returns a batch with room for so many contiguous bytes, or an empty one. */
   protected batchFor(bytes: number): Batch {
-    const batch = (this.batch ??= new Batch())
-    if (batch.reserve(bytes) || batch.length === 0) return batch
+    let batch = (this.batch ??= Batch.take())
+    if (batch.room < bytes) batch = this.batch = batch.enlarged()
+    if (batch.room >= bytes || batch.length === 0) return batch
     this.full.push(batch)
     this.batch = undefined
     return this.batchFor(bytes)
@@ -122,14 +126,13 @@ export class FrameBatcher {
       if (this.ending) this.socket.end()
       return
     }
-    this.writing = true
-    this.socket.write(batch.bytes.subarray(0, batch.length), error => this.wrote(batch, error))
+    this.writing = batch
+    this.writer.write(batch.content)
   }
 
-  private wrote(batch: Batch, error: Error | null | undefined): void {
-    this.writing = false
-    // After an error, the system may still read from the batch: never reuse it.
-    if (error) return
+  private wrote(): void {
+    const batch = this.writing!
+    this.writing = undefined
     this.pending -= batch.length
     this.written += batch.length
     batch.giveBack()

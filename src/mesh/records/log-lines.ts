@@ -1,17 +1,18 @@
 /**
  * Makes the lines of an access log. Every value is escaped, in text formats, too. The last line of each `CallFacts` is kept as bytes, and a
- * request replaces only the values that differ. Joining a new text for each line and encoding it costs much more.
+ * request replaces only the values that differ. Joining a new text for each line and encoding it costs much more. A request only stores its values;
+ * lines are made in batches, while their code is in the CPU's caches.
  */
 import { escaped } from '../../lib/escaped-text.ts'
 import { textOf } from '../match/text.ts'
 import type { FormatPart, Placeholder } from './log-format.ts'
-import { operatorOf, type Operator, type OperatorContext, type Value } from './log-operators.ts'
+import { operatorOf, type Operator, type OperatorContext, type RequestOperator, type Value } from './log-operators.ts'
 import type { CallFacts, RequestFacts } from './request-facts.ts'
 
 /** The place of a value that differs between requests. */
 interface Slot {
   placeholder: Placeholder
-  read: (request: RequestFacts) => Value
+  format: RequestOperator['format']
   /** Bytes since the end of the previous slot. */
   gap: number
   /** The value in the line, and the number of its bytes. Null before the first request. */
@@ -26,14 +27,33 @@ const [quote, backslash] = [34, 92]
 export class LogLines {
   readonly #parts: (string | [Placeholder, Operator])[]
   readonly #lines = new WeakMap<CallFacts, Line>()
+  readonly #readers: RequestOperator['read'][]
+  /** The requests that wait for `take`, and one value for each of them and each reader. */
+  readonly #calls: CallFacts[] = []
+  readonly #values: Value[] = []
 
   constructor(parts: readonly FormatPart[], context: OperatorContext) {
     this.#parts = parts.map(part => (typeof part === 'string' ? part : [part, operatorOf(part.name, part.argument, context) ?? noValue]))
+    this.#readers = this.#parts.flatMap(part => (typeof part !== 'string' && 'read' in part[1] ? part[1].read : []))
   }
 
-  /** The bytes are valid until the next call. */
-  line(call: CallFacts, request: RequestFacts): Uint8Array {
-    return (this.#lines.get(call) ?? this.#newLine(call)).fill(request)
+  /** Returns the number of waiting requests. */
+  add(call: CallFacts, request: RequestFacts): number {
+    const readers = this.#readers
+    const first = this.#calls.length * readers.length
+    for (let i = 0; i < readers.length; i++) this.#values[first + i] = readers[i]!(request)
+    return this.#calls.push(call)
+  }
+
+  /** Makes the lines of the waiting requests. The bytes are valid until `write` returns. */
+  take(writer: { write(line: Uint8Array): void }): void {
+    let first = 0
+    for (const call of this.#calls.splice(0)) {
+      writer.write((this.#lines.get(call) ?? this.#newLine(call)).fill(this.#values, first))
+      first += this.#readers.length
+    }
+    // A header's value keeps its whole head in memory.
+    this.#values.fill(undefined)
   }
 
   #newLine(call: CallFacts): Line {
@@ -43,7 +63,7 @@ export class LogLines {
       if (typeof part === 'string') text += part
       else if ('shared' in part[1]) text += written(part[1].shared(call), part[0], escaped)
       else {
-        line.slots.push({ placeholder: part[0], read: part[1].read, gap: line.append(text), value: null, length: 0 })
+        line.slots.push({ placeholder: part[0], format: part[1].format, gap: line.append(text), value: null, length: 0 })
         text = ''
       }
     }
@@ -67,11 +87,13 @@ class Line {
     return added
   }
 
-  fill(request: RequestFacts): Uint8Array {
+  fill(values: readonly Value[], first: number): Uint8Array {
+    let next = first
     let at = 0
     for (const slot of this.slots) {
       at += slot.gap
-      const value = slot.read(request)
+      const read = values[next++]
+      const value = slot.format !== undefined && typeof read === 'number' ? slot.format(read) : read
       if (value !== slot.value) this.replace(slot, at, value)
       at += slot.length
     }

@@ -8,7 +8,13 @@ import { defaultPartition } from '../partition-name.ts'
 export type Value = string | number | undefined
 
 /** `shared` is read once for all requests with the same `CallFacts`. */
-export type Operator = { shared: (call: CallFacts) => Value } | { read: (request: RequestFacts) => Value }
+export type Operator = { shared: (call: CallFacts) => Value } | RequestOperator
+
+export interface RequestOperator {
+  read: (request: RequestFacts) => Value
+  /** Converts a number that was read, when its line is made. */
+  format?: (value: number) => string
+}
 
 export interface OperatorContext {
   secrets: Secrets
@@ -101,10 +107,8 @@ export function operatorOf(given: string, argument: string, { secrets, hostname 
   switch (name) {
     case 'HOSTNAME':
       return { shared: () => hostname }
-    case 'START_TIME': {
-      const format = timeFormatter(argument || defaultTimeFormat)
-      return { read: request => format(request.startMs) }
-    }
+    case 'START_TIME':
+      return { read: request => request.startMs, format: timeFormatter(argument || defaultTimeFormat) }
     case 'QUERY_PARAM':
       return { read: guarded(argument, secrets, request => request.queryParameter(argument)) }
     case 'REQ':

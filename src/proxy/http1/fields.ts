@@ -48,7 +48,7 @@ export class Fields {
   private readonly table: number[] = []
   private dropped = 0
   private added = ''
-  private readonly addedFlat: string[] = []
+  private addedFlat: string[] = []
   private flat: string[] | undefined
   /** Where parsing continues, as offsets from the start of the head: the current line, and how far its value was checked. */
   private lineAt = 0
@@ -66,7 +66,7 @@ export class Fields {
     this.hasConnectionLogin = false
     this.hostLine = this.upgradeLine = this.expectLine = this.lengthLine = this.chunkedLine = -1
     this.hostCount = this.count = this.dropped = this.lineAt = this.plainTo = this.fieldsAt = 0
-    if (this.addedFlat.length > 0) this.addedFlat.length = 0
+    if (this.addedFlat.length > 0) this.addedFlat = []
     this.flat = undefined
   }
 

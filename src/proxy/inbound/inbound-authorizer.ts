@@ -73,6 +73,17 @@ function nameCaller(head: EditableRequest, by: string, uri: string | undefined):
   if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
 }
 
+let requestIds: string[] = []
+
+/** Made in batches, and joined once: `randomUUID` returns a chain of 20 strings that each use would have to walk. */
+function newRequestId(): string {
+  if (requestIds.length === 0)
+    requestIds = Array.from({ length: 64 }, () => randomUUID())
+      .join()
+      .split(',')
+  return requestIds.pop()!
+}
+
 export class InboundAuthorizer {
   readonly #options: InboundAuthorizerOptions
   /** The XFCC element for the TLS peer, and the URI of this proxy that it was built with. */
@@ -91,7 +102,7 @@ export class InboundAuthorizer {
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
     request.xfcc = principal !== undefined && isOwnGateway(principal) ? xfccOf(head.headers) : undefined
     head.remove(xfccHeader)
-    const abnormal = normalizeInbound(plan.self.requestNormalization, head, randomUUID)
+    const abnormal = normalizeInbound(plan.self.requestNormalization, head, newRequestId)
     request.head = head
     request.tokens = tokens?.read(head, () => binding().tokens)
     const decision = this.#decide(principal, request, 'ofNew')

@@ -21,6 +21,7 @@ const LF = 10
 export class LogWriter {
   readonly #path: string
   readonly #losses: Losses
+  readonly #collect: () => void
   /** Lines are collected in `#batch`, and wait in `#queue`. */
   #batch: Buffer | undefined
   #length = 0
@@ -35,7 +36,9 @@ export class LogWriter {
   #isCut = false
   #closed = false
 
-  constructor(path: string, losses: Losses) {
+  /** `collect` is called before each flush, to write the lines that `scheduleFlush` has announced. */
+  constructor(path: string, losses: Losses, collect = () => {}) {
+    this.#collect = collect
     this.#path = path
     this.#losses = losses
     // Opens the destination now, so that a wrong path is reported before the first request.
@@ -53,11 +56,16 @@ export class LogWriter {
     }
     this.#batch.set(line, this.#length)
     this.#length += line.length
+    this.scheduleFlush()
+  }
+
+  scheduleFlush(): void {
     this.#flushTimer ??= this.#flushLater()
   }
 
   /** Writes what is queued, for `limitMs` at most. */
   async flush(limitMs: number): Promise<void> {
+    this.#collect()
     clearTimeout(this.#flushTimer)
     this.#flushTimer = undefined
     this.#endBatch()
@@ -74,6 +82,7 @@ export class LogWriter {
 
   #flushLater(): NodeJS.Timeout {
     return setTimeout(() => {
+      this.#collect()
       // While a write lasts, the batch goes on filling.
       this.#flushTimer = this.#writing && this.#flushLater()
       if (this.#writing === undefined) this.#endBatch()

@@ -31,6 +31,7 @@ export interface RecorderOptions {
 
 /** Time for the last lines and spans of a proxy that stops. */
 const closeMs = 1000
+const linesPerBatch = 64
 const ownLeafExpired: Cause = { reason: 'certificate-expired', detail: 'the certificate of this proxy has expired' }
 
 export class Recorder {
@@ -95,7 +96,11 @@ export class Recorder {
         else metrics.countFailure(call.door, connection.upstream, call, target)
       } else if (call.decision === 'deny' && target && (target.peer || target.partition))
         metrics.countRemoteDenial(connection.upstream, target)
-      if (this.#writer !== undefined && (this.#logsRefusals || !record.isRefusal)) this.#writer.write(this.#lines!.line(call, record))
+      if (this.#writer !== undefined && (this.#logsRefusals || !record.isRefusal)) {
+        const waiting = this.#lines!.add(call, record)
+        if (waiting === 1) this.#writer.scheduleFlush()
+        else if (waiting >= linesPerBatch) this.#writeLines()
+      }
       if (record.span !== undefined) this.tracer?.end(record.span, call, record)
       if (this.#taps?.isActive === true) this.#taps.add(call, record)
     } catch (error) {
@@ -142,6 +147,7 @@ export class Recorder {
     if (this.#writer === undefined && this.tracer === undefined) return
     // Connections that were just destroyed are recorded when they have closed.
     for (let turn = 0; turn < 2; turn++) await new Promise(setImmediate)
+    this.#writeLines()
     const closing = [this.#writer, this.tracer].filter(each => each !== undefined)
     this.#writer = this.tracer = undefined
     await Promise.all(closing.map(each => each.close(closeMs)))
@@ -154,13 +160,24 @@ export class Recorder {
     const secrets = new Secrets(plan.kind === 'sidecar' ? plan.jwtProviders.values() : [])
     if (!this.#changes('format', [settings, secrets.names])) return
     for (const note of settings ? formatNotes(settings) : []) logger.warn(note)
+    this.#writeLines()
     this.#lines = settings && new LogLines(usableFormat(settings), { secrets, hostname: hostname() })
     this.#logsRefusals = settings?.disableListenerLogs !== true
     const path = settings && (settings.type === 'file' ? (settings.path ?? '') : settings.type === 'stderr' ? '/dev/stderr' : '/dev/stdout')
     if (!this.#changes('path', [path])) return
     void this.#writer?.close(closeMs)
     this.#writer =
-      path === undefined ? undefined : new LogWriter(path, { dropped: metrics.dropped('access-log'), failures: this.#failures })
+      path === undefined
+        ? undefined
+        : new LogWriter(path, { dropped: metrics.dropped('access-log'), failures: this.#failures }, () => this.#writeLines())
+  }
+
+  #writeLines(): void {
+    try {
+      if (this.#writer !== undefined) this.#lines?.take(this.#writer)
+    } catch (error) {
+      logInternalError(this.#options.logger, error, 'formatting the access log')
+    }
   }
 
   #changes(name: string, settings: unknown[]): boolean {

@@ -17,6 +17,8 @@ import type { Losses } from './log-writer.ts'
 
 export const exporterLimits = {
   flushMs: 1000,
+  /** Sampling leaves few spans, and an export costs as much as a dozen requests. This is the default of OpenTelemetry's SDKs. */
+  sampledFlushMs: 5000,
   batch: 512,
   queue: 2048,
   attempts: 3,
@@ -45,6 +47,7 @@ const grpcPath = '/opentelemetry.proto.collector.trace.v1.TraceService/Export'
 export class SpanExporter {
   readonly #protocol: Tracing['protocol']
   readonly #url: URL
+  readonly #flushMs: number
   readonly #resource: Attributes
   readonly #losses: Losses
   readonly #connections: HttpConnections
@@ -55,9 +58,10 @@ export class SpanExporter {
   #timer: NodeJS.Timeout | undefined
   #sending: Promise<void> | undefined
 
-  constructor({ protocol, url }: Tracing, resource: Attributes, losses: Losses) {
+  constructor({ protocol, url, percent }: Tracing, resource: Attributes, losses: Losses) {
     this.#protocol = protocol
     this.#url = new URL(url)
+    this.#flushMs = percent < 100 ? exporterLimits.sampledFlushMs : exporterLimits.flushMs
     this.#resource = resource
     this.#losses = losses
     this.#connections = httpAgent(this.#url.protocol === 'https:', { keepAlive: true })
@@ -89,7 +93,7 @@ export class SpanExporter {
   }
 
   #flushLater(): void {
-    this.#timer ??= setTimeout(() => this.#flush(), exporterLimits.flushMs).unref()
+    this.#timer ??= setTimeout(() => this.#flush(), this.#flushMs).unref()
   }
 
   #flush(): void {

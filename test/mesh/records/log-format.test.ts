@@ -28,7 +28,14 @@ const provider = {
 }
 const linesOf = (settings: FormatSettings) => {
   const lines = new LogLines(parseFormat(settings), { secrets: new Secrets([provider]), hostname: 'h' })
-  return { line: (facts: CallFacts, request: RequestFacts) => Buffer.from(lines.line(facts, request)).toString() }
+  return {
+    line(facts: CallFacts, ...requests: RequestFacts[]) {
+      let text = ''
+      for (const each of requests) lines.add(facts, each)
+      lines.take({ write: line => (text += Buffer.from(line).toString()) })
+      return text
+    },
+  }
 }
 const requestWith = (headers: Record<string, string>): RequestFacts => {
   const get = (name: string) => new Map(Object.entries(headers)).get(name)
@@ -132,7 +139,7 @@ t.test('a line has nothing of the lines before it', async t => {
     .map(([text, count]) => text.repeat(count))
   const holds = (requests: RequestFacts[]) => {
     const reused = linesOf(format)
-    return requests.every(request => reused.line(call, request) === linesOf(format).line(call, request))
+    return reused.line(call, ...requests) === requests.map(request => linesOf(format).line(call, request)).join('')
   }
   const requests = fc.array(fc.record({ a: value, b: value, c: value }).map(requestWith))
   t.doesNotThrow(() => fc.assert(fc.property(requests, holds), { numRuns: runs.numRuns / 20 }))

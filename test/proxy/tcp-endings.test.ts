@@ -122,6 +122,5 @@ for (const proxy of ['web', 'gateway', 'api'] as const)
     const [atClient, atApp] = [outcomeOf(client), outcomeOf((app as Socket).unpipe().resume())]
     await scene[proxy].close()
     t.same(await atClient, ['', 'ECONNRESET'])
-    // The app's own sidecar closes its connection pool without a reset.
-    if (proxy !== 'api') t.same(await atApp, ['', 'ECONNRESET'])
+    t.same(await atApp, ['', 'ECONNRESET'])
   })

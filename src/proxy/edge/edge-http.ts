@@ -45,17 +45,15 @@ export function serveEdgeHttp(
   const client: Client = { address: from.address, xfcc: undefined, isIsthmus: false, connection }
   const http1 = (raw: Socket) => serveHttp1(raw, new OutboundHttp1(new EdgeCall(port, from), client, forHttp1), limits.http1)
   if (from.scheme === 'https' && (socket as TLSSocket).alpnProtocol !== 'h2') return http1(socket)
-  let detected: HttpConnection | undefined
-  const served = serveHttp2(
+  return serveHttp2(
     socket,
     {
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, new EdgeCall(port, from), client, forHttp2),
       malformed: (status, reason) => connection.malformed(status, reason),
-      serveHttp1: raw => (detected = http1(raw)),
+      serveHttp1: http1,
       expectsHttp1: from.scheme === 'http',
       internalError: error => logInternalError(port.logger, error, 'forwarding a request'),
     },
     limits.http2,
   )
-  return Object.defineProperty(served, 'isUnframed', { get: () => detected?.isUnframed })
 }

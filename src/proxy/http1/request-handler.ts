@@ -74,6 +74,8 @@ export interface ConnectFailure {
  * released stream and destroys it if it receives data while idle, so a pool must not read from it; `close` tells that it is gone.
  */
 export interface UpstreamStream {
+  /** Set while it carries a tunnel, so that a pool that closes resets it. */
+  isUpgraded?: boolean
   stream: ByteStream
   /** The pooled connection that carries the stream. Absent if the stream takes only one request. */
   readonly connection?: PooledConnection

@@ -34,6 +34,7 @@ export class UpgradeTunnel implements UpstreamOwner {
     this.bytesMoved = bytesMoved
     this.closed = closed
     listeners.owner = this
+    upstream.isUpgraded = true
   }
 
   /** Both sides have ended their halves. Bytes of the client may still wait to be written. */
@@ -83,7 +84,7 @@ export class UpgradeTunnel implements UpstreamOwner {
   /** Closes the upstream. Unless the reason is 'ok', also closes the client, and resets each side that has not been sent everything. */
   close(reason: string): void {
     if (!this.open) return
-    this.open = false
+    this.open = this.upstream.isUpgraded = false
     if (reason !== 'ok') for (const side of [this.upstream.stream, this.client]) cutConnection(side, true)
     this.upstream.destroy()
     this.closed(reason)

@@ -73,6 +73,10 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     return this.timers.clock.monotonicMs()
   }
 
+  get isUnframed(): boolean {
+    return this.http1?.isUnframed === true
+  }
+
   drain(): void {
     this.draining = true
     this.http1?.drain()

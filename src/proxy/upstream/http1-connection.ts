@@ -5,6 +5,7 @@
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
+import { cutConnection } from '../io/retire.ts'
 
 /** Safety margin below the server's keep-alive time: two checks of the pool (500 ms each) plus 500 ms in flight. */
 const keepAliveMarginMs = 1500
@@ -14,6 +15,7 @@ export class Http1Connection extends PooledConnection<UpstreamStream> implements
   readonly isMultiplexed = false
   readonly stream: ByteStream
   reusable = false
+  isUpgraded = false
   /** How long the server keeps an idle connection according to its response, less a margin. */
   private keepAliveMs = Infinity
 
@@ -47,6 +49,7 @@ export class Http1Connection extends PooledConnection<UpstreamStream> implements
   }
 
   destroy(): void {
+    if (this.isUpgraded) cutConnection(this.stream, true)
     this.drain()
     if (this.requests > 0) this.end()
     this.stream.destroy()

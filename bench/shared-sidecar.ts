@@ -1,21 +1,23 @@
 /**
- * CPU and PSS of 20 services in 10 pairs, at 30 requests/s each: one `sidecar --all`, 20 sidecars and 20 Envoys. All write access logs and trace 1%.
+ * CPU and PSS of 20 services in 10 pairs, at 30 requests/s each: one `sidecar --all`, 20 sidecars, 20 nginx and 20 Envoys. All write access logs; all but nginx trace 1%.
  * They take turns in each round, and are young processes, as they stay for long at this rate.
  */
-import { readFileSync } from 'node:fs'
+import { copyFileSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { freePorts } from '../test/support/free-ports.ts'
 import { call, until } from '../test/support/processes.ts'
 import { exponentialGapMs, nowMs, type arrivals } from './load/arrivals.ts'
 import { openLoop } from './load/run.ts'
-import { cpuMicros } from './machine/process.ts'
-import { findEnvoy, moveTo } from './machine/programs.ts'
+import { cpuMicros, tree } from './machine/process.ts'
+import { findEnvoy, moveTo, which } from './machine/programs.ts'
 import { scratchDirectory } from './machine/scratch.ts'
 import { startBackend } from './path/backend.ts'
 import { mintCertificates } from './path/certificates.ts'
 import { startEnvoyPair } from './path/pairs/envoy.ts'
 import { Mesh, thisBuild } from './path/pairs/isthmus.ts'
+import { startNginxPair } from './path/pairs/nginx.ts'
 import { logging, Records, tracing } from './path/records.ts'
 import { bootstrap, pairedRatio, type Interval } from './path/statistics.ts'
 
@@ -40,7 +42,10 @@ const newHost = (name: string): Host => ({ name, ports: [], pids: [], cpu: [], p
 
 async function startSidecars(isShared: boolean): Promise<Host> {
   const host = newHost(isShared ? 'sidecar --all' : `${2 * pairs} sidecars`)
-  const mesh = await Mesh.start(thisBuild, { directory }, 'dc1')
+  // As on a real host, the proxies share the pages of their executable only with their agent.
+  const node = join(directory, isShared ? 'node-shared' : 'node-separate')
+  copyFileSync(thisBuild.node, node)
+  const mesh = await Mesh.start({ ...thisBuild, node }, { directory }, 'dc1')
   await mesh.addDefaults({ ...logging(records), ...tracing(records) })
   const start = async (...args: string[]) => host.pids.push((await mesh.proxy('measured', 'sidecar', ...args)).child.pid!)
   for (let i = 0; i < pairs; i++) {
@@ -56,11 +61,11 @@ async function startSidecars(isShared: boolean): Promise<Host> {
   return host
 }
 
-async function startEnvoys(envoy: string): Promise<Host> {
-  const host = newHost(`${2 * pairs} Envoys`)
+async function startOthers(name: string, program: string, startPair: typeof startNginxPair): Promise<Host> {
+  const host = newHost(`${2 * pairs} ${name}`)
   const certificates = await mintCertificates(directory)
   for (let i = 0; i < pairs; i++) {
-    const { port, processes } = await startEnvoyPair(envoy, { directory, certificates, backend, protocol: 'http', production: records })
+    const { port, processes } = await startPair(program, { directory, certificates, backend, protocol: 'http', production: records })
     host.ports.push(port)
     host.pids.push(...processes.map(each => each.pid))
   }
@@ -84,14 +89,17 @@ async function load({ name, ports }: Host): Promise<number> {
   return reports.reduce((sum, each) => sum + each.requests, 0)
 }
 
-const pssMiB = (pid: number) => Number(/^Pss: +(\d+)/m.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024
+const pssMiB = (pid: number) => tree(pid).reduce((sum, each) => sum + ownPssMiB(each), 0)
+const ownPssMiB = (pid: number) => Number(/^Pss: +(\d+)/m.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024
 const total = ({ pids }: Host, read: (pid: number) => number) => pids.reduce((sum, pid) => sum + read(pid), 0)
 const shown = ({ median, low, high }: Interval, digits: number) =>
   `${median.toFixed(digits)} (${low.toFixed(digits)}-${high.toFixed(digits)})`
 
-const envoy = findEnvoy()
+const [nginx, envoy] = [which('nginx'), findEnvoy()]
 if (!envoy) console.log('Envoy is left out: set ENVOY_BIN')
-const hosts = [await startSidecars(true), await startSidecars(false), ...(envoy ? [await startEnvoys(envoy)] : [])]
+const hosts = [await startSidecars(true), await startSidecars(false)]
+if (nginx) hosts.push(await startOthers('nginx', nginx, startNginxPair))
+if (envoy) hosts.push(await startOthers('Envoys', envoy, startEnvoyPair))
 moveTo('load', process.pid)
 for (const host of hosts) {
   for (const port of host.ports) await until(`a call through ${host.name}`, async () => (await call(port, '/small')).status === 200)
@@ -119,5 +127,6 @@ for (const { name, cpu, pss } of hosts) {
   ]
   console.log(`| ${name} | ${cells.join(' | ')} |`)
 }
+if (nginx) console.log(`\nCPU of young sidecars ÷ nginx: ${shown(pairedRatio(hosts[1]!.cpu, hosts[2]!.cpu), 2)}`)
 // Its exit handler stops the processes.
 process.exit(0)

@@ -70,7 +70,7 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
     const logged = all.log().length
     all.child.kill('SIGWINCH')
     const bytes = await until('the heap is measured', async () => /live heap (\d+)/.exec(all.log().slice(logged))?.[1])
-    least.heapMiB = Math.round(Number(bytes) / 2 ** 20)
+    least.heapMiB = Number((Number(bytes) / 2 ** 20).toFixed(1))
     t.comment(JSON.stringify({ ...least, requests: done.requests, replacements: done.replacements, failures: failures.length }))
     return least
   }
@@ -84,5 +84,8 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
   t.equal(Object.keys((await host.admin('/certs')).json as object).length, services)
   // In the short run, the pools are still filling.
   t.ok(last.descriptors <= (isDeep ? warm.descriptors * 1.05 : services * 10), 'descriptors are flat')
-  if (isDeep) t.ok(last.heapMiB <= warm.heapMiB * 1.15 && last.residentMiB <= warm.residentMiB * 1.15, 'memory is flat')
+  if (!isDeep) return
+  // Each job leaves its counters at the service that it called, up to `callerLimits`, and V8 still compiles code.
+  t.ok(last.heapMiB <= warm.heapMiB + 2.5, 'the heap is flat')
+  t.ok(last.residentMiB <= warm.residentMiB * 1.05, 'resident memory is flat')
 })

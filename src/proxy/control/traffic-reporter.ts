@@ -38,6 +38,8 @@ export class TrafficReporter {
   readonly #warnings: UpstreamWarnings
   #round: string | undefined
   #dueMs = 0
+  /** At the last sample. */
+  #activity = 0
   #isSending = false
 
   constructor(options: TrafficReporterOptions) {
@@ -61,11 +63,16 @@ export class TrafficReporter {
     const isDue = ask !== undefined && nowMs >= this.#dueMs && !this.#isSending
     const samples = this.#samples
     if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs.unasked) return
-    samples.push(takeSample(this.#options.metrics, nowMs, samples.at(-1)))
+    const { metrics } = this.#options
+    const [previous, activity] = [samples.at(-1)!, metrics.activity()]
+    samples.push(isDue || activity !== this.#activity ? takeSample(metrics, nowMs, previous) : { ...previous, atMs: nowMs })
+    this.#activity = activity
     this.#history.add(samples.at(-1)!)
     while (nowMs - samples[1]!.atMs >= trafficWindowMs) samples.shift()
     const { plan } = this.#options.state
-    if (plan?.self.kind === 'sidecar') this.#warnings.check(plan.self, countedBetween(samples[0]!, samples.at(-1)!, plan).upstreams, nowMs)
+    const isIdle = samples[0]!.counts === samples.at(-1)!.counts
+    if (plan?.self.kind === 'sidecar' && !isIdle)
+      this.#warnings.check(plan.self, countedBetween(samples[0]!, samples.at(-1)!, plan).upstreams, nowMs)
     if (!isDue) return
     this.#dueMs = nowMs + Math.max(ask.everyMs, sampleMs.asked)
     void this.#send(this.#report(ask))

@@ -313,6 +313,14 @@ export class ProxyMetrics {
     for (const { labels, tally } of this.#families.get(name)!.tallies.values()) if (tally.count > 0) yield [labels, tally.count]
   }
 
+  /** Grows whenever anything is counted. */
+  activity(): number {
+    let sum = 0
+    for (const { tallies } of this.#families.values()) for (const { tally } of tallies.values()) sum += tally.count
+    for (const each of this.callers.read()) sum += each.receivedBytes + each.sentBytes + each.connections + each.failedConnections
+    return sum
+  }
+
   #counter(name: string, help: string, labelNames: string[]): void {
     this.#families.set(name, { tallies: new Map() })
     registerCounter(this.registry, { name, help, labelNames }, () => this.counted(name))

@@ -111,7 +111,15 @@ export class TlsServer<C extends Caller> {
   accept(raw: Socket): void {
     // A client that half-closes during the handshake is gone. Later, half-open connections are allowed.
     raw.allowHalfOpen = false
-    this.#server.emit('connection', raw)
+    if (this.#options.helloWasRead || raw.readableLength > 0) return void this.#server.emit('connection', raw)
+    // A health check sends nothing, and is spared the cost of a TLS socket.
+    const silence = setTimeout(() => raw.destroy(), tlsServerLimits.handshakeMs).unref()
+    raw.once('close', () => clearTimeout(silence))
+    raw.once('readable', () => {
+      clearTimeout(silence)
+      if (raw.readableLength > 0) this.#server.emit('connection', raw)
+      else raw.destroy()
+    })
   }
 
   /** Whether the caller of an open connection would still be accepted. */

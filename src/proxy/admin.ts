@@ -4,6 +4,7 @@
  */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import { isIP, type AddressInfo } from 'node:net'
+import { pipeline } from 'node:stream/promises'
 import { MeshError } from '../lib/errors.ts'
 import { addUp, metricsType, type MetricsJson } from '../lib/metrics.ts'
 import { isLoopbackHost } from '../lib/address.ts'
@@ -15,7 +16,7 @@ export interface AdminSource {
   /** One entry for each process. */
   metrics: (id?: string) => Promise<MetricsJson[]>
   /** All of `metrics` as text, if the source can render that more cheaply. */
-  metricsText?: () => Promise<string>
+  metricsText?: () => AsyncIterable<string>
   /** What is missing until the proxy is ready; empty when it is. */
   notReady: (id?: string) => string[] | Promise<string[]>
   plan: (id?: string) => unknown
@@ -58,9 +59,9 @@ export async function startAdminServer(
 }
 
 async function answer(request: IncomingMessage, response: ServerResponse, source: AdminSource): Promise<void> {
-  const send = (status: number, type: string, body: string) => {
-    response.writeHead(status, { 'content-type': type, 'cache-control': 'no-store', 'x-content-type-options': 'nosniff' }).end(body)
-  }
+  const head = (status: number, type: string) =>
+    response.writeHead(status, { 'content-type': type, 'cache-control': 'no-store', 'x-content-type-options': 'nosniff' })
+  const send = (status: number, type: string, body: string) => void head(status, type).end(body)
   if (!hostAllowed(request.headers.host)) return send(403, 'text/plain', 'host name not allowed: use the IP address\n')
   const reported = source.report && (await takeReport(request, source.report))
   if (reported) return send(reported.status, 'text/plain', reported.body)
@@ -71,8 +72,10 @@ async function answer(request: IncomingMessage, response: ServerResponse, source
     const missing = await source.notReady(id)
     return missing.length === 0 ? send(200, 'text/plain', 'LIVE\n') : send(503, 'text/plain', `NOT READY: ${missing.join('; ')}\n`)
   }
-  if (path === '/metrics' || path === '/stats/prometheus')
-    return send(200, metricsType, await (source.metricsText && id === undefined ? source.metricsText() : addUp(await source.metrics(id))))
+  if (path === '/metrics' || path === '/stats/prometheus') {
+    if (source.metricsText && id === undefined) return pipeline(source.metricsText(), head(200, metricsType))
+    return send(200, metricsType, await addUp(await source.metrics(id)))
+  }
   if (path === '/plan') return send(200, 'application/json', `${JSON.stringify(await source.plan(id), undefined, 2)}\n`)
   if (path === '/certs') return send(200, 'application/json', `${JSON.stringify(await source.certs(id), undefined, 2)}\n`)
   send(404, 'text/plain', '/ready /metrics /stats/prometheus /plan /certs\n')

@@ -186,8 +186,8 @@ export abstract class ProxyBase implements RunningProxy {
     return ['permission-denied', 'not-found'].includes(this.control.permanentError?.error.code ?? '')
   }
 
-  metricsText(): Promise<string> {
-    return this.metrics.registry.metrics()
+  get registry(): ProxyMetrics['registry'] {
+    return this.metrics.registry
   }
 
   /** Deletes the cached plan and key of a closed proxy. */

@@ -1,17 +1,26 @@
-/** Renders the metrics of many sidecars as one Prometheus text. It yields after each, because 200 at once would stall requests for 300 ms. */
+/** Renders the metrics of many sidecars as one Prometheus text, in pieces: 200 at once would stall requests for 300 ms, and leave megabytes in the old heap. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import type { Registry } from '../../lib/metrics.ts'
 
-/** The sources share no series. The format requires that the series of a family are adjacent, under one HELP and TYPE. */
-export async function joinMetricsTexts(sources: readonly (() => Promise<string>)[]): Promise<string> {
-  const families = new Map<string, string>()
-  for (const read of sources) {
-    for (const family of (await read()).trimEnd().split('\n\n')) {
+const pieceLength = 16 * 1024
+
+/** The registries share no series. The format requires that the series of a family are adjacent, under one HELP and TYPE. */
+export async function* metricsText(registries: readonly Registry[]): AsyncGenerator<string> {
+  for (const name of new Set(registries.flatMap(each => each.getMetricsAsArray().map(metric => metric.name)))) {
+    let piece = ''
+    let hasHead = false
+    for (const registry of registries) {
+      const family = registry.getSingleMetric(name) ? await registry.getSingleMetricAsString(name) : ''
       const seriesAt = family.indexOf('\n', family.indexOf('\n') + 1)
       if (seriesAt < 0) continue
-      const head = family.slice(0, seriesAt)
-      families.set(head, (families.get(head) ?? head) + family.slice(seriesAt))
+      piece += hasHead ? family.slice(seriesAt) : family
+      hasHead = true
+      if (piece.length < pieceLength) continue
+      yield piece
+      piece = ''
+      await nextTurn()
     }
+    if (hasHead) yield `${piece}\n\n`
     await nextTurn()
   }
-  return `${[...families.values()].join('\n\n')}\n`
 }

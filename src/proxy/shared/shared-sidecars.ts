@@ -13,7 +13,7 @@ import type { ProcessProxy, ProxyOptions } from '../proxy-base.ts'
 import { connectionsOfSharedSidecar } from '../quotas/descriptors.ts'
 import { ListeningSockets, scopedName, type SocketSource } from '../sockets/listening-sockets.ts'
 import { HostedSidecar, type HostParts } from './hosted-sidecar.ts'
-import { joinMetricsTexts } from './metrics-text.ts'
+import { metricsText } from './metrics-text.ts'
 import { ServiceTokens } from './service-tokens.ts'
 import { SidecarList } from './sidecar-list.ts'
 import { SocketScopes } from './socket-scopes.ts'
@@ -84,11 +84,7 @@ export class SharedSidecars implements ProcessProxy {
         : (this.#find(id)?.sidecar?.status[name]() ?? null)
     return {
       metrics: async id => (id === undefined ? [await this.#allMetrics()] : (this.#find(id)?.sidecar?.status.metrics() ?? [])),
-      metricsText: () =>
-        joinMetricsTexts([
-          () => this.#registry.metrics(),
-          ...[...this.#hosted.values()].map(each => async () => each.sidecar?.metricsText() ?? ''),
-        ]),
+      metricsText: () => metricsText([this.#registry, ...[...this.#hosted.values()].flatMap(each => each.sidecar?.registry ?? [])]),
       notReady: id => {
         const { problem } = this.#list
         if (id !== undefined) return this.#find(id)?.notReady() ?? [problem || `${id} has no sidecar on this host, or a dedicated one`]

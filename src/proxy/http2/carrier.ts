@@ -18,6 +18,8 @@ export interface Carrier {
   request(fields: RequestFields, end: boolean, owner: StreamOwner): CarrierStream | undefined
   /** Called once, when the attempt is over or was not begun. */
   release(): void
+  /** Gives a multiplexed connection no further requests. */
+  drain?(): void
   /** A request on it timed out. */
   suspect(): void
   /** Records a report of the server that it could not reach the app. Returns false if there was one lately. */

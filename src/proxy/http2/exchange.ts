@@ -258,6 +258,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.attempt !== attempt) return
     this.attempt = undefined
     if (this.isFinished) return
+    // A node:http2 session that is over its memory limit rejects every stream in this way, but stays open.
+    if (code === errorCode.enhanceYourCalm && !this.answered && !attempt.channel.own) attempt.channel.drain?.()
     if (this.responseEnded && code === errorCode.noError) this.endResponse()
     else if (!this.answered)
       this.attemptLost(code !== errorCode.refusedStream ? 'broken' : attempt.channel.isClosing ? 'draining' : 'refused')

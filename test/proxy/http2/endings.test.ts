@@ -97,6 +97,17 @@ t.test('endings', async t => {
     t.strictSame(told(await ask(session, { ':path': '/broken' })), [200, 'ok', 0], 'what does nothing twice is')
   })
 
+  await t.test('a connection on which the app rejects a request as excessive is replaced', async t => {
+    let port = 0
+    once.set('/calm', stream => {
+      port = stream.session!.socket.remotePort!
+      stream.close(constants.NGHTTP2_ENHANCE_YOUR_CALM)
+    })
+    t.equal((await post('/calm')).status, 503)
+    await until(() => sockets.get(port)?.destroyed !== false)
+    t.equal((await post('/calm')).status, 200)
+  })
+
   await t.test('what does nothing twice is sent again where its connection dies without a word', async t => {
     once.set('/dies', stream => sockets.get(stream.session!.socket.remotePort!)!.destroy())
     t.strictSame(told(await ask(session, { ':path': '/dies' })), [200, 'ok', 0])

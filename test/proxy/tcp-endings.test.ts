@@ -2,9 +2,10 @@
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
+import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { readAfterFailedWrite } from '../../src/proxy/io/write-failure.ts'
-import { converse, sidecarSelf, startScene } from '../support/proxy-scene.ts'
+import { converse, sidecarSelf, startScene, webId } from '../support/proxy-scene.ts'
 import { eventually } from '../support/until.ts'
 
 /** What a socket receives, and how it ends. */
@@ -124,3 +125,12 @@ for (const proxy of ['web', 'gateway', 'api'] as const)
     t.same(await atClient, ['', 'ECONNRESET'])
     t.same(await atApp, ['', 'ECONNRESET'])
   })
+
+t.test('a sidecar that stops resets a caller that does not multiplex, such as Envoy', async t => {
+  const scene = await startScene()
+  t.teardown(() => scene.close())
+  const { certPem: cert, keyPem: key } = await scene.mint.leaf(scene.eastRoot, { san: `URI:${webId}` })
+  const client = connectTls({ port: scene.db.port('public')!, host: '127.0.0.1', cert, key, rejectUnauthorized: false })
+  await once(client, 'data')
+  await Promise.all([t.rejects(once(client, 'end'), { code: 'ECONNRESET' }), scene.db.close()])
+})

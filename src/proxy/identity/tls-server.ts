@@ -8,6 +8,7 @@ import type { Logger } from '../../lib/log.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
+import { cutConnection } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import { authenticatePeer } from './peer-chain.ts'
@@ -136,7 +137,7 @@ export class TlsServer<C extends Caller> {
   close(): void {
     this.#closed = true
     sharedTimers.delete(this.#expiry)
-    for (const { socket } of this.#callers) socket.destroy()
+    for (const { socket, served } of this.#callers) cutConnection(socket, served.isUnframed)
   }
 
   #handshakeDone(socket: TLSSocket): void {

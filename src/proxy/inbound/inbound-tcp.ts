@@ -67,6 +67,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     socket.end().resume()
   }
   return {
+    isUnframed: true,
     reauthorize: () => {
       if (tunnel && !authorize(true).allow) tunnel.destroy()
     },

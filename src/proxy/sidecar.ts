@@ -99,7 +99,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
     })
-    this.resolver = new NameResolver(this.control, this.#outbound, logger)
+    this.resolver = new NameResolver(this.control, this.#outbound, logger, this.recorder)
     this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(), logger, sockets }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)

@@ -32,7 +32,7 @@ for (const name of ['api', 'db', 'plain', 'h2']) await scene.allow('job', name)
 await east.api('PUT', '/v1/agent/service/register', { Name: 'job', Port: 9, Connect: { SidecarService: {} } })
 const flags = ['--http-proxy', `127.0.0.1:${proxyPort}`, '--upstream', `db@west:${localPort}`, '--cache-dir', join(east.directory, 'job')]
 const startJob = () => east.proxy('job', 'sidecar', '--for', 'job', ...flags)
-await startJob()
+const firstJob = await startJob()
 
 const get = (url: string, options?: Call) => call(proxyPort, url, options)
 const raw = (sent: string) => text(connect({ port: proxyPort, host: '127.0.0.1', allowHalfOpen: true }).end(sent))
@@ -67,6 +67,20 @@ t.test('a name that cannot be called fails with the reason', async t => {
     t.match(await get(`http://${host}/`), { status: 502, text: reason })
     t.match(await raw(`CONNECT ${host}:80 HTTP/1.1\r\n\r\n`), reason)
   }
+})
+
+t.test('and is in the access log', async t => {
+  await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', AccessLogs: { Enabled: true } })
+  t.teardown(() => east.api('DELETE', '/v1/config/proxy-defaults/global'))
+  const lineWith = (part: string) =>
+    firstJob
+      .log()
+      .split('\n')
+      .find(line => line.includes(`"destination":"plain@west",${part}`))
+  const request = await until('the request', () => get('http://plain.virtual.west.consul/a').then(() => lineWith('"method":"GET"')))
+  t.match(JSON.parse(request), { caller: 'job', path: '/a', response_code: 502, reason: 'no-route' })
+  await raw('CONNECT plain.virtual.west.consul:80 HTTP/1.1\r\n\r\n')
+  t.match(JSON.parse(await until('the connection', async () => lineWith('"method":null'))), { reason: 'no-route' })
 })
 
 t.test('services that are exported later can be called, each request of a connection by its own host', async t => {

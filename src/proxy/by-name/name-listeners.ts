@@ -86,6 +86,6 @@ export class NameListeners {
 export async function serveName(socket: ClientSocket, key: string, resolver: NameResolver): Promise<void> {
   const found = resolver.find(key) ?? (await resolver.resolve(key))
   if (!('reason' in found)) return found.adopt(socket)
-  resolver.logRefusal(key, found)
+  resolver.logRefusal(key, found, socket)
   resetWhenHeard(toNodeSocket(socket))
 }

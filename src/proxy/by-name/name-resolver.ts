@@ -13,6 +13,8 @@ import { nameLimits } from '../../wire/name-subscriptions.ts'
 import type { Control } from '../control/control.ts'
 import type { Outbound, UpstreamPort } from '../outbound/outbound.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
+import type { Recorder } from '../telemetry/recorder.ts'
+import type { RecordedConnection, RecordedSocket } from '../telemetry/request-record.ts'
 
 export const resolverLimits = { timeoutMs: 5000 }
 
@@ -20,8 +22,10 @@ export class NameResolver {
   readonly #control: Control
   readonly #outbound: Outbound
   readonly #failures: FailureLog
+  readonly #recorder: Recorder
 
-  constructor(control: Control, outbound: Outbound, logger: Logger) {
+  constructor(control: Control, outbound: Outbound, logger: Logger, recorder: Recorder) {
+    this.#recorder = recorder
     this.#control = control
     this.#outbound = outbound
     this.#failures = new FailureLog(logger)
@@ -76,8 +80,14 @@ export class NameResolver {
   }
 
   /** For protocols that cannot carry the reason to the app. */
-  logRefusal(key: string, { text }: NameRefusal): void {
+  logRefusal(key: string, { text }: NameRefusal, client?: RecordedSocket): void {
     this.#failures.report('warn', key, `a call by name failed: ${text}`)
+    if (client) this.recorded(key, client).refused('no-route', text)
+  }
+
+  /** For the access log of calls to a name that has no upstream. */
+  recorded(key: string, client: RecordedSocket): RecordedConnection {
+    return this.#recorder.connection('outbound', key.slice(0, nameLimits.nameLength), client)
   }
 
   #whyUnanswered(): string {

@@ -77,7 +77,11 @@ export class ProxyRequests implements RequestHandler {
     // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
     if (this.#address === undefined || (this.#key === undefined && !/^http:/i.test(head.received.target))) return notForProxy
     if (resolved === undefined) return this.#pass(this.#address, head, startedMs)
-    if ('reason' in resolved) return refusedName(resolved)
+    if ('reason' in resolved) {
+      const refused = refusedName(resolved)
+      this.#resolver.recorded(this.#key ?? '', this.#socket).refused('no-route', resolved.text, { head, status: refused.status })
+      return refused
+    }
     this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
     return this.#current.open(head, startedMs)
   }
@@ -116,7 +120,7 @@ export class ProxyRequests implements RequestHandler {
     const found = await resolver.resolve(key)
     if ('reason' in found) {
       // Most clients do not show the body of a response to CONNECT.
-      resolver.logRefusal(key, found)
+      resolver.logRefusal(key, found, socket)
       return refuse(socket, refusedName(found))
     }
     socket.write(established, 'latin1')

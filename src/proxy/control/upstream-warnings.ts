@@ -49,7 +49,10 @@ function* faultsOf(counts: UpstreamCounts): Generator<[kind: string, text: strin
   }
   for (const by of deniedBy) yield [`denied ${shown(by)}`, `calls to ${name} are denied${at(by)}, by the intentions of ${ownerName(by)}`]
   if (unanswered > connections * warningLimits.unansweredShare)
-    yield ['unanswered', `connections to ${name} are closed without a response${at(target)}: no intention allows them, or the app is down`]
+    yield [
+      'unanswered',
+      `connections to ${name} are closed without a response${at(target)}: no intention allows them, a quota is exceeded, or the app is down`,
+    ]
   for (const to of failovers)
     yield [`failover ${to}`, `calls to ${name} have failed over to ${to}: the preferred target is not healthy, or cannot be reached`]
 }

@@ -12,12 +12,13 @@ import { openTunnel } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import { noUpstream } from './outbound-request.ts'
 import type { Router } from './router.ts'
-import type { RequestRecord } from '../telemetry/request-record.ts'
+import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
 import { retireLimits } from '../io/retire.ts'
 
 /** How long a connection that cannot be served is kept for an app that has not sent anything. */
 const firstBytesMs = 500
+const upstreamReset: Cause = { reason: 'upstream-reset', detail: '' }
 
 /** Stands for the request that a TCP connection does not have. Only the client's address can be hashed. */
 const noRequest: RouteFacts & Hashable = { method: '', path: '', target: '', headers: [], get: () => undefined }
@@ -43,6 +44,9 @@ export function serveOutboundTcp(
     socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
     countIfUnanswered(socket, stream, unanswered)
+    stream.once('close', () => {
+      if (!stream.readableEnded && socket.readable && socket.bytesWritten > 0) record.cause = upstreamReset
+    })
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     upstream.watchTunnel(dialled, verdict => {
       if (verdict === 'close') tunnel.destroy()

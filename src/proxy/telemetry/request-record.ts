@@ -112,12 +112,13 @@ export class RecordedConnection {
     new RequestRecord(this).end({ ...noOutcome, status, source: 'downstream', reason })
   }
 
-  /** Records that the connection was refused before anything was forwarded. */
-  refused(reason: Reason, detail: string): void {
+  /** Records that the connection, or a request without an upstream, was refused before anything was forwarded. */
+  refused(reason: Reason, detail: string, request?: { head: RecordedHead; status: number }): void {
     const record = new RequestRecord(this)
+    if (request) record.begin(request.head, performance.now())
     record.cause = { reason, detail }
     record.isRefusal = true
-    record.end({ ...noOutcome, source: 'internal' })
+    record.end({ ...noOutcome, status: request?.status ?? 0, source: 'internal' })
   }
 
   #readAddresses() {

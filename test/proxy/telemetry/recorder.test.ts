@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { connect, createServer } from 'node:http2'
-import type { AddressInfo } from 'node:net'
+import { createConnection, type AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
@@ -124,6 +124,14 @@ t.test('a WebSocket that either side closes in order is no failure, and has the 
       t.same([response_code, reason, upstream_service_time !== null], [101, null, true], `${first} first, at ${door}`)
     }
   }
+})
+
+t.test('a TCP connection that the upstream cuts off is logged as reset', async t => {
+  const client = createConnection(port('db'), '127.0.0.1').on('error', () => {})
+  await once(client, 'data')
+  const line = logged({ downstream_remote_address: `127.0.0.1:${client.localPort}` })
+  for (const socket of scene.dbApp.sockets) socket.resetAndDestroy()
+  t.match(await line, { reason: 'upstream-reset', response_flags: 'UC' })
 })
 
 t.test('TCP connections, malformed requests and refused connections are logged', async t => {

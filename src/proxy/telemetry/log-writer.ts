@@ -17,6 +17,7 @@ export interface Losses {
 }
 
 const LF = 10
+const firstBatchBytes = 8 * 1024
 
 export class LogWriter {
   readonly #path: string
@@ -25,6 +26,8 @@ export class LogWriter {
   /** Lines are collected in `#batch`, and wait in `#queue`. */
   #batch: Buffer | undefined
   #length = 0
+  /** Doubles whenever a batch fills, because a shared process has hundreds of quiet logs. */
+  #batchBytes = firstBatchBytes
   readonly #queue: Buffer[] = []
   /** A batch that was written, for reuse. */
   #spare: Buffer | undefined
@@ -47,11 +50,14 @@ export class LogWriter {
 
   /** Copies the line. */
   write(line: Uint8Array): void {
-    const { batchBytes } = logWriterLimits
-    if (this.#length + line.length > batchBytes) this.#endBatch()
-    if (line.length > batchBytes) return this.#enqueue(Buffer.from(line))
+    if (this.#length + line.length > this.#batchBytes) {
+      this.#endBatch()
+      this.#batchBytes = Math.min(2 * this.#batchBytes, logWriterLimits.batchBytes)
+    }
+    const batchBytes = this.#batchBytes
+    if (line.length > batchBytes) return this.#enqueue(Buffer.from(new Uint8Array(line).buffer))
     if (this.#batch === undefined) {
-      this.#batch = this.#spare ?? Buffer.allocUnsafeSlow(batchBytes)
+      this.#batch = this.#spare?.length === batchBytes ? this.#spare : Buffer.allocUnsafeSlow(batchBytes)
       this.#spare = undefined
     }
     this.#batch.set(line, this.#length)
@@ -106,7 +112,7 @@ export class LogWriter {
   async #writeQueue(): Promise<void> {
     for (let bytes = this.#queue.shift(); bytes !== undefined; bytes = this.#queue.shift()) {
       await this.#writeBatch(bytes)
-      if (bytes.buffer.byteLength === logWriterLimits.batchBytes) this.#spare = Buffer.from(bytes.buffer)
+      if (bytes.buffer.byteLength === this.#batchBytes) this.#spare = Buffer.from(bytes.buffer)
     }
     this.#writing = undefined
     if (this.#closed) this.#release()

@@ -5,6 +5,7 @@
  */
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
+import type { ReadShare } from '../lib/node-internals/read-share.ts'
 import type { Plan } from '../mesh/plan/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
@@ -78,7 +79,7 @@ export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
 
 export interface SharedOptions {
   /** Set if other sidecars run in this process. */
-  shared?: { maxConnections: number }
+  shared?: { maxConnections: number; readShare: ReadShare }
 }
 
 /** A promise that is settled from outside. Its rejection need not be handled. */
@@ -127,7 +128,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.logger = options.logger
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
-    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
+    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
     this.ledger = new Ledger(options.sockets?.siblings)
     this.#source = options.sockets

@@ -87,6 +87,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       ledger: this.ledger,
       refusesCallers: options.refusesCallers,
+      readShare: options.shared?.readShare,
       dialApp: link?.dialApp,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })

@@ -1,11 +1,16 @@
 /** Bounds the connections of one sidecar in a shared process, and with them its descriptors and buffers. Callers and the app are counted apart. */
 import type { Logger } from '../../lib/log.ts'
+import type { ReadShare } from '../../lib/node-internals/read-share.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Admit } from '../sockets/listening-sockets.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 
-export function connectionLimit(limit: number, metrics: ProxyMetrics, logger: Logger): Admit {
+export function connectionLimit(
+  { maxConnections: limit, readShare }: { maxConnections: number; readShare: ReadShare },
+  metrics: ProxyMetrics,
+  logger: Logger,
+): Admit {
   const open = { inbound: 0, outbound: 0, expose: 0 }
   const failures = new FailureLog(logger)
   return (name, socket) => {
@@ -13,6 +18,7 @@ export function connectionLimit(limit: number, metrics: ProxyMetrics, logger: Lo
     if (open[direction] < limit) {
       open[direction] += 1
       socket.once('close', () => (open[direction] -= 1))
+      readShare.add(socket)
       return true
     }
     metrics.refused(direction, 'limit').count += 1

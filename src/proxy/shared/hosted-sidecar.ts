@@ -6,6 +6,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { hostPort } from '../../lib/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { ReadShare } from '../../lib/node-internals/read-share.ts'
 import type { HostSidecar, HostSidecars } from '../../wire/host-sidecars.ts'
 import type { Sidecar } from '../sidecar.ts'
 import type { PortState } from '../sockets/listening-sockets.ts'
@@ -101,7 +102,7 @@ export class HostedSidecar {
       httpProxy: httpProxyOf(this.entry),
       sockets: this.#scope,
       logger: this.logger,
-      shared: { maxConnections },
+      shared: { maxConnections, readShare: new ReadShare() },
       onUnknown: () => (this.#isUnknown = true),
     }))
     await sidecar.start()

@@ -46,6 +46,14 @@ export function ownNodePrefix(service: string): string {
 /** A `sync` line is sent at least this often. */
 export const snapshotHeartbeatMs = 2000
 
+/**
+ * Early, so that a busy event loop does not exceed the promised interval. Heartbeats fall into slots, because a process with many streams handles
+ * them much faster together.
+ */
+export function nextHeartbeatMs(nowMs: number): number {
+  return snapshotHeartbeatMs * 0.6 - (nowMs % 200)
+}
+
 /** The caller's SPIFFE id. */
 export const DefaultCall = z.object({
   caller: z.string().max(2048),

@@ -12,7 +12,7 @@ import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { Resource, Self, SnapshotLine } from '../../mesh/plan/snapshot.ts'
 import type { WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
-import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { nextHeartbeatMs } from '../../wire/internal-api.ts'
 import { snapshotDigest } from '../../wire/snapshot-digest.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Changed, Reading, Subscription } from '../catalog/topics.ts'
@@ -296,8 +296,7 @@ class SnapshotStream {
 
   #say(resources: readonly Resource[], isHeld = false): void {
     this.#heartbeat?.cancel()
-    // Sent early, so that a busy event loop does not exceed the promised interval.
-    this.#heartbeat = this.#parts.clock.after(snapshotHeartbeatMs * 0.6, () => this.#say([]))
+    this.#heartbeat = this.#parts.clock.after(nextHeartbeatMs(this.#parts.clock.monotonicMs()), () => this.#say([]))
     this.#parts.onLines([...resources, { kind: 'sync', revision: this.#parts.tables.revision, ...(isHeld && { isHeld }) }])
   }
 }

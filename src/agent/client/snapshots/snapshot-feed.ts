@@ -10,7 +10,7 @@ import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { isSameJson } from '../../../lib/same-json.ts'
 import { names as resourceNames, type Asks } from '../../../mesh/plan/snapshot.ts'
-import { snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
+import { nextHeartbeatMs, snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
 import { withinNameLimits } from '../../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
 import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
@@ -46,7 +46,6 @@ export interface Refusal {
 }
 
 const silenceMs = snapshotHeartbeatMs * 5
-const beatMs = snapshotHeartbeatMs * 0.6
 const coalesceMs = 20
 /** A server that is heard confirms the snapshot more often. */
 const freshMs = snapshotHeartbeatMs * 2
@@ -295,7 +294,7 @@ export class SnapshotFeed {
   }
 
   #beatLater(): void {
-    this.#beat = this.#options.clock.after(beatMs, () => {
+    this.#beat = this.#options.clock.after(nextHeartbeatMs(this.#options.clock.monotonicMs()), () => {
       this.#beatLater()
       const sync = this.#sync()
       for (const { write } of this.#readers) if (sync !== undefined) write(`${sync}\n`)

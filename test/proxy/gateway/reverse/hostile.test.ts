@@ -7,6 +7,7 @@ import { externalSni, peeringServerName } from '../../../../src/mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../../../src/mesh/spiffe.ts'
 import { reverseServerName, sessionProtocol } from '../../../../src/proxy/gateway/reverse/handshake.ts'
 import { dialledSession, reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
+import { linkLimits } from '../../../../src/proxy/link/link-monitor.ts'
 import { asDuplex } from '../../../../src/proxy/mux/as-duplex.ts'
 import { flag, frame, headerBytes, writeHeader } from '../../../../src/proxy/mux/frames.ts'
 import { MuxSession } from '../../../../src/proxy/mux/session.ts'
@@ -24,6 +25,7 @@ import {
   westDomain,
   westGatewayId,
 } from '../../../support/proxy-scene.ts'
+import { patienceMs } from '../../../support/until.ts'
 import { eastGatewayId, northDomain, startReverse } from './scene.ts'
 
 type Scene = Awaited<ReturnType<typeof startReverse>>
@@ -167,6 +169,6 @@ t.test('a peer that never reads stops the app that sends to it, and its session 
   }
   app!.on('drain', send)
   send()
-  await until(() => app!.destroyed)
+  await until(() => app!.destroyed, 2 * linkLimits.outageToleranceMs + patienceMs)
   t.ok(sent < 64 * 2 ** 20, `the app could send ${Math.round(sent / 2 ** 20)} MiB, which the buffers of three connections hold`)
 })

@@ -40,10 +40,10 @@ const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
 const long = /dist\/test\/(?:e2e|nat|reboots|servers|edge\/hostile|egress|ui|docs-blocks|agent\/peering\/simulation)/
 
-/** Prints details of failed assertions and reasons of skipped ones. */
+/** Prints details of failed assertions and reasons of skipped ones; with --deep also the figures that tests write as JSON comments. */
 function tellWhy(lines) {
   lines.forEach((line, i) => {
-    if (/# SKIP/.test(line)) console.log(line.trim())
+    if (/# SKIP/.test(line) || (deep && /^\s*# \{"/.test(line))) console.log(line.trim())
     if (!/^\s*not ok /.test(line)) return
     const indent = line.search(/\S/)
     const end = lines.findIndex((each, j) => j > i + 1 && each.trim() === '...')

@@ -28,38 +28,14 @@ const opening = `(typeof module === 'object' ? module : {}).exports = (function 
 'use strict'
 const bundleUrl = require('node:url').pathToFileURL(__filename).href;`
 
-const nameIn = (source, path) => relative(source, path).replaceAll(sep, '/')
-
 function leaveOut(source, isLeftOut) {
+  const inSource = path => relative(source, path).replaceAll(sep, '/')
   return {
     name: 'leave-out',
     setup(build) {
       build.onResolve({ filter: /^\..*\.js$/ }, ({ path, importer, resolveDir, kind }) =>
-        kind === 'dynamic-import' && isLeftOut(nameIn(source, importer), nameIn(source, resolve(resolveDir, path)))
-          ? { external: true }
-          : undefined,
+        kind === 'dynamic-import' && isLeftOut(inSource(importer), inSource(resolve(resolveDir, path))) ? { external: true } : undefined,
       )
-    },
-  }
-}
-
-/**
- * Makes the dynamic imports of a bundle static. esbuild assigns the constants and classes of a module that is imported on demand, and of all its
- * dependencies, to mutable variables, which V8 has to load and check at every use.
- */
-function importAtStart(source, isLeftOut) {
-  return {
-    name: 'import-at-start',
-    setup(build) {
-      build.onLoad({ filter: /[\\/]dist[\\/]src[\\/].*\.js$/ }, ({ path: importer }) => {
-        const imports = []
-        const code = readFileSync(importer, 'utf8').replace(/\bimport\("(\.[^"]+)"\)/g, (call, path) => {
-          if (isLeftOut(nameIn(source, importer), nameIn(source, resolve(importer, '..', path)))) return call
-          imports.push(`import * as imported${imports.length} from "${path}"`)
-          return `Promise.resolve(imported${imports.length - 1})`.padEnd(call.length)
-        })
-        return imports.length > 0 ? { contents: [code, ...imports].join('\n') } : undefined
-      })
     },
   }
 }
@@ -81,19 +57,17 @@ export async function buildProgram(dist) {
   const bin = join(dist, 'bin')
   const bundles = Object.entries(leavesOut).map(async ([name, isLeftOut]) => {
     const outfile = join(bin, 'program', `${name}.cjs`)
-    const isProxy = name === 'proxy'
     await build({
       ...bundling,
       entryPoints: [join(source, 'cli', 'main.js')],
       outfile,
       format: 'cjs',
-      plugins: [...bundling.plugins, leaveOut(source, isLeftOut), installedLmdb, ...(isProxy ? [importAtStart(source, isLeftOut)] : [])],
+      plugins: [...bundling.plugins, leaveOut(source, isLeftOut), installedLmdb],
       // A script from a code cache cannot import: import() becomes require().
       supported: { 'dynamic-import': false },
       // lmdb imports msgpackr, which would load a native module of its own. The store has only bytes.
       define: { 'import.meta.url': 'bundleUrl', 'process.env.MSGPACKR_NATIVE_ACCELERATION_DISABLED': '"true"' },
-      // These globals are getters.
-      banner: { js: isProxy ? `${opening}const { Buffer, performance } = globalThis;` : opening },
+      banner: { js: opening },
       footer: { js: '})' },
     })
     // esbuild escapes other characters in strings, but not in regular expressions.

@@ -22,5 +22,3 @@ for (const [bundle, pattern] of Object.entries(unwanted)) {
     `${bundle} leaves out what it never runs`,
   )
 }
-
-t.notOk(readFileSync(join(dirname(cliPath), 'program', 'proxy.cjs'), 'latin1').includes('__esm('), 'V8 can fold the constants of proxies')

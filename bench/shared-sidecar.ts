@@ -26,6 +26,8 @@ const [rounds, seconds] = [Number(values.rounds), Number(values.seconds)]
 if (!(rounds >= 1 && seconds > 0)) throw new Error('--rounds and --seconds must be positive numbers')
 const pairs = 10
 const rate = 30
+const hasLibnode = Reflect.get(process.config.variables, 'node_shared') === true
+if (hasLibnode) console.log('This Node is a shared library, whose pages all its processes share: PSS is understated')
 
 interface Host {
   name: string
@@ -43,8 +45,8 @@ const newHost = (name: string): Host => ({ name, ports: [], pids: [], cpu: [], p
 async function startSidecars(isShared: boolean): Promise<Host> {
   const host = newHost(isShared ? 'sidecar --all' : `${2 * pairs} sidecars`)
   // As on a real host, the proxies share the pages of their executable only with their agent.
-  const node = join(directory, isShared ? 'node-shared' : 'node-separate')
-  copyFileSync(thisBuild.node, node)
+  const node = hasLibnode ? thisBuild.node : join(directory, isShared ? 'node-shared' : 'node-separate')
+  if (!hasLibnode) copyFileSync(thisBuild.node, node)
   const mesh = await Mesh.start({ ...thisBuild, node }, { directory }, 'dc1')
   await mesh.addDefaults({ ...logging(records), ...tracing(records) })
   const start = async (...args: string[]) => host.pids.push((await mesh.proxy('measured', 'sidecar', ...args)).child.pid!)

@@ -94,6 +94,8 @@ for (const workers of [1, 2]) {
       const files = readdirSync(cache).filter(name => name.endsWith('.json'))
       await host.deregister('job')
       await host.register('next', 'api', {}, jobPorts)
+      await host.state('next', /^(?![^]*(?:has no sidecar|does not answer))/)
+      t.equal(await host.callerAt(job), 'next', 'the removed sidecar no longer accepts, so it cannot pass the check of the new one')
       await host.state('next', /LIVE/)
       t.equal(await host.callerAt(job), 'next')
       host.held.pop()!.end('done')

@@ -88,8 +88,10 @@ export class HostedSidecar {
   }
 
   async #start(): Promise<void> {
-    const { tokens, scopes, cacheDir, maxConnections } = this.#parts
+    const { tokens, scopes, cacheDir, maxConnections, draining } = this.#parts
     const { proxyId } = this.entry
+    // A removed sidecar releases its ports now, or it would pass the health check of this one. Its open connections keep draining.
+    for (const other of draining) if (other.#blocks(this.entry)) await other.sidecar?.drain(0)
     // On demand, which keeps the data plane out of the bundle of other commands.
     const loaded = await import('../sidecar.ts')
     const isInherited = (this.#isInherited = (await this.#awaitPort()) === 'inherited')
@@ -125,8 +127,7 @@ export class HostedSidecar {
   }
 
   async #awaitPort(): Promise<PortState> {
-    const { scopes, draining } = this.#parts
-    while ([...draining].some(other => other.#blocks(this.entry))) await delay(times.pollMs)
+    const { scopes } = this.#parts
     for (let holdMs = 0; !this.#isStopping; await delay(times.probeMs, undefined, { ref: false })) {
       const { proxyId, listen } = this.entry
       const state = await scopes.publicPortState(proxyId, listen)
@@ -145,7 +146,7 @@ export class HostedSidecar {
   }
 
   #blocks({ proxyId, listen }: HostSidecar): boolean {
-    return (proxyId === this.entry.proxyId || listen.port === this.entry.listen.port) && Boolean(this.sidecar?.descriptors().size)
+    return proxyId === this.entry.proxyId || listen.port === this.entry.listen.port
   }
 }
 

@@ -12,20 +12,28 @@ import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 const maxChain = 8
 
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
-/** By the fingerprint of an authenticated leaf. They are verified again at each use. */
+/** By the fingerprint of a leaf, trusted or not. They are verified again at each use. */
 const knownIssuers = new LRUCache<string, X509Certificate[]>({ max: 4096 })
+/** Leaves that were rejected with the issuers that they had presented before. They expire, because a peer may repair its chain and keep its leaf. */
+const rejectedUntilMs = new LRUCache<string, number>({ max: 4096 })
+const rereadMs = 60_000
 
 /** May be called again with other roots. */
 export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnType<typeof authenticate> {
-  const known = authenticate(knownChain(socket), rootsOf, Date.now())
+  const chain = knownChain(socket)
+  const known = authenticate(chain, rootsOf, Date.now())
   if (known.ok || known.reason !== 'untrusted' || chains.get(socket)!.isPresented) return known
-  const presented = authenticate(presentedChain(socket), rootsOf, Date.now())
-  if (presented.ok) {
-    const [leaf, ...issuers] = presented.tlsPeer.chain
+  const leaf = chain[0]!.fingerprint256
+  // An open connection may be older than the remembered issuers.
+  const isCurrent = String(chain.slice(1)) === String(knownIssuers.get(leaf))
+  if (isCurrent && performance.now() < (rejectedUntilMs.get(leaf) ?? 0)) return known
+  const presented = presentedChain(socket)
+  if (presented.length > 1) {
+    if (String(presented) === String(chain)) rejectedUntilMs.set(leaf, performance.now() + rereadMs)
     // Leaves with the same issuers share one copy.
-    knownIssuers.set(leaf!.fingerprint256, readBundle(issuers.map(String)))
+    knownIssuers.set(leaf, readBundle(presented.slice(1).map(String)))
   }
-  return presented
+  return authenticate(presented, rootsOf, Date.now())
 }
 
 /** What has been read of the chain so far, leaf first. It outlives the connection. Empty if the peer sent no certificate. */

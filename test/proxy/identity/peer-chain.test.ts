@@ -41,4 +41,12 @@ t.test('the issuers of a leaf are read only when they are needed', async t => {
   t.same(await handshake([indirect, lower], lower, upper, root), ['true 0', 'true 1', 'false 0'], 'also when the roots change')
   t.same(await handshake([indirect, lower, upper], root), ['true 1'])
   t.same(await handshake([indirect, lower, upper], root, otherRoot), ['true 0', 'false 1'])
+
+  let nowMs = performance.now()
+  t.capture(performance, 'now', () => nowMs)
+  const rejected = await mint.leaf(lower, { san: `URI:${uri}` })
+  for (const seen of ['false 1', 'false 1', 'false 0']) t.same(await handshake([rejected, lower], root), [seen])
+  t.same(await handshake([rejected, lower], upper), ['true 0'], 'a new root applies at once')
+  nowMs += 60_000
+  t.same(await handshake([rejected, lower, upper], root), ['true 1'], 'a repaired chain within a minute')
 })

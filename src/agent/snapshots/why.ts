@@ -309,10 +309,12 @@ function linksOf(service: string, context: SnapshotContext): LinkFacts[] {
   })
 }
 
-function gatewaysOf(context: SnapshotContext): { proxyId: string; plan: GatewayPlan }[] {
-  return context.tables
-    .gateways()
-    .value.map(each => ({ proxyId: each.service.id, plan: compiled(each, addGateway, context).plan as GatewayPlan }))
+function gatewaysOf(context: SnapshotContext): ReturnType<WhyScene['gateways']> {
+  return context.tables.gateways().value.map(each => ({
+    proxyId: each.service.id,
+    isDown: isDown(servingStatus(each)),
+    plan: compiled(each, addGateway, context).plan as GatewayPlan,
+  }))
 }
 
 function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringFacts): PeerFacts | undefined {

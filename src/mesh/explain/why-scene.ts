@@ -81,7 +81,7 @@ export interface WhyScene {
   /** Without a sidecar: a terminating gateway, as far as it serves the service. */
   calledSidecar(service: string): CalledSidecar | undefined
   links(service: string): readonly LinkFacts[]
-  gateways(): readonly { proxyId: string; plan: GatewayPlan }[]
+  gateways(): readonly { proxyId: string; isDown: boolean; plan: GatewayPlan }[]
   health(service: string, peer: string, endpoint: Endpoint): string
   certificates(pems: readonly string[]): WhyCertificate[]
 }

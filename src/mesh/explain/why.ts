@@ -353,7 +353,14 @@ class Explanation {
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text: 'this cluster has no mesh gateway', next })
       return this.#passedThrough(undefined)
     }
-    const { proxyId, plan } = gateways[0]!
+    const serving = gateways.find(each => !each.isDown)
+    if (serving === undefined) {
+      const text = 'no mesh gateway of this cluster is healthy'
+      const next = 'start one with isthmus gateway; if one is running, look at its health checks'
+      this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text, next })
+      return this.#passedThrough(undefined)
+    }
+    const { proxyId, plan } = serving
     const found = plan.wan.get(sni.toLowerCase())
     if (found === undefined) {
       const problem = plan.problems.find(each => each.includes(sni))

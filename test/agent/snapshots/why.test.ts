@@ -199,6 +199,17 @@ t.test('names that lead nowhere', async t => {
   t.match(why('bare', 'api'), { verdict: 'unreachable', code: 'unknown-source', text: 'bare is registered, but has no sidecar' })
 })
 
+t.test('a caller of a peer needs a healthy local gateway', async t => {
+  await importApi()
+  await world.entry(entryOf({ Kind: 'exported-services', Name: 'default', Services: [{ Name: 'web', Consumers: [{ Peer: 'east' }] }] }))
+  await world.service({ service: 'gw', kind: 'mesh-gateway', port: 8443 })
+  await world.check('listening', 'critical', 'gw')
+  t.match(why('api@east', 'web'), { verdict: 'unreachable', code: 'no-gateway', text: /is healthy/ })
+  await world.service({ service: 'gw2', kind: 'mesh-gateway', port: 8444 })
+  const gateway = why('api@east', 'web').steps.find(({ step }) => step === 'gateway')
+  t.match(gateway, { state: 'ok', text: /^gw2 / })
+})
+
 t.test('a caller of a peer, at our gateway and behind it', async t => {
   await world.peer('east', east)
   await world.put(keys.trustBundle('east'), { peer: 'east', trustDomain: east, rootPems: [root.certPem], exportedPartition: '' })

@@ -64,7 +64,7 @@ export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: 
       [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports],
     ]
   }
-  yield ['shares', await checkShares(client, summary).catch(unchecked)]
+  yield ['shares', await checkShares(client).catch(unchecked)]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
@@ -122,21 +122,14 @@ async function checkImport(client: AgentClient, service: string, peer: string): 
   })
 }
 
-async function checkShares(client: AgentClient, { services }: TrafficSummary): Promise<Result[]> {
-  // `why` shows the route of any registered gateway, also one that is down.
-  const gateways = services.filter(each => each.kind === 'mesh-gateway')
-  const areGatewaysDown = gateways.length > 0 && gateways.every(each => each.proxiesUp === 0)
+async function checkShares(client: AgentClient): Promise<Result[]> {
   const results: Result[] = []
   for (const row of await client.json<ShareRow[]>('GET', sharesPath))
-    if (row.Access !== 'denied' && row.Service !== '*') results.push(await checkShare(client, row, areGatewaysDown))
+    if (row.Access !== 'denied' && row.Service !== '*') results.push(await checkShare(client, row))
   return results
 }
 
-async function checkShare(
-  client: AgentClient,
-  { Service, Caller, Peer, Access, ExpiresAt }: ShareRow,
-  areGatewaysDown: boolean,
-): Promise<Result> {
+async function checkShare(client: AgentClient, { Service, Caller, Peer, Access, ExpiresAt }: ShareRow): Promise<Result> {
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
   const share = `isthmus share ${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
   if (Access.startsWith('expired'))
@@ -148,7 +141,6 @@ async function checkShare(
   // The export may be for discovery only, and the intention for the target of an exported name.
   if (verdict === 'unreachable') return (Caller === '' || code === 'not-exported' ? warning : failed)(`${name}: ${text}`, next)
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
-  if (areGatewaysDown) return failed(`${name}: no mesh gateway of this cluster is healthy`, 'start one: isthmus gateway')
   if (Date.parse(ExpiresAt) - Date.now() < warnsMs.share)
     return warning(`${name} expires at ${ExpiresAt}`, `to extend it: ${share} --for 30d`)
   return ok(`${name} has a gateway and a healthy instance`)

@@ -6,8 +6,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { call, isAlive, until, within, type ClusterProcess } from '../support/processes.ts'
+import { startSharedHost } from '../support/shared-host.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 import { startTwoClusters, type Seen } from '../support/two-clusters.ts'
+import { eventually } from '../support/until.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const restarts = deep ? 10 : 2
@@ -91,3 +93,25 @@ t.test('proxies are replaced', async t => {
     t.equal((await call(scene.apiPort, '/')).status, 200)
   })
 })
+
+for (const workers of ['1', '2']) {
+  t.test(`stopping a proxy with ${workers} workers stops its predecessors, also past one that has exited`, async t => {
+    const host = await startSharedHost()
+    t.teardown(() => host.stop())
+    const { cluster } = host
+    await host.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'web', Protocol: 'tcp' })
+    const port = await host.register('web', 'web')
+    const { child } = await cluster.proxy('web', 'sidecar', '--for', 'web', '--workers', workers, '--drain-time', '200ms')
+    await host.callerAt(port)
+    const inFlight = call(port, '/hold', { timeoutMs: 3_600_000 }).catch((error: unknown) => error)
+    await eventually(() => host.held.length === 1)
+    await cluster.restartProxy('web')
+    const second = cluster.pid('web')
+    await cluster.restartProxy('web')
+    await eventually(() => !isAlive(second))
+    t.equal(child.exitCode, null)
+    process.kill(cluster.pid('web'), 'SIGTERM')
+    await eventually(() => child.exitCode === 0)
+    t.match(await inFlight, { code: 'ECONNRESET' })
+  })
+}

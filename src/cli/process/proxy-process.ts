@@ -19,6 +19,7 @@ import { parseLoopback } from '../address.ts'
 import { durationMs } from '../command.ts'
 import { withStartingAgent } from './absent-agent.ts'
 import { PidFile } from './pid-file.ts'
+import { Predecessors } from './predecessors.ts'
 import { usableProcessors } from './processors.ts'
 import { untilSignal } from './running.ts'
 import type { Registration } from '../../registration/registration.ts'
@@ -84,6 +85,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
   const isSuccessor = role === 'successor'
   if (isSuccessor) reportStarted()
   const inherited = takeInherited(process.env, process.pid, isSuccessor)
+  const predecessors = new Predecessors(inherited)
   const pidFile = new PidFile(flags.pidFile)
   const manager = new ServiceManager(process.env, { logger, isSuccessor })
   const start = async () => {
@@ -136,7 +138,9 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       pidFile.remove()
       await proxy.close()
     }
+    let onStop!: () => void
     return {
+      left: new Promise<void>(resolve => (onStop = resolve)),
       async stop() {
         ending = true
         successor?.cancel()
@@ -145,6 +149,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         // First, so that callers here and in peers stop using it before its connections are drained.
         if (!ownsRegistration) await registration?.handedOver?.()
         else if (!replaced) await registration?.end()
+        if (ownsRegistration && !replaced) predecessors.stop()
         await proxy.drain(flags.drainTime)
         await close()
       },
@@ -159,7 +164,8 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         }
         proxy.setRestarting?.(true)
         await manager.reloading()
-        successor = startSuccessor(proxy.descriptors(), logger, { isManaged: manager.isNotified })
+        const descriptors = new Map([...proxy.descriptors(), ...predecessors.descriptors()])
+        successor = startSuccessor(descriptors, logger, { isManaged: manager.isNotified, onStop })
         replaced = await successor.ready
         if (!replaced) {
           proxy.setRestarting?.(false)

@@ -49,9 +49,10 @@ export async function untilSignal(
   const awake = setInterval(() => undefined, 2 ** 30)
   try {
     staying = await start(starting.signal)
-    const leave = await Promise.race([asked, replaced, staying.left?.then(() => undefined) ?? asked])
+    const stopped = Promise.race([asked, staying.left?.then(() => undefined) ?? asked])
+    const leave = await Promise.race([stopped, replaced])
     const left = leave?.().then(() => 'left' as const)
-    if (left === undefined || (await Promise.race([left, asked])) !== 'left') await staying.stop(first)
+    if (left === undefined || (await Promise.race([left, stopped])) !== 'left') await staying.stop(first)
   } catch (error) {
     // A start that was given up is no failure.
     if (staying !== undefined || first === undefined) throw error

@@ -5,9 +5,11 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { readFileSync } from 'node:fs'
+import type { Socket } from 'node:net'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { environmentFor } from '../../proxy/sockets/inherited.ts'
+import { stopPipeName } from './predecessors.ts'
 
 export type Role = 'first' | 'successor' | 'worker' | 'orphan'
 
@@ -36,7 +38,7 @@ export function takeRole(env: Record<string, string | undefined>, hasParent: boo
  * Runs the same command line again, with the program that is now on disk. With `orphaned`, a shell starts it and exits, so that init becomes its parent; the
  * IPC channel remains.
  */
-export function spawnSelf(role: 'successor' | 'worker', sockets: ReadonlyMap<string, number>, orphaned = false): ChildProcess {
+export function spawnSelf(role: 'successor' | 'worker', sockets: ReadonlyMap<string, number | 'pipe'>, orphaned = false): ChildProcess {
   const env = { ...process.env, ...environmentFor([...sockets.keys()]), [roleVariable]: role }
   const command = [process.execPath, ...process.execArgv, ...process.argv.slice(1)] as const
   const [program, ...args] = orphaned ? (['/bin/sh', '-c', '"$@" &', 'sh', ...command] as const) : command
@@ -69,7 +71,7 @@ export function endsWithContainer(
 
 /**
  * `isManaged`: started by systemd. When the main process changes, systemd waits for the old one to end only if the new one is its own child; hence the
- * successor is orphaned. Otherwise systemd would kill it.
+ * successor is orphaned. Otherwise systemd would kill it. `onStop` is called when the successor, or a later one, is stopped.
  */
 export function startSuccessor(
   sockets: ReadonlyMap<string, number>,
@@ -77,17 +79,21 @@ export function startSuccessor(
   {
     readyMs = Math.max(successorLimits.readyMs, sockets.size * successorLimits.readyPerSocketMs),
     isManaged = false,
-  }: { readyMs?: number; isManaged?: boolean } = {},
+    onStop = () => {},
+  }: { readyMs?: number; isManaged?: boolean; onStop?: () => void } = {},
 ): Successor {
   const beganMs = performance.now()
   let child: ChildProcess
   try {
-    child = spawnSelf('successor', sockets, isManaged)
+    child = spawnSelf('successor', new Map<string, number | 'pipe'>([[stopPipeName(), 'pipe'], ...sockets]), isManaged)
   } catch (error) {
     // Node throws some errors, for example if the program file is being written.
     logger.error({ problem: messageOf(error) }, 'hot restart could not start a new process; this process continues')
     return { ready: Promise.resolve(false), cancel: () => undefined }
   }
+  // Without free descriptors, a child has no `stdio`.
+  const stopPipe = child.stdio?.[3] as Socket | undefined
+  stopPipe?.on('error', () => {}).unref()
   let pid = isManaged ? undefined : child.pid
   let settle: (problem: string) => void = () => {}
   const ready = new Promise<boolean>(resolve => {
@@ -104,6 +110,8 @@ export function startSuccessor(
         if (pid !== undefined) end(pid)
       }
       if (child.connected) child.disconnect()
+      if (problem === '') stopPipe?.once('data', onStop)
+      else stopPipe?.destroy()
       child.unref()
       resolve(problem === '')
     }

@@ -46,6 +46,8 @@ export async function runWorker(
   let refusesCallers = false
   // Signals to the whole process group are meant for the supervisor, which then decides.
   for (const signal of ['SIGINT', 'SIGQUIT', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) process.on(signal, () => undefined)
+  let onHandOver!: () => void
+  const handOver = new Promise<void>(resolve => (onHandOver = resolve))
   const leave = new Promise<() => Promise<void> | undefined>(resolve => {
     const drain = () => resolve(() => proxy?.drain(drainMs))
     process.on('SIGTERM', drain)
@@ -58,7 +60,7 @@ export async function runWorker(
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) proxy?.setRestarting?.(message.isRestarting)
       else if (message.end === 'drain') drain()
-      else resolve(() => proxy?.handOver(handOverMs))
+      else onHandOver()
     })
   })
   proxy = await start(sockets, () => refusesCallers)
@@ -67,9 +69,8 @@ export async function runWorker(
     // Closed before it was ready.
     () => undefined,
   )
-  await (
-    await leave
-  )()
+  // A stop shortens the drain of a hot restart.
+  await Promise.race([leave.then(drain => drain()), handOver.then(() => proxy.handOver(handOverMs))])
   await proxy.close()
   // The IPC channel would keep the process alive.
   process.exit(0)

@@ -64,16 +64,32 @@ export function createRegistry(component: string): Registry {
   return registry
 }
 
-/** A counter whose series are kept elsewhere. prom-client's own would hold a copy of each between scrapes. Series at 0 are left out. */
+export interface MetricDescription {
+  name: string
+  help: string
+  labelNames: string[]
+}
+
+/** A metric whose values are kept elsewhere, and read at each scrape. */
+export function registerCollected(
+  registry: Registry,
+  type: 'counter' | 'histogram',
+  { name, help, labelNames }: MetricDescription,
+  values: () => { labels: object; value: number }[],
+): void {
+  const about = { name, help, type, aggregator: 'sum' }
+  registry.registerMetric({ ...about, labelNames, get: async () => ({ ...about, values: values() }) } as unknown as Metric)
+}
+
+/** prom-client's own counter would hold a copy of each series between scrapes. Series at 0 are left out. */
 export function registerCounter(
   registry: Registry,
-  { name, help, labelNames }: { name: string; help: string; labelNames: string[] },
+  description: MetricDescription,
   read: () => Iterable<[labels: object, value: number]>,
 ): void {
-  const about = { name, help, type: 'counter', aggregator: 'sum' }
   // A registry writes its default labels into what it reads.
   const values = () => [...read()].filter(([, value]) => value > 0).map(([labels, value]) => ({ labels: { ...labels }, value }))
-  registry.registerMetric({ ...about, labelNames, get: async () => ({ ...about, values: values() }) } as unknown as Metric)
+  registerCollected(registry, 'counter', description, values)
 }
 
 /** What a registry reads of a metric. */

@@ -1,6 +1,5 @@
 /** The histogram of request durations. A request increments one plain number; the cumulative buckets are computed at a scrape. */
-import type { Metric } from 'prom-client'
-import type { Registry } from '../../lib/metrics.ts'
+import { registerCollected, type MetricDescription, type Registry } from '../../lib/metrics.ts'
 
 /** Upper bounds of the buckets. One more bucket takes all longer requests. */
 export const durationBoundsMs: readonly number[] = [0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000]
@@ -23,14 +22,8 @@ export function bucketOf(durationMs: number): number {
 }
 
 /** prom-client's own histogram hashes the labels for every observation, and cannot be given counts. */
-export function registerDurations(
-  registry: Registry,
-  { name, help, labelNames }: { name: string; help: string; labelNames: string[] },
-  read: () => Series[],
-): void {
-  const about = { name, help, type: 'histogram', aggregator: 'sum' }
-  const get = () => Promise.resolve({ ...about, values: read().flatMap(each => valuesOf(name, each)) })
-  registry.registerMetric({ ...about, labelNames, get } as unknown as Metric)
+export function registerDurations(registry: Registry, description: MetricDescription, read: () => Series[]): void {
+  registerCollected(registry, 'histogram', description, () => read().flatMap(each => valuesOf(description.name, each)))
 }
 
 function valuesOf(name: string, { labels, buckets, seconds }: Series) {

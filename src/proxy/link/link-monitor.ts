@@ -32,9 +32,10 @@ export const linkLimits = {
   measureEveryMs: 10_000,
   /** A measurement that competed with more bytes may include the connection's own queue. */
   busyBytes: 64 * 1024,
-  /** Received data is acknowledged after so many bytes, but not more often than this. */
+  /** Received data is acknowledged after so many bytes, and at most once per RTT, within these bounds. */
   acknowledgeBytes: 16 * 1024,
   acknowledgeMs: 150,
+  maxAcknowledgeMs: 300,
   /** After a longer gap between two checks this process was paused, and could not have received anything. */
   maxCheckGapMs: 1000,
 }
@@ -130,9 +131,14 @@ export class LinkMonitor {
     if (this.received - this.acknowledged < linkLimits.acknowledgeBytes) return
     this.acknowledged = this.received
     const nowMs = this.clock.monotonicMs()
-    if (nowMs - this.acknowledgedAtMs < linkLimits.acknowledgeMs) return
+    if (nowMs - this.acknowledgedAtMs < Math.min(Math.max(this.rttMs, linkLimits.acknowledgeMs), linkLimits.maxAcknowledgeMs)) return
     this.acknowledgedAtMs = nowMs
     this.transport.acknowledge()
+  }
+
+  /** Another frame was sent that shows the sender that its data arrives. */
+  postponeAcknowledgement(): void {
+    this.acknowledgedAtMs = this.clock.monotonicMs()
   }
 
   /** Does nothing while a ping is outstanding. */

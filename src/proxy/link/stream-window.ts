@@ -10,10 +10,7 @@ export const windowLimits = {
   budgetBytes: 128 * 1024 * 1024,
   /** One stream may take this share of what the others have left, so that readers which stall leave some for later streams. */
   budgetShare: 1 / 4,
-  /**
-   * On a long link, an update is sent for each such share of the window. With eight packets per round trip, TCP would measure the queue of a download
-   * and leave slow start (HyStart), and a later upload on the connection would take seconds to reach full speed.
-   */
+  /** On a long link, an update is due for each such share of a window. */
   updateShare: 1 / 4,
   /** On a long link, the time is read after so many consumed bytes. */
   sampleBytes: 16 * 1024,
@@ -90,7 +87,11 @@ export class StreamWindow {
       round.gapMs = Math.max(round.gapMs, nowMs - round.sampledAtMs)
       round.sampledAtMs = nowMs
     }
-    if (!tuner.isDraining && (round === undefined || pending >= size * windowLimits.updateShare)) this.update()
+    if (tuner.isDraining) return
+    const isFirst = round === undefined
+    // The first update of a lone stream does not count for the pace, which would delay a body of little more than one window.
+    if (!tuner.isLongLink || (isFirst && tuner.watchedCount === 1)) this.update()
+    else if (isFirst || pending >= size * windowLimits.updateShare) tuner.requestUpdate(nowMs)
   }
 
   /** Ends a round trip and sets the size for the next one. Returns that size, or 0 if the stream has become idle. */

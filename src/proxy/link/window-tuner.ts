@@ -1,7 +1,8 @@
 /**
- * Resizes the receive windows of a connection's streams once per round trip. It keeps a ping outstanding for as long as any of them is being
- * read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing.
+ * Resizes the receive windows of a connection's streams once per round trip, and paces their updates. It keeps a ping outstanding for as long as
+ * any of them is being read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing.
  */
+import type { Timer } from '../../lib/clock.ts'
 import { linkLimits, type LinkMonitor } from './link-monitor.ts'
 import type { StreamWindow } from './stream-window.ts'
 
@@ -14,10 +15,14 @@ const recentMs = 5000
  * round trip: that empties the queue, and the next measurement shows the path alone. `staleFactor` applies once the RTT is `everyMs` old.
  */
 const drain = { everyMs: 60_000, marginMs: 20, factor: 16, staleFactor: 2 } as const
+/**
+ * The updates of all streams are sent together, at most this often per round trip. TCP's acknowledgements of them queue behind the download. From nine
+ * delayed ones in a round trip, CUBIC (HyStart) ends this side's slow start at about 20 packets, and a later upload takes seconds to fill the link.
+ */
+const updatesPerRtt = 4
 
 export class WindowTuner {
   readonly link: LinkMonitor
-  readonly announce: (streamId: number, increment: number) => void
   /** The part of the budget that the windows of this connection have. */
   grownBytes = 0
   isLongLink = false
@@ -27,15 +32,23 @@ export class WindowTuner {
   private readonly windows = new Set<StreamWindow>()
   private lastTarget = 0
   private lastTargetAtMs = 0
+  /** Since the last measurement. */
+  private updates = 0
+  private updatedAtMs = -Infinity
+  private updateTimer: Timer | undefined
+  private readonly sendUpdate: (streamId: number, increment: number) => void
 
-  /** `announce` sends a window update. */
-  constructor(link: LinkMonitor, announce: (streamId: number, increment: number) => void) {
+  constructor(link: LinkMonitor, sendUpdate: (streamId: number, increment: number) => void) {
     this.link = link
-    this.announce = announce
+    this.sendUpdate = sendUpdate
   }
 
   get recentTarget(): number {
     return this.link.clock.monotonicMs() - this.lastTargetAtMs < recentMs ? this.lastTarget : 0
+  }
+
+  get watchedCount(): number {
+    return this.windows.size
   }
 
   /** Returns true if this starts to measure the window. */
@@ -50,6 +63,21 @@ export class WindowTuner {
     this.windows.delete(window)
   }
 
+  announce(streamId: number, increment: number): void {
+    this.link.postponeAcknowledgement()
+    this.sendUpdate(streamId, increment)
+  }
+
+  /** Updates all measured windows as soon as the pace allows. */
+  requestUpdate(nowMs: number): void {
+    // While the pong is late, the interval doubles: the queue has grown, and the round trip with it.
+    const extraUpdates = Math.max(0, this.updates - updatesPerRtt)
+    const intervalMs = this.link.sampleMs * Math.min(1, 2 ** extraUpdates / updatesPerRtt)
+    const waitMs = this.updatedAtMs + intervalMs - nowMs
+    if (waitMs <= 0) this.updateAll()
+    else this.updateTimer ??= this.link.clock.after(Math.ceil(waitMs), () => this.updateAll())
+  }
+
   /** Called with each measurement of the link. */
   measured(): void {
     const { link } = this
@@ -61,6 +89,8 @@ export class WindowTuner {
     this.isLongLink = link.rttMs >= longLinkMs
     // Before the updates, so that the pong is not queued behind the data that they release.
     if (this.windows.size > 0 || this.isDraining) link.ping()
+    this.updates = 0
+    this.countUpdate()
     if (this.isDraining) return
     for (const window of this.windows) {
       const target = window.measure(nowMs)
@@ -68,6 +98,18 @@ export class WindowTuner {
       if (target === 0 || !this.isLongLink) this.windows.delete(window)
       else [this.lastTarget, this.lastTargetAtMs] = [target, nowMs]
     }
+  }
+
+  private updateAll(): void {
+    this.countUpdate()
+    for (const window of this.windows) window.update()
+  }
+
+  private countUpdate(): void {
+    this.updates += 1
+    this.updatedAtMs = this.link.clock.monotonicMs()
+    this.updateTimer?.cancel()
+    this.updateTimer = undefined
   }
 
   private needsDrain(nowMs: number): boolean {

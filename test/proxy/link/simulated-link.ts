@@ -26,6 +26,7 @@ const chunk = Buffer.alloc(64 * 1024)
 class End extends Duplex {
   readonly onTheWay: { dueMs: number; bytes: Buffer }[] = []
   busyUntilMs = 0
+  writes = 0
   readonly #clock: FakeClock
   readonly #shape: Shape
 
@@ -38,6 +39,7 @@ class End extends Duplex {
   override _read(): void {}
 
   override _write(data: Buffer, _encoding: string, done: () => void): void {
+    this.writes += 1
     for (let at = 0; at < data.length; at += 16_384) {
       const bytes = Buffer.from(data.subarray(at, at + 16_384))
       this.busyUntilMs = Math.max(this.busyUntilMs, this.#clock.monotonicMs()) + bytes.length / (this.#shape.mbits * 125)
@@ -132,6 +134,22 @@ export async function simulatedLink(t: Test, protocol: 'mux' | 'http2', shape: S
     }
     return queuedMs / (ms / stepMs)
   }
+  /** The most packets that the receiver had in flight. The writes of a step are one packet, whose TCP acknowledgement queues behind the download. */
+  const receiverPackets = async (ms: number) => {
+    let packets: { arrivesMs: number; acknowledgedMs: number }[] = []
+    let { writes } = near
+    let most = 0
+    await run(ms, () => {
+      const nowMs = clock.monotonicMs()
+      if (near.writes > writes) packets.push({ arrivesMs: nowMs + shape.rttMs / 2, acknowledgedMs: Infinity })
+      writes = near.writes
+      for (const packet of packets)
+        if (nowMs < packet.arrivesMs) packet.acknowledgedMs = Math.max(packet.arrivesMs, far.busyUntilMs) + shape.rttMs / 2
+      packets = packets.filter(({ acknowledgedMs }) => acknowledgedMs > nowMs)
+      most = Math.max(most, packets.length)
+    })
+    return most
+  }
   const close = () => {
     near.destroy()
     far.destroy()
@@ -139,5 +157,5 @@ export async function simulatedLink(t: Test, protocol: 'mux' | 'http2', shape: S
   }
   t.teardown(close)
   await run(1000)
-  return { ...sessions, run, close }
+  return { ...sessions, run, receiverPackets, close }
 }

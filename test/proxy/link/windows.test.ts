@@ -30,6 +30,27 @@ for (const protocol of ['mux', 'http2'] as const) {
     })
   }
 
+  // With nine, HyStart would end the receiver's slow start, and its next upload would be slow.
+  for (const { streams, skipMs = 0, ...shape } of [
+    { rttMs: 80, mbits: 100, streams: 1 },
+    { rttMs: 80, mbits: 400, streams: 1 },
+    { rttMs: 250, mbits: 100, streams: 1 },
+    // At their start, these multiply the unbounded queue faster than a ping can measure it.
+    { rttMs: 80, mbits: 100, streams: 6, skipMs: 1000 },
+  ]) {
+    t.test(
+      `${protocol}: a receiver has under nine packets in flight at ${shape.mbits} Mbit/s and ${shape.rttMs} ms, streams: ${streams}`,
+      async t => {
+        const link = await simulatedLink(t, protocol, shape)
+        const downloads = Array.from({ length: streams }, () => link.download())
+        await link.run(skipMs)
+        const packets = await link.receiverPackets(40 * shape.rttMs - skipMs)
+        const share = downloads.reduce((sum, { read }) => sum + read, 0) / (40 * shape.rttMs * shape.mbits * 125)
+        t.ok(packets < 9 && share > 0.8, `${packets} packets, share ${share}`)
+      },
+    )
+  }
+
   t.test(`${protocol}: the window follows a path that becomes longer, and a link that becomes faster`, async t => {
     const shape = { rttMs: 0, mbits: 30 }
     const link = await simulatedLink(t, protocol, shape)

@@ -3,6 +3,7 @@
  * has a window of its own, so a slow one does not stop the others. Only while the connection buffers more than `heldBytes`, it stays shut.
  * On a long link it covers all that the connection may still buffer, so that only the windows of the streams limit the rate.
  */
+import { windowLimits } from '../../link/stream-window.ts'
 import type { WindowTuner } from '../../link/window-tuner.ts'
 import type { WireLimits } from './limits.ts'
 
@@ -34,11 +35,13 @@ export class ReceiveWindow {
     this.reopen()
   }
 
-  /** Sends an update if it would be for at least `minBytes`. */
-  reopen(minBytes = this.limits.connectionWindowBytes / 2): void {
+  /** Sends an update if it would be for at least `minBytes`. The default grows with the window, so that a fast download causes few packets. */
+  reopen(minBytes?: number): void {
     const { connectionWindowBytes, heldBytes } = this.limits
     const room = heldBytes + this.tuner.grownBytes - this.held
-    const used = Math.max(connectionWindowBytes, this.tuner.isLongLink ? room : 0) - this.window
+    const size = Math.max(connectionWindowBytes, this.tuner.isLongLink ? room : 0)
+    const used = size - this.window
+    minBytes ??= Math.max(connectionWindowBytes / 2, size * windowLimits.updateShare)
     if (used < minBytes || room < 0) return
     this.window += used
     this.tuner.announce(0, used)

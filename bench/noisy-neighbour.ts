@@ -1,4 +1,4 @@
-/** Latency and failures of a quiet pair of services while another pair is flooded: in one `sidecar --all`, and in four sidecars on the same core. Needs wrk. */
+/** Latency and failures of a quiet pair of services while another pair is flooded: in one `sidecar --all`, and in separate sidecars on the same core. */
 import { readFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -14,37 +14,47 @@ import { Mesh, thisBuild } from './path/pairs/isthmus.ts'
 const { values } = parseArgs({ options: { seconds: { type: 'string', default: '4' }, only: { type: 'string', default: '' } } })
 const seconds = Number(values.seconds)
 if (!(Number.isInteger(seconds) && seconds > 0)) throw new Error('--seconds must be a positive whole number')
-if (!which('wrk')) throw new Error('wrk is missing: install it')
+for (const program of ['wrk', 'h2load']) if (!which(program)) throw new Error(`${program} is missing: install it`)
 
 const directory = scratchDirectory()
 const backend = await startBackend(directory)
 const get = (path: string) => Buffer.from(`GET ${path} HTTP/1.1\r\nHost: api\r\n\r\n`)
 
+type Ports = Record<'http' | 'http2' | 'tcp', number>
+
 async function startHost(isShared: boolean) {
   const mesh = await Mesh.start(thisBuild, { directory }, 'dc1')
   const pids: number[] = []
   const start = async (...args: string[]) => pids.push((await mesh.proxy('measured', 'sidecar', ...args)).child.pid!)
-  const addPair = async (name: string) => {
+  const addPair = async (name: string, protocol = name) => {
     const [Port, LocalBindPort] = (await freePorts(2)) as [number, number]
-    await mesh.serve(`${name}-api`, backend.http, 'http', [{ Name: name, Action: 'allow' }])
+    await mesh.serve(`${name}-api`, protocol === 'http2' ? backend.grpc : backend.http, protocol, [{ Name: name, Action: 'allow' }])
     const SidecarService = { Port, Proxy: { Upstreams: [{ DestinationName: `${name}-api`, LocalBindPort }] } }
     await mesh.api('PUT', '/v1/agent/service/register', { Name: name, Port: backend.http, Connect: { SidecarService } })
     if (!isShared) for (const each of [`${name}-api`, name]) await start('--for', each)
     return LocalBindPort
   }
-  const [quiet, noisy] = [await addPair('quiet'), await addPair('noisy')]
+  const quiet = await addPair('quiet', 'http')
+  const noisy: Ports = { http: await addPair('http'), http2: await addPair('http2'), tcp: await addPair('tcp') }
   if (isShared) await start('--all')
-  for (const port of [quiet, noisy]) {
+  for (const port of [quiet, noisy.http, noisy.tcp]) {
     await until('a call succeeds', async () => (await call(port, '/small')).status === 200)
     await runOn('load', 'wrk', ['-t1', '-c8', '-d2', `http://127.0.0.1:${port}/small`])
   }
+  await h2load(noisy.http2, 2, 4)
   return { mesh, pids, quiet, noisy }
 }
 
-/** Resolves to the rate of the flood. */
+/** Resolves to the rate of the flood, and its failures. */
 async function wrk(port: number, connections: number, path: string, ...flags: string[]): Promise<string> {
   const { stdout } = await runOn('load', 'wrk', ['-t1', `-c${connections}`, `-d${seconds}`, ...flags, `http://127.0.0.1:${port}${path}`])
-  return /Requests\/sec: +(\d+)/.exec(stdout)?.[1] ?? 'failed'
+  const failed = [...stdout.matchAll(/(?:connect|read|write|responses:) (\d+)/g)].reduce((sum, [, count]) => sum + Number(count), 0)
+  return `${/Requests\/sec: +(\d+)/.exec(stdout)?.[1]} (${failed})`
+}
+
+async function h2load(port: number, connections: number, streams: number): Promise<string> {
+  const { stdout } = await runOn('load', 'h2load', [`-c${connections}`, `-m${streams}`, `-D${seconds}`, `http://127.0.0.1:${port}/answer`])
+  return `${/(\d+)\.\d+ req\/s/.exec(stdout)?.[1]} (${/(\d+) failed/.exec(stdout)?.[1]})`
 }
 
 async function stall(port: number, length: number): Promise<string> {
@@ -56,18 +66,24 @@ async function stall(port: number, length: number): Promise<string> {
   return ''
 }
 
-const floods: Record<string, (port: number) => Promise<string>> = {
+const floods: Record<string, (ports: Ports) => Promise<string>> = {
   none: async () => '',
-  '64 connections': port => wrk(port, 64, '/small'),
-  '1,000 connections': port => wrk(port, 1000, '/small'),
-  'new connections': port => wrk(port, 256, '/small', '-H', 'Connection: close'),
-  '64 downloads': port => wrk(port, 64, '/large'),
-  '100 stalled readers': port => stall(port, 100),
+  '64 connections': ({ http }) => wrk(http, 64, '/small'),
+  '1,000 connections': ({ http }) => wrk(http, 1000, '/small'),
+  'new connections': ({ http }) => wrk(http, 256, '/small', '-H', 'Connection: close'),
+  '64 downloads': ({ http }) => wrk(http, 64, '/large'),
+  '100 stalled readers': ({ http }) => stall(http, 100),
+  '1,000 HTTP/2 streams': ({ http2 }) => h2load(http2, 10, 100),
+  '1,000 TCP connections': ({ tcp }) => wrk(tcp, 1000, '/small'),
+  'new TCP connections': ({ tcp }) => wrk(tcp, 256, '/small', '-H', 'Connection: close'),
+  '64 TCP downloads': ({ tcp }) => wrk(tcp, 64, '/large'),
 }
 const peakMiB = (pid: number) => Number(/^VmHWM:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))![1]) / 1024
 
 moveTo('load', process.pid)
-console.log('| sidecars | flood | its requests/s | quiet: failed | p50, ms | p99, ms | peak RSS, MiB |\n|---|---|---|---|---|---|---|')
+console.log(
+  '| sidecars | flood | its requests/s (failed) | quiet: failed | p50, ms | p99, ms | peak RSS, MiB |\n|---|---|---|---|---|---|---|',
+)
 for (const kind of ['shared', 'separate']) {
   const chosen = Object.entries(floods).filter(([name]) => new RegExp(values.only).test(`${kind} ${name}`))
   if (chosen.length === 0) continue
@@ -79,6 +95,7 @@ for (const kind of ['shared', 'separate']) {
     const failed = `${requests - (statuses['200'] ?? 0)} of ${requests}`
     const peak = pids.reduce((sum, pid) => sum + peakMiB(pid), 0)
     console.log(`| ${[kind, name, rate, failed, latencyMs.p50.toFixed(1), latencyMs.p99.toFixed(1), peak.toFixed(0)].join(' | ')} |`)
+    await until('the abandoned connections are gone', async () => (await call(noisy.tcp, '/small')).status === 200)
     await delay(1000)
   }
   await mesh.stop()

@@ -5,7 +5,6 @@
  */
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import type { ReadShare } from '../lib/node-internals/read-share.ts'
 import type { Plan } from '../mesh/plan/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
@@ -79,7 +78,7 @@ export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
 
 export interface SharedOptions {
   /** Set if other sidecars run in this process. */
-  shared?: { maxConnections: number; readShare: ReadShare }
+  shared?: { maxConnections: number }
 }
 
 /** A promise that is settled from outside. Its rejection need not be handled. */
@@ -128,7 +127,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.logger = options.logger
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
-    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared, this.metrics, this.logger))
+    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
     this.ledger = new Ledger(options.sockets?.siblings)
     this.#source = options.sockets

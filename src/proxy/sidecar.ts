@@ -2,6 +2,7 @@
  * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
  * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
+import { CpuShare } from './io/cpu-share.ts'
 import type { Socket } from 'node:net'
 import { messageOf } from '../lib/errors.ts'
 import { clientOnlyService } from '../mesh/client-only.ts'
@@ -79,6 +80,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     super('sidecar', { ...options, kind: 'sidecar' })
     const { metrics, recorder, logger, sockets } = this
     const limits = options.limits ? { limits: options.limits } : {}
+    // One for each kind of connection, so that a session's pings do not wait behind thousands of clients.
+    const newShare = () => options.shared && new CpuShare()
     this.#inbound = new Inbound({
       binding: () => this.#binding,
       metrics,
@@ -87,7 +90,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       ledger: this.ledger,
       refusesCallers: options.refusesCallers,
-      readShare: options.shared?.readShare,
+      callerShare: newShare(),
+      appShare: newShare(),
       dialApp: link?.dialApp,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })
@@ -99,9 +103,10 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
+      cpuShare: newShare(),
     })
     this.resolver = new NameResolver(this.control, this.#outbound, logger, this.recorder)
-    this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(), logger, sockets }
+    this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(newShare()), logger, sockets }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined

@@ -1,30 +1,18 @@
 // Direct writes to TLS sockets. A mistake here aborts the process.
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
 import { buffer } from 'node:stream/consumers'
-import { connect, createServer, type TLSSocket } from 'node:tls'
-import t, { type Test } from 'tap'
+import type { TLSSocket } from 'node:tls'
+import t from 'tap'
 import { DirectWriter } from '../../src/lib/node-internals/direct-writer.ts'
 import { readDirectly, useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
 import { resetSocket } from '../../src/lib/node-internals/socket-reset.ts'
+import { tlsPair } from '../support/socket-pair.ts'
 import { until } from '../support/until.ts'
 
 /** More than the system takes at once. */
 const large = randomBytes(32 << 20)
 const first = Buffer.from('first')
-
-async function pair(t: Test) {
-  const psk = randomBytes(32)
-  const server = createServer({ pskCallback: () => psk }).listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address() as AddressInfo
-  const near = connect({ host: '127.0.0.1', port, pskCallback: () => ({ psk, identity: 'test' }), checkServerIdentity: () => undefined })
-  const [far] = (await once(server, 'secureConnection')) as [TLSSocket]
-  server.close()
-  t.teardown(() => [near, far].forEach(each => each.destroy()))
-  return { near, far }
-}
 
 /** Each write begins in the callback of the one before. */
 function writeAll(socket: TLSSocket, pieces: Buffer[]) {
@@ -35,7 +23,7 @@ function writeAll(socket: TLSSocket, pieces: Buffer[]) {
 }
 
 t.test('keeps the order, and waits for a stalled reader', async t => {
-  const { near, far } = await pair(t)
+  const { near, far } = await tlsPair(t)
   const pieces = [first, large, ...Array.from({ length: 2000 }, (_, i) => large.subarray(i, 20 * i + 1))]
   const progress = writeAll(near, pieces)
   await until('the reader has stalled', async () => far.readableLength > first.length)
@@ -49,7 +37,7 @@ t.test('keeps the order, and waits for a stalled reader', async t => {
 
 for (const others of [[], ['a'], ['a', 'b']]) {
   t.test(`${others.length} other writes and an end wait for the direct write`, async t => {
-    const { near, far } = await pair(t)
+    const { near, far } = await tlsPair(t)
     const progress = writeAll(near, [first, large])
     await until('it is in flight', async () => progress.written === 1)
     near.cork()
@@ -61,7 +49,7 @@ for (const others of [[], ['a'], ['a', 'b']]) {
 
 for (const side of ['near', 'far'] as const) {
   t.test(`writes stop after a reset at the ${side} end`, async t => {
-    const sockets = await pair(t)
+    const sockets = await tlsPair(t)
     for (const each of Object.values(sockets)) each.on('error', () => {})
     const progress = writeAll(sockets.near, [first, large, first])
     await until('it is in flight', async () => progress.written === 1)
@@ -72,7 +60,7 @@ for (const side of ['near', 'far'] as const) {
 }
 
 t.test('a destroyed socket delivers no further record of the same read', async t => {
-  const { near, far } = await pair(t)
+  const { near, far } = await tlsPair(t)
   far.on('error', () => {})
   let records = 0
   readDirectly(useSharedBuffer(near), () => void (++records === 2 && near.destroy()))

@@ -2,6 +2,7 @@
  * The sending half of a raw socket. Bytes are copied into pooled blocks, because the handle keeps those that the system does not take at once. One
  * write is in flight at a time.
  */
+import { Block, blockBytes } from './block-pool.ts'
 import type { StreamHandle } from './handles.ts'
 import { writeLatin1 } from './latin1.ts'
 import { streamBinding, type WriteRequest } from './stream-binding.ts'
@@ -13,18 +14,6 @@ export interface WriterOwner {
   writeFailed(status: number): void
 }
 
-const blockBytes = 64 * 1024
-const maxFreeBlocks = 32
-
-class Block {
-  readonly bytes = Buffer.allocUnsafeSlow(blockBytes)
-  readonly memory = this.bytes.buffer
-  length = 0
-  next: Block | undefined
-}
-
-let firstFree: Block | undefined
-let freeBlocks = 0
 /** A request is used up only by a write that has to wait. */
 let spareRequest: WriteRequest | undefined
 
@@ -90,11 +79,7 @@ export class HandleWriter {
   }
 
   private addBlock(): Block {
-    if (firstFree !== undefined) freeBlocks -= 1
-    const block = firstFree ?? new Block()
-    firstFree = block.next
-    block.next = undefined
-    block.length = 0
+    const block = Block.take()
     if (this.last === undefined) this.first = block
     else this.last.next = block
     return (this.last = block)
@@ -137,10 +122,7 @@ export class HandleWriter {
 
   private sent(data: string | Block): void {
     this.length -= data.length
-    if (typeof data === 'string' || freeBlocks >= maxFreeBlocks) return
-    data.next = firstFree
-    firstFree = data
-    freeBlocks += 1
+    if (typeof data !== 'string') data.release()
   }
 
   private fail(status: number): void {

@@ -7,7 +7,6 @@ import { getSystemErrorName } from 'node:util'
 import { streamHandleOf, systemError, type StreamHandle } from './handles.ts'
 import { HandleWriter, type WriterOwner } from './handle-writer.ts'
 import { beginRead, endRead, readBuffer } from './read-buffer.ts'
-import type { ReadShare } from './read-share.ts'
 import { socketOptions, useSharedBuffer } from './socket-reads.ts'
 import { resetSocket } from './socket-reset.ts'
 import { streamBinding } from './stream-binding.ts'
@@ -53,9 +52,7 @@ export class RawSocket implements WriterOwner {
   writableNeedDrain = false
   bytesRead = 0
   bytesWritten = 0
-  readShare: ReadShare | undefined
-  private awaitsTurn = false
-  private readonly handle: StreamHandle
+  readonly handle: StreamHandle
   private readonly writer: HandleWriter
   private socket: Socket | undefined
   private nodeOnread: StreamHandle['onread'] | undefined
@@ -80,7 +77,6 @@ export class RawSocket implements WriterOwner {
     this.writer = new HandleWriter(handle, this)
     ;(handle as OwnedHandle).raw = this
     if (socket) {
-      this.readShare = (socket as { readShare?: ReadShare }).readShare
       this.paused = socket.isPaused()
       socket.pause()
       const chunks: Buffer[] = []
@@ -232,10 +228,6 @@ export class RawSocket implements WriterOwner {
   handleRead(result: number): void {
     if (result > 0) {
       this.bytesRead += result
-      if (this.readShare?.charge(this, result) === false) {
-        this.awaitsTurn = true
-        this.handle.readStop()
-      }
       if (this.onData !== undefined) {
         this.onData(beginRead(result))
         return endRead()
@@ -247,11 +239,6 @@ export class RawSocket implements WriterOwner {
       if (this.socket) endReading(this.socket)
       this.onEnd?.()
     } else if (result < 0) this.fail('read', result)
-  }
-
-  continueReading(): void {
-    this.awaitsTurn = false
-    this.flow()
   }
 
   flushed(): void {
@@ -279,7 +266,7 @@ export class RawSocket implements WriterOwner {
   private flow(): void {
     if (this.paused || this.destroyed || this.isReleased) return
     if (this.unread !== undefined) return process.nextTick(() => this.emitUnread())
-    const status = this.readableEnded || this.awaitsTurn ? 0 : this.handle.readStart()
+    const status = this.readableEnded ? 0 : this.handle.readStart()
     if (status < 0 && getSystemErrorName(status) !== 'EALREADY') this.fail('read', status)
   }
 

@@ -13,6 +13,7 @@ interface StreamBinding {
   /** Results of the last read and write, at the following indexes. */
   streamBaseState: Int32Array
   kReadBytesOrError: number
+  kArrayBufferOffset: number
   kLastWriteWasAsync: number
 }
 
@@ -28,9 +29,10 @@ function detect(): StreamBinding | undefined {
   Reflect.set(process, 'noDeprecation', true)
   try {
     const binding = (process as unknown as { binding(name: string): Partial<StreamBinding> }).binding('stream_wrap')
-    const { WriteWrap, streamBaseState, kReadBytesOrError, kLastWriteWasAsync } = binding
-    if (!WriteWrap || !streamBaseState || kReadBytesOrError === undefined || kLastWriteWasAsync === undefined) return undefined
-    return { WriteWrap, streamBaseState, kReadBytesOrError, kLastWriteWasAsync }
+    const { WriteWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync } = binding
+    if (!WriteWrap || !streamBaseState) return undefined
+    if (kReadBytesOrError === undefined || kArrayBufferOffset === undefined || kLastWriteWasAsync === undefined) return undefined
+    return { WriteWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync }
   } catch {
     // The permission model forbids it.
     return undefined

@@ -113,6 +113,7 @@ export class ProxyRequests implements RequestHandler {
       if (!('write' in server)) return refuse(socket, server)
       const client = toNodeSocket(socket)
       this.#outside.add(client)
+      this.#outside.add(server)
       if (client.destroyed) return void server.destroy()
       client.write(established)
       return void openTunnel(client, server, { idleMs: Infinity, lingers: true })

@@ -1,12 +1,19 @@
 /** Connections that one setting permits, and that are closed when it changes. */
 import type { Socket } from 'node:net'
+import type { CpuShare } from '../io/cpu-share.ts'
 
 export class RevocableSockets {
   readonly #open = new Set<Socket>()
+  readonly #cpuShare: CpuShare | undefined
   #isPermitted = true
+
+  constructor(cpuShare?: CpuShare) {
+    this.#cpuShare = cpuShare
+  }
 
   /** One that comes too late, such as that of a retry, is closed at once. */
   add(socket: Socket): void {
+    this.#cpuShare?.add(socket)
     if (!this.#isPermitted) close(socket)
     if (!socket.destroyed) this.#open.add(socket.once('close', () => this.#open.delete(socket)))
   }

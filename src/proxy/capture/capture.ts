@@ -176,6 +176,7 @@ async function forward(socket: Socket, open: RevocableSockets, dialing: ReturnTy
   open.add(socket)
   const dialled = await dialing
   if (!dialled.ok) return resetWhenHeard(socket)
+  open.add(dialled.stream)
   if (firstBytes) dialled.stream.write(firstBytes)
   openTunnel(socket, dialled.stream, { idleMs: Infinity, lingers: true })
 }

@@ -8,6 +8,7 @@ import type { Logger } from '../../lib/log.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
+import type { CpuShare } from '../io/cpu-share.ts'
 import { cutConnection } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
@@ -33,6 +34,7 @@ export interface TlsServerOptions<C extends Caller> {
   recorder: Recorder
   metrics: ProxyMetrics
   logger: Logger
+  cpuShare?: CpuShare | undefined
   /** Selects the protocol from the client's ALPN offer. `servername` is in lower case, or empty. */
   alpn(offered: readonly string[], servername: string): string | undefined
   /** Roots that this connection is checked against. Undefined closes it. */
@@ -112,13 +114,13 @@ export class TlsServer<C extends Caller> {
   accept(raw: Socket): void {
     // A client that half-closes during the handshake is gone. Later, half-open connections are allowed.
     raw.allowHalfOpen = false
-    if (this.#options.helloWasRead || raw.readableLength > 0) return void this.#server.emit('connection', raw)
+    if (this.#options.helloWasRead || raw.readableLength > 0) return this.#beginHandshake(raw)
     // A health check sends nothing, and is spared the cost of a TLS socket.
     const silence = setTimeout(() => raw.destroy(), tlsServerLimits.handshakeMs).unref()
     raw.once('close', () => clearTimeout(silence))
     raw.once('readable', () => {
       clearTimeout(silence)
-      if (raw.readableLength > 0) this.#server.emit('connection', raw)
+      if (raw.readableLength > 0) this.#beginHandshake(raw)
       else raw.destroy()
     })
   }
@@ -138,6 +140,12 @@ export class TlsServer<C extends Caller> {
     this.#closed = true
     sharedTimers.delete(this.#expiry)
     for (const { socket, served } of this.#callers) cutConnection(socket, served.isUnframed)
+  }
+
+  #beginHandshake(raw: Socket): void {
+    const begin = () => raw.destroyed || this.#server.emit('connection', raw)
+    if (this.#options.cpuShare) void this.#options.cpuShare.awaitHandshake().then(begin)
+    else begin()
   }
 
   #handshakeDone(socket: TLSSocket): void {

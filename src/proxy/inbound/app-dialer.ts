@@ -1,6 +1,6 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
-import type { ReadShare } from '../../lib/node-internals/read-share.ts'
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
@@ -23,10 +23,10 @@ export type DialApp = (app: App, timeoutMs: number, callerUri: string | undefine
 export class AppDialer {
   readonly #failures: FailureLog
   readonly #dial: DialApp
-  readonly #readShare: ReadShare | undefined
+  readonly #cpuShare: CpuShare | undefined
 
-  constructor(failures: FailureLog, dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs), readShare?: ReadShare) {
-    this.#readShare = readShare
+  constructor(failures: FailureLog, dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs), cpuShare?: CpuShare) {
+    this.#cpuShare = cpuShare
     this.#failures = failures
     this.#dial = dial
   }
@@ -35,7 +35,7 @@ export class AppDialer {
   async dial({ app, localConnectTimeoutMs }: Self, callerUri?: string): Promise<Dialed<Socket> | undefined> {
     if (!app) return undefined
     const dialed = await this.#dial(app, localConnectTimeoutMs, callerUri)
-    if (dialed.ok) this.#readShare?.add(dialed.stream)
+    if (dialed.ok) this.#cpuShare?.add(dialed.stream)
     else this.#failures.report('warn', '', `cannot reach the app at ${addressText(app)}: ${dialed.cause ?? dialed.reset}`)
     return dialed
   }

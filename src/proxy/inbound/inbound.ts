@@ -9,7 +9,7 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { ReadShare } from '../../lib/node-internals/read-share.ts'
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { Decision, Principal } from '../../mesh/authorize.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { peerOfSni } from '../../mesh/sni.ts'
@@ -76,8 +76,9 @@ export interface InboundOptions {
   limits?: Partial<Http1Limits & Http2Limits>
   /** Default: a connection to the app's address. */
   dialApp?: DialApp | undefined
-  /** For the connections to the app, in a shared process. */
-  readShare?: ReadShare | undefined
+  /** In a shared process: for the connections of callers, and for those to the app. */
+  callerShare?: CpuShare | undefined
+  appShare?: CpuShare | undefined
   /** At a terminating gateway, in place of an app: where a server name leads. */
   outsideOf?: (serverName: string) => OutsideService | undefined
   /** Like `Self.refusesCallers`, for a proxy that runs the checks of its app itself. */
@@ -120,7 +121,7 @@ export class Inbound {
     this.#failures = new FailureLog(options.logger)
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
-    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.readShare)
+    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appShare)
     this.#appPool = appPool(options.binding, this.#appDialer)
     this.#appHttp2Pool = appHttp2Pool(options.binding, this.#http2Limits, this.#appDialer)
     this.#accepted = metrics.connections('inbound')
@@ -143,6 +144,7 @@ export class Inbound {
         return binding && (realm => binding.inboundRoots.get(realm))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
+      cpuShare: options.callerShare,
       helloWasRead: false,
       isDraining: () => this.#options.binding()?.plan.self.draining === true,
       handshakeDone: socket => this.#handshakeEnded(remoteOf(socket)),
@@ -211,6 +213,7 @@ export class Inbound {
     if (socket.alpnProtocol !== tcpMuxProtocol) this.#accepted.count += 1
     else if (protocol !== 'tcp') return undefined
     useSharedBuffer(socket)
+    this.#options.callerShare?.add(socket)
     return { socket, tlsPeer, protocol, outside, served: this.#connectionOf(socket, tlsPeer, protocol, outside) }
   }
 

@@ -4,6 +4,7 @@
  * stay and their next requests use the new route.
  */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
@@ -40,6 +41,8 @@ export interface OutboundOptions {
   countConnection?: ((via: Via) => void) | undefined
   /** An upstream whose address is taken gets a spare one. */
   hasSpares?: boolean
+  /** In a shared process: for the connections to upstreams. */
+  cpuShare?: CpuShare | undefined
 }
 
 export type ClientHandler = RequestHandler & { close?(): void }
@@ -112,7 +115,7 @@ export class Outbound {
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     const appStreams = options.limits?.maxConcurrentStreams ?? defaultHttp2Limits.appStreams
     this.#http2Limits = { ...defaultHttp2Limits, appStreams, ...options.limits }
-    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger)
+    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options.cpuShare)
     this.#accepted = options.metrics.connections('outbound')
     options.metrics.gauges.open.set('outbound', () =>
       [...this.#listeners.values()].reduce((sum, open) => sum + open.connections.size, this.#shared.size),

@@ -2,6 +2,7 @@
  * Holds the upstreams and chains of a plan, and the router of each name. Objects are reused as long as the plan has them. An upstream that has left the
  * plan is closed when its requests have ended, or at once if its cluster is trusted no longer.
  */
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
@@ -29,6 +30,7 @@ export class Upstreams {
   readonly #metrics: ProxyMetrics
   readonly #logger: Logger | undefined
   readonly #http2Limits: Http2Limits
+  readonly #cpuShare: CpuShare | undefined
   readonly #contexts = new ClientContexts()
   readonly #held = new Map<string, Held>()
   readonly #chains = new Map<string, ChainRouter>()
@@ -36,7 +38,8 @@ export class Upstreams {
   readonly #draining = new Map<Held, NodeJS.Timeout>()
   #outageToleranceMs: number | undefined
 
-  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger) {
+  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, cpuShare?: CpuShare) {
+    this.#cpuShare = cpuShare
     this.#metrics = metrics
     this.#logger = logger
     this.#http2Limits = http2Limits
@@ -82,7 +85,11 @@ export class Upstreams {
     const known = this.#held.get(name)
     if (known) return known.upstream.update(plan, identity)
     const parts = { contexts: this.#contexts, metrics: this.#metrics, logger: this.#logger, http2Limits: this.#http2Limits }
-    const upstream = new Upstream(plan, identity, { ...parts, outageToleranceMs: () => this.#outageToleranceMs })
+    const upstream = new Upstream(plan, identity, {
+      ...parts,
+      cpuShare: this.#cpuShare,
+      outageToleranceMs: () => this.#outageToleranceMs,
+    })
     this.#held.set(name, { upstream, router: new SingleRoute(upstream) })
   }
 

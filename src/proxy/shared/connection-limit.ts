@@ -1,24 +1,21 @@
 /** Bounds the connections of one sidecar in a shared process, and with them its descriptors and buffers. Callers and the app are counted apart. */
 import type { Logger } from '../../lib/log.ts'
-import type { ReadShare } from '../../lib/node-internals/read-share.ts'
+import { CpuShare } from '../io/cpu-share.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Admit } from '../sockets/listening-sockets.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 
-export function connectionLimit(
-  { maxConnections: limit, readShare }: { maxConnections: number; readShare: ReadShare },
-  metrics: ProxyMetrics,
-  logger: Logger,
-): Admit {
+export function connectionLimit(limit: number, metrics: ProxyMetrics, logger: Logger): Admit {
   const open = { inbound: 0, outbound: 0, expose: 0 }
+  const clients = new CpuShare()
   const failures = new FailureLog(logger)
   return (name, socket) => {
     const direction = name === 'public' ? 'inbound' : /^(?:expose|metrics)/.test(name) ? 'expose' : 'outbound'
     if (open[direction] < limit) {
       open[direction] += 1
       socket.once('close', () => (open[direction] -= 1))
-      readShare.add(socket)
+      if (direction === 'outbound') clients.add(socket)
       return true
     }
     metrics.refused(direction, 'limit').count += 1

@@ -6,7 +6,6 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { hostPort } from '../../lib/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { ReadShare } from '../../lib/node-internals/read-share.ts'
 import type { HostSidecar, HostSidecars } from '../../wire/host-sidecars.ts'
 import type { Sidecar } from '../sidecar.ts'
 import type { PortState } from '../sockets/listening-sockets.ts'
@@ -104,7 +103,7 @@ export class HostedSidecar {
       httpProxy: httpProxyOf(this.entry),
       sockets: this.#scope,
       logger: this.logger,
-      shared: { maxConnections, readShare: new ReadShare() },
+      shared: { maxConnections },
       onUnknown: () => (this.#isUnknown = true),
     }))
     await sidecar.start()

@@ -2,6 +2,7 @@
  * Chooses the endpoints of one upstream and opens connections to them. If an endpoint cannot be reached, the next one is tried; nothing was sent by
  * then, so that is always safe.
  */
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
 import { DateWarning } from './date-warning.ts'
 import type { Socket } from 'node:net'
@@ -45,6 +46,7 @@ export interface OutsideDialer {
 
 export interface DialerParts {
   outside?: OutsideDialer
+  cpuShare?: CpuShare | undefined
   contexts: ClientContexts
   metrics: ProxyMetrics
   logger: Logger | undefined
@@ -62,6 +64,7 @@ export class UpstreamDialer {
   /** Connections that were opened with another key have to be replaced. */
   key!: string
   gateways: UpstreamGateways | undefined
+  readonly cpuShare: CpuShare | undefined
   readonly #owner: DialerOwner
   readonly #contexts: ClientContexts
   readonly #outside: OutsideDialer | undefined
@@ -72,10 +75,12 @@ export class UpstreamDialer {
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined
 
-  constructor(plan: UpstreamPlan, identity: ProxyIdentity, { contexts, metrics, logger, outside }: DialerParts, owner: DialerOwner) {
+  constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: DialerParts, owner: DialerOwner) {
+    const { contexts, metrics, logger, outside, cpuShare } = parts
     const { name } = plan
     this.#owner = owner
     this.#outside = outside
+    this.cpuShare = cpuShare
     this.#contexts = contexts
     this.#dateWarning = new DateWarning(logger)
     this.#dials = {
@@ -176,7 +181,8 @@ export class UpstreamDialer {
     const alpn = this.#alpn
     const { connectTimeoutMs } = this.#plan.resource
     const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
-    if (!dialled.ok && dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
+    if (dialled.ok) this.cpuShare?.add(dialled.stream)
+    else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
       this.#plainTcpUntilMs = performance.now() + plainTcpMs
       if (!dialled.ok) return this.connect(endpoint, target)

@@ -198,8 +198,12 @@ export class Upstream {
   async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
-    const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
-    let lease = first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1)
+    let { first, lease } = this.#leaseTcp(hash)
+    if (lease === undefined && this.#dialer.cpuShare) {
+      await this.#dialer.cpuShare.awaitHandshake()
+      // A session may have opened meanwhile.
+      ;({ first, lease } = this.#leaseTcp(hash))
+    }
     if (lease === undefined) {
       const opened = await this.#dialer.dial(first, hash)
       if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
@@ -207,6 +211,11 @@ export class Upstream {
     }
     if (lease !== undefined) this.#dialer.countStream()
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
+  }
+
+  #leaseTcp(hash: number | undefined) {
+    const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
+    return { first, lease: first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1) }
   }
 
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */
@@ -241,7 +250,10 @@ export class Upstream {
         if (this.#beginPooled()) return 'begun'
         return circuit.connections > 0 ? 'later' : this.limits.over('connections')
       },
-      dial: async (first, hash) => this.#count(await this.#dialer.dial(first, hash)),
+      dial: async (first, hash) => {
+        if (this.#dialer.cpuShare) await this.#dialer.cpuShare.awaitHandshake()
+        return this.#count(await this.#dialer.dial(first, hash))
+      },
       dialExtra: endpoint => this.#dialExtra(endpoint),
       beginPending: () => (circuit.beginPending() ? undefined : this.limits.over('pending')),
       endPending: () => circuit.endPending(),

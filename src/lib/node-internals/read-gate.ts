@@ -1,0 +1,150 @@
+/**
+ * Holds the reads of a socket until its time share has time for them. It works below sockets and codecs, and so for every protocol. At most two reads
+ * from the system are held; further bytes stay in the kernel.
+ */
+import { Socket } from 'node:net'
+import type { TimeShare, Work } from '../time-share.ts'
+import { Block } from './block-pool.ts'
+import { streamHandleOf, type StreamHandle } from './handles.ts'
+import { RawSocket } from './raw-socket.ts'
+import { readBuffer } from './read-buffer.ts'
+import { streamBinding } from './stream-binding.ts'
+
+export const readGateLimits = {
+  /** One read may contain hundreds of requests. It is delivered in slices that take about `sliceMs`. */
+  sliceMs: 1,
+  firstSliceBytes: 4096,
+  minSliceBytes: 256,
+  /** A longer read is taken for a part of a long body. */
+  messageBytes: 8192,
+} as const
+
+type GatedHandle = StreamHandle & { gate: ReadGate }
+
+/** The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which would read past held bytes. */
+export function gateReads(socket: object, share: TimeShare): void {
+  // Node may still replace its handle.
+  if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, share))
+  const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
+  if (streamBinding && typeof handle?.onread === 'function') (handle as GatedHandle).gate ??= new ReadGate(handle, share)
+}
+
+interface HeldRead {
+  bytes: Buffer
+  block?: Block
+  /** Node allocated the bytes, for a socket that does not use the shared buffer. */
+  memory?: ArrayBuffer
+}
+
+/** Stands between a handle and its owner, which continues to set `onread` and to start and stop reading. */
+class ReadGate implements Work {
+  listener: StreamHandle['onread']
+  private readonly handle: StreamHandle
+  private readonly native: StreamHandle
+  private readonly share: TimeShare
+  /** Bytes, possibly followed by the status of the end or of an error. */
+  private readonly held: (HeldRead | number)[] = []
+  private sliceBytes: number = readGateLimits.firstSliceBytes
+  private lastBytes = 0
+  private isPausedByOwner = false
+  private isStopped = false
+  private hasEnded = false
+
+  constructor(handle: StreamHandle, share: TimeShare) {
+    this.handle = handle
+    this.native = Object.getPrototypeOf(handle) as StreamHandle
+    this.share = share
+    this.listener = handle.onread
+    handle.onread = onRead
+    Object.defineProperties(handle, overrides)
+  }
+
+  get hasStep(): boolean {
+    return this.held.length > 0 && !this.isPausedByOwner && (this.handle._parent ?? this.handle).fd >= 0
+  }
+
+  readStart(): number {
+    this.isPausedByOwner = false
+    if (this.held.length > 0) this.share.enqueue(this)
+    if (this.held.length > 0 || this.hasEnded) return 0
+    this.isStopped = false
+    return this.native.readStart.call(this.handle)
+  }
+
+  readStop(): number {
+    this.isPausedByOwner = true
+    return this.stop()
+  }
+
+  read(memory: ArrayBuffer | undefined): void {
+    const { share, held } = this
+    const result = streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError]!
+    if (result === 0) return
+    if (result < 0) this.hasEnded = true
+    if (share.hasTime && held.length === 0 && result <= this.sliceBytes) {
+      const startMs = share.now()
+      this.deliver(result, memory)
+      return this.took(share.charge(startMs))
+    }
+    held.push(result < 0 ? result : hold(result, memory))
+    // A client that awaits its response sends nothing more, so two system calls can be saved.
+    if (held.length > 1 || result > readGateLimits.messageBytes) this.stop()
+    share.enqueue(this)
+  }
+
+  step(): void {
+    const next = this.held.shift()!
+    if (typeof next === 'number') return this.deliver(next, undefined)
+    const { bytes, block, memory } = next
+    const length = Math.min(bytes.length, this.sliceBytes)
+    if (memory === undefined) bytes.copy(readBuffer, 0, 0, length)
+    if (length < bytes.length) this.held.unshift({ ...next, bytes: bytes.subarray(length) })
+    else block?.release()
+    if (this.held.length === 0 && this.isStopped) this.readStart()
+    streamBinding!.streamBaseState[streamBinding!.kArrayBufferOffset] = bytes.byteOffset
+    this.deliver(length, memory)
+  }
+
+  took(ms: number): void {
+    const { sliceMs, minSliceBytes } = readGateLimits
+    const bytes = this.lastBytes
+    if (ms > sliceMs && bytes > minSliceBytes) this.sliceBytes = Math.max(minSliceBytes, Math.floor((bytes * sliceMs) / ms))
+    else if (ms < sliceMs / 2) this.sliceBytes = Math.max(this.sliceBytes, 2 * bytes)
+  }
+
+  private deliver(result: number, memory: ArrayBuffer | undefined): void {
+    this.lastBytes = streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError] = result
+    this.listener.call(this.handle, memory)
+  }
+
+  private stop(): number {
+    this.isStopped = true
+    return this.native.readStop.call(this.handle)
+  }
+}
+
+function hold(length: number, memory: ArrayBuffer | undefined): HeldRead {
+  if (memory) return { bytes: Buffer.from(memory, streamBinding!.streamBaseState[streamBinding!.kArrayBufferOffset], length), memory }
+  if (length <= readGateLimits.messageBytes) return { bytes: Buffer.from(readBuffer.subarray(0, length)) }
+  const block = Block.take()
+  return { bytes: block.bytes.subarray(0, readBuffer.copy(block.bytes, 0, 0, length)), block }
+}
+
+function onRead(this: GatedHandle, memory?: ArrayBuffer): undefined {
+  this.gate.read(memory)
+}
+
+const overrides = Object.getOwnPropertyDescriptors({
+  get onread() {
+    return this.gate.listener
+  },
+  set onread(listener) {
+    this.gate.listener = listener
+  },
+  readStart() {
+    return this.gate.readStart()
+  },
+  readStop() {
+    return this.gate.readStop()
+  },
+} satisfies Partial<StreamHandle> & ThisType<GatedHandle>)

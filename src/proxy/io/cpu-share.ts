@@ -1,0 +1,20 @@
+/** The CPU time for one kind of a sidecar's connections in a shared process. Reads do not wait behind handshakes. */
+import { gateReads } from '../../lib/node-internals/read-gate.ts'
+import { TimeShare } from '../../lib/time-share.ts'
+
+/** Most of a handshake happens inside OpenSSL, where it cannot be timed. */
+const handshakeMs = 5
+
+export class CpuShare {
+  readonly #reads = new TimeShare()
+  #handshakes: TimeShare | undefined
+
+  add(socket: object): void {
+    gateReads(socket, this.#reads)
+  }
+
+  /** Resolves when a TLS handshake may begin. */
+  awaitHandshake(): Promise<void> {
+    return (this.#handshakes ??= new TimeShare()).reserve(handshakeMs)
+  }
+}

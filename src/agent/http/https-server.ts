@@ -7,6 +7,7 @@ import { createServer, type Server } from 'node:https'
 import type { Socket } from 'node:net'
 import type { SecureContextOptions, TLSSocket } from 'node:tls'
 import { trustIntermediates } from '../../lib/tls-trust.ts'
+import { peerLeaf } from '../../lib/peer-leaf.ts'
 
 /** The certificate and the rules for client certificates. Changes apply to new connections. */
 export interface ListenerSecurity {
@@ -90,7 +91,7 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
 }
 
 function certificateProblem(socket: TLSSocket): string | undefined {
-  const certificate = socket.getPeerX509Certificate()
+  const certificate = peerLeaf(socket)
   // A resumed session without a certificate counts as authorized in node:tls.
   if (certificate === undefined) {
     return 'this agent verifies its clients (tls.https.verify_incoming), and the request came without a certificate; provide one with --client-cert and --client-key'

@@ -3,6 +3,7 @@ import type { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { plainAddress } from '../../lib/origin.ts'
+import { peerLeaf } from '../../lib/peer-leaf.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { parseSpiffeId } from '../../mesh/spiffe.ts'
 import type { JoinedNode, NodeCall } from './joined-node.ts'
@@ -56,7 +57,7 @@ export class OtherServer {
  */
 export function callerOf(socket: TLSSocket, options: NodeCallerOptions): ConnectedNode | OtherServer | MeshError | undefined {
   const { ca, datacenter, takesServers } = options
-  const certificate = socket.getPeerX509Certificate()
+  const certificate = peerLeaf(socket)
   if (certificate === undefined) return undefined
   if (!socket.authorized) return refusedNode(String(socket.authorizationError))
   const uris = (certificate.subjectAltName ?? '').split(', ').flatMap(each => (each.startsWith('URI:') ? each.slice(4) : []))

@@ -24,6 +24,7 @@ import { progressProbe } from '../../lib/node-internals/socket-progress.ts'
 import { ruleOptions } from '../../lib/tls-suites.ts'
 import { Tunnel } from '../../lib/tunnel.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
+import { peerLeaf } from '../../lib/peer-leaf.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { exportedBytes } from '../../wire/join-proofs.ts'
 import {
@@ -223,7 +224,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     if (sessions.size >= maxAgents) {
       return end(session, `this server has the connections of ${maxAgents} agents, which is the limit; remove nodes that are not needed`)
     }
-    const problem = isNode(known) ? known.handlers.problemOf(known.id, socket.getPeerX509Certificate()!) : undefined
+    const problem = isNode(known) ? known.handlers.problemOf(known.id, peerLeaf(socket)!) : undefined
     const node = typeof problem === 'string' ? refusedNode(problem) : known
     const judged = typeof problem === 'object' ? refusalOf(problem) : undefined
     sessions.set(session, isNode(node) ? node : undefined)

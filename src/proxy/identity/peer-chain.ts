@@ -3,9 +3,10 @@
  * called only if neither the roots nor the intermediates that this leaf presented earlier vouch for it. `getPeerCertificate(true)` is no substitute: it
  * follows only one path, and continues it in the local trust store.
  */
-import { X509Certificate } from 'node:crypto'
-import type { PeerCertificate, TLSSocket } from 'node:tls'
+import type { X509Certificate } from 'node:crypto'
+import type { TLSSocket } from 'node:tls'
 import { LRUCache } from 'lru-cache'
+import { peerLeaf } from '../../lib/peer-leaf.ts'
 import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 
 /** Most certificates that are read of a chain, leaf included. A longer chain counts as none. */
@@ -40,8 +41,8 @@ export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnTyp
 export function knownChain(socket: TLSSocket): X509Certificate[] {
   const known = chains.get(socket)
   if (known) return known.chain
-  const leaf = socket.getPeerCertificate() as PeerCertificate | null
-  const chain = leaf?.raw ? [new X509Certificate(leaf.raw), ...(knownIssuers.get(leaf.fingerprint256) ?? [])] : []
+  const leaf = peerLeaf(socket)
+  const chain = leaf ? [leaf, ...(knownIssuers.get(leaf.fingerprint256) ?? [])] : []
   chains.set(socket, { chain, isPresented: false })
   return chain
 }

@@ -96,6 +96,9 @@ export function isTrustedChain(chain: readonly X509Certificate[], roots: readonl
   return expiryOf(chain, roots, nowMs) !== undefined
 }
 
+/** The issuer that last verified a certificate's signature. Every handshake and every new plan would repeat that check. */
+const signers = new WeakMap<X509Certificate, X509Certificate>()
+
 /** When the first certificate of the trusted path expires. Undefined if there is no trusted path. */
 function expiryOf(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): number | undefined {
   const leaf = chain[0]
@@ -108,7 +111,8 @@ function expiryOf(chain: readonly X509Certificate[], roots: readonly X509Certifi
     checks += 1
     if (checks > maxChecks) return false
     try {
-      return certificate.verify(issuer.publicKey)
+      if (signers.get(certificate) !== issuer && certificate.verify(issuer.publicKey)) signers.set(certificate, issuer)
+      return signers.get(certificate) === issuer
     } catch {
       // The issuer has a key of an unsupported type. Anyone may send such a certificate along.
       return false

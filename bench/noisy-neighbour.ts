@@ -20,22 +20,24 @@ const directory = scratchDirectory()
 const backend = await startBackend(directory)
 const get = (path: string) => Buffer.from(`GET ${path} HTTP/1.1\r\nHost: api\r\n\r\n`)
 
-type Ports = Record<'http' | 'http2' | 'tcp', number>
+type Ports = Record<'http' | 'http2' | 'tcp' | 'exposed', number>
 
 async function startHost(isShared: boolean) {
   const mesh = await Mesh.start(thisBuild, { directory }, 'dc1')
   const pids: number[] = []
   const start = async (...args: string[]) => pids.push((await mesh.proxy('measured', 'sidecar', ...args)).child.pid!)
-  const addPair = async (name: string, protocol = name) => {
+  const addPair = async (name: string, protocol = name, Expose = {}) => {
     const [Port, LocalBindPort] = (await freePorts(2)) as [number, number]
     await mesh.serve(`${name}-api`, protocol === 'http2' ? backend.grpc : backend.http, protocol, [{ Name: name, Action: 'allow' }])
-    const SidecarService = { Port, Proxy: { Upstreams: [{ DestinationName: `${name}-api`, LocalBindPort }] } }
+    const SidecarService = { Port, Proxy: { Expose, Upstreams: [{ DestinationName: `${name}-api`, LocalBindPort }] } }
     await mesh.api('PUT', '/v1/agent/service/register', { Name: name, Port: backend.http, Connect: { SidecarService } })
     if (!isShared) for (const each of [`${name}-api`, name]) await start('--for', each)
     return LocalBindPort
   }
   const quiet = await addPair('quiet', 'http')
-  const noisy: Ports = { http: await addPair('http'), http2: await addPair('http2'), tcp: await addPair('tcp') }
+  const [exposed] = (await freePorts(1)) as [number]
+  const http = await addPair('http', 'http', { Paths: [{ Path: '/small', ListenerPort: exposed, LocalPathPort: backend.http }] })
+  const noisy: Ports = { exposed, http, http2: await addPair('http2'), tcp: await addPair('tcp') }
   if (isShared) await start('--all')
   for (const port of [quiet, noisy.http, noisy.tcp]) {
     await until('a call succeeds', async () => (await call(port, '/small')).status === 200)
@@ -73,6 +75,7 @@ const floods: Record<string, (ports: Ports) => Promise<string>> = {
   'new connections': ({ http }) => wrk(http, 256, '/small', '-H', 'Connection: close'),
   '64 downloads': ({ http }) => wrk(http, 64, '/large'),
   '100 stalled readers': ({ http }) => stall(http, 100),
+  'an exposed path': ({ exposed }) => wrk(exposed, 200, '/small'),
   '1,000 HTTP/2 streams': ({ http2 }) => h2load(http2, 10, 100),
   '1,000 TCP connections': ({ tcp }) => wrk(tcp, 1000, '/small'),
   'new TCP connections': ({ tcp }) => wrk(tcp, 256, '/small', '-H', 'Connection: close'),

@@ -106,11 +106,12 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       cpuShare: newShare(),
     })
     this.resolver = new NameResolver(this.control, this.#outbound, logger, this.recorder)
-    this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(newShare()), logger, sockets }
+    const cpuShare = newShare()
+    this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(cpuShare), cpuShare, logger, sockets }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
-    this.#expose = new Expose(logger, sockets)
+    this.#expose = new Expose(logger, sockets, {}, cpuShare)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()

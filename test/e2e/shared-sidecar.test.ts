@@ -169,6 +169,21 @@ for (const workers of ['1', '2'])
     t.equal(await host.callerAt(web), 'web')
   })
 
+t.test('services that exceed their share of the process lose no request and no byte', async t => {
+  const host = await startSharedHost()
+  t.teardown(() => host.stop())
+  await host.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'db', Protocol: 'tcp' })
+  const ports = [await host.register('api', 'api'), await host.register('db', 'db')]
+  await host.start()
+  for (const port of ports) await until('a call succeeds', async () => (await call(port, '/')).status === 200)
+  const calls = Array.from({ length: 300 }, async (_, i) => {
+    const body = randomBytes(1 + 5 * i * i)
+    const response = await fetch(`http://127.0.0.1:${ports[i % 2]}/`, { method: 'POST', body })
+    return body.equals(Buffer.from(await response.arrayBuffer()))
+  })
+  t.equal((await Promise.all(calls)).filter(Boolean).length, 300)
+})
+
 t.test('multiplexed calls count against the limit, and an agent that lost its data removes nothing', async t => {
   const host = await startSharedHost({ limits: { http_max_conns_per_client: 3 } })
   t.teardown(() => host.stop())

@@ -1,4 +1,4 @@
-// A real agent with `isthmus sidecar --all`, and one app for all of its services. The app responds with the caller's name, and holds requests to /hold.
+// A real agent with `isthmus sidecar --all`, and one app for all of its services. The app responds with the caller's name, echoes POSTs, and holds requests to /hold.
 import { once } from 'node:events'
 import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -14,6 +14,7 @@ export async function startSharedHost(config: Record<string, unknown> = {}) {
   const held: ServerResponse[] = []
   const app = createServer({ keepAliveTimeout: 0 }, (request, response) => {
     if (request.url === '/hold') held.push(response)
+    else if (request.method === 'POST') request.pipe(response)
     else response.end(/URI=[^;]*\/svc\/([^;,]+)/.exec(String(request.headers['x-forwarded-client-cert']))?.[1])
   }).listen(0, '127.0.0.1')
   await once(app, 'listening')

@@ -12,6 +12,7 @@ import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { ProxyRequests } from './proxy-requests.ts'
+import type { CpuShare } from '../io/cpu-share.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
 
 export interface NameListenerOptions {
@@ -28,6 +29,7 @@ export interface ByNameParts {
   outside: RevocableSockets
   logger: Logger
   sockets: ListeningSockets
+  cpuShare?: CpuShare | undefined
 }
 
 export class NameListeners {

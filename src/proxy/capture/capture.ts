@@ -33,7 +33,7 @@ export class Capture {
   readonly #failures: FailureLog
   readonly #dns: MeshDns
   /** Connections of callers without mTLS. */
-  readonly #plaintext = new RevocableSockets()
+  readonly #plaintext: RevocableSockets
   /** The local address and destination of this sidecar's own connections to hosts outside the mesh. */
   readonly #ownFlows = new Set<string>()
   #listeners: Listener[] = []
@@ -47,6 +47,7 @@ export class Capture {
   constructor(parts: ByNameParts) {
     loadSystemCalls()
     this.#parts = parts
+    this.#plaintext = new RevocableSockets(parts.cpuShare)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
   }

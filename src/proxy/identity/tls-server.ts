@@ -8,7 +8,7 @@ import type { Logger } from '../../lib/log.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
-import type { CpuShare } from '../io/cpu-share.ts'
+import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 import { cutConnection } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
@@ -143,9 +143,7 @@ export class TlsServer<C extends Caller> {
   }
 
   #beginHandshake(raw: Socket): void {
-    const begin = () => raw.destroyed || this.#server.emit('connection', raw)
-    if (this.#options.cpuShare) void this.#options.cpuShare.awaitHandshake().then(begin)
-    else begin()
+    inTurn(this.#options.cpuShare, () => raw.destroyed || this.#server.emit('connection', raw))
   }
 
   #handshakeDone(socket: TLSSocket): void {

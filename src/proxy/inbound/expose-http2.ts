@@ -3,6 +3,7 @@ import type { IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2'
 import type { Socket } from 'node:net'
 import { nodeHttp2 } from '../../lib/node-on-demand.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
+import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 
 export interface Http2PathOptions {
   /** URL of the app. */
@@ -13,6 +14,7 @@ export interface Http2PathOptions {
   serveHttp1: (socket: Socket) => void
   /** For a request, and for an idle connection. */
   timeoutMs: number
+  cpuShare: CpuShare | undefined
 }
 
 const prefaceStart = 'PRI'
@@ -23,7 +25,10 @@ const maxConcurrentStreams = 4
 export function withHttp2(options: Http2PathOptions): (socket: Socket) => void {
   const server = nodeHttp2().createServer({ settings: { maxConcurrentStreams } })
   server.on('session', session => session.setTimeout(options.timeoutMs, () => session.destroy()))
-  server.on('stream', (stream: ServerHttp2Stream, headers) => forward(stream, headers, options))
+  server.on('stream', (stream: ServerHttp2Stream, headers) => {
+    stream.on('error', () => {})
+    inTurn(options.cpuShare, () => stream.destroyed || forward(stream, headers, options))
+  })
   return socket => {
     const silence = setTimeout(() => socket.destroy(), options.timeoutMs).unref()
     const choose = () => {
@@ -53,7 +58,6 @@ function forward(client: ServerHttp2Stream, headers: IncomingHttpHeaders, { targ
       fail()
     }
   }
-  client.on('error', () => {})
   if (!isExposed(headers[':path'])) return fail(404)
   attempt(() => {
     const session = nodeHttp2()

@@ -14,6 +14,7 @@ import { localReply } from '../http1/writer.ts'
 import { Listener } from '../sockets/listener.ts'
 import { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
+import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 import { retire } from '../io/retire.ts'
 import { plainAddress } from '../../lib/origin.ts'
 import { withHttp2 } from './expose-http2.ts'
@@ -47,11 +48,13 @@ export class Expose {
   readonly #logger: Logger
   readonly #sockets: ListeningSockets
   readonly #limits: Limits
+  readonly #cpuShare: CpuShare | undefined
   readonly #entries = new Map<string, Entry>()
   /** Open connections with their path, also those of closed listeners. */
   readonly #connections = new Map<Socket, string>()
 
-  constructor(logger: Logger, sockets = new ListeningSockets(), limits: Partial<Limits> = {}) {
+  constructor(logger: Logger, sockets = new ListeningSockets(), limits: Partial<Limits> = {}, cpuShare?: CpuShare) {
+    this.#cpuShare = cpuShare
     this.#logger = logger
     this.#sockets = sockets
     this.#limits = { ...defaultLimits, ...limits }
@@ -132,7 +135,8 @@ export class Expose {
         response.writeHead(503, { 'content-type': 'text/plain' }).end('upstream connect error')
       }
     }
-    server.on('request', serve)
+    const cpuShare = this.#cpuShare
+    server.on('request', (request, response) => inTurn(cpuShare, () => request.destroyed || serve(request, response)))
     server.on('upgrade', (request: IncomingMessage, socket: Duplex, head: Buffer) => {
       socket.on('error', () => socket.destroy())
       if (request.headers.upgrade?.toLowerCase() !== 'websocket') {
@@ -154,7 +158,7 @@ export class Expose {
     const drains = new WeakMap<Socket, () => void>()
     const onSession = (socket: Socket, drain: () => void) => void drains.set(socket, drain)
     const accept = isHttp2
-      ? withHttp2({ target, isExposed: url => isPath(path, url), onSession, serveHttp1, timeoutMs: requestTimeout })
+      ? withHttp2({ target, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuShare, timeoutMs: requestTimeout })
       : serveHttp1
     let open = 0
     const sockets = new Set<Socket>()

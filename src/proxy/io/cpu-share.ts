@@ -13,8 +13,14 @@ export class CpuShare {
     gateReads(socket, this.#reads)
   }
 
-  /** Resolves when a TLS handshake may begin. */
-  awaitHandshake(): Promise<void> {
+  /** Resolves when a TLS handshake, or other expensive work that is not a read, may begin. */
+  awaitTurn(): Promise<void> {
     return (this.#handshakes ??= new TimeShare()).reserve(handshakeMs)
   }
+}
+
+/** Without a share, the task runs at once. */
+export function inTurn(share: CpuShare | undefined, task: () => unknown): void {
+  if (share) void share.awaitTurn().then(task)
+  else task()
 }

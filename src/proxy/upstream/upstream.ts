@@ -200,7 +200,7 @@ export class Upstream {
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
     let { first, lease } = this.#leaseTcp(hash)
     if (lease === undefined && this.#dialer.cpuShare) {
-      await this.#dialer.cpuShare.awaitHandshake()
+      await this.#dialer.cpuShare.awaitTurn()
       // A session may have opened meanwhile.
       ;({ first, lease } = this.#leaseTcp(hash))
     }
@@ -251,7 +251,7 @@ export class Upstream {
         return circuit.connections > 0 ? 'later' : this.limits.over('connections')
       },
       dial: async (first, hash) => {
-        if (this.#dialer.cpuShare) await this.#dialer.cpuShare.awaitHandshake()
+        if (this.#dialer.cpuShare) await this.#dialer.cpuShare.awaitTurn()
         return this.#count(await this.#dialer.dial(first, hash))
       },
       dialExtra: endpoint => this.#dialExtra(endpoint),

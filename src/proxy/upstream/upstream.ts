@@ -198,11 +198,13 @@ export class Upstream {
   async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
-    let { first, lease } = this.#leaseTcp(hash)
+    const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
+    const takeStream = () => first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1)
+    let lease = takeStream()
     if (lease === undefined && this.#dialer.cpuShare) {
       await this.#dialer.cpuShare.awaitTurn()
       // A session may have opened meanwhile.
-      ;({ first, lease } = this.#leaseTcp(hash))
+      lease = takeStream()
     }
     if (lease === undefined) {
       const opened = await this.#dialer.dial(first, hash)
@@ -211,11 +213,6 @@ export class Upstream {
     }
     if (lease !== undefined) this.#dialer.countStream()
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
-  }
-
-  #leaseTcp(hash: number | undefined) {
-    const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
-    return { first, lease: first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1) }
   }
 
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */

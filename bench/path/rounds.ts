@@ -34,10 +34,10 @@ export interface Plan {
 }
 
 /**
- * Warm-up, because only the steady state is measured: a JIT compiles the code of a scenario late if there are few requests. Runs are repeated until one is not
- * cheaper than the best before it, with a tolerance of `settled`, at most `runs` times.
+ * Warm-up, because only the steady state is measured: a JIT compiles the code of a scenario late if there are few requests. Runs are repeated for `requests`, and until one is not
+ * cheaper than the one before it, with a tolerance of `settled`, at most `runs` times.
  */
-const warmUp = { seconds: 3, settled: 0.03, runs: 8 } as const
+const warmUp = { seconds: 3, settled: 0.03, runs: 8, requests: 10_000 } as const
 
 /**
  * A round with failures is repeated for all contenders, because a machine can stall for a second. A contender that fails twice in a row is excluded from then on;
@@ -75,11 +75,12 @@ export async function runRounds(
 
 async function warmedUp(scenario: Scenario, pair: Pair, plan: Plan): Promise<void> {
   if (!pair.processes.some(({ pid }) => isNode(pid))) return void (await measure(scenario, pair, { ...plan, seconds: 1 }))
-  let best = Infinity
-  for (let run = 0; run < warmUp.runs; run++) {
-    const { cpuMicros: cost } = await measure(scenario, pair, { ...plan, seconds: warmUp.seconds })
-    if (cost > best * (1 - warmUp.settled)) return
-    best = cost
+  let last = Infinity
+  for (let run = 0, sent = 0; run < warmUp.runs; run++) {
+    const { cpuMicros: cost, requests } = await measure(scenario, pair, { ...plan, seconds: warmUp.seconds })
+    sent += requests
+    if (sent >= warmUp.requests && cost > last * (1 - warmUp.settled)) return
+    last = cost
   }
 }
 

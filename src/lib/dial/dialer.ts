@@ -12,7 +12,7 @@ import { keepAlive } from './keep-alive.ts'
 import { readProxySettings, type ProxySettings } from './proxy-settings.ts'
 import { openTunnel, proxyName, type ProxyError } from './proxy-tunnel.ts'
 import { race, type Attempt, type Connected } from './race.ts'
-import { RecentMap } from './recent-map.ts'
+import { RecentMap } from '../recent-map.ts'
 import { systemResolver, type CachingResolver } from './resolver.ts'
 
 export const dialLimits = {

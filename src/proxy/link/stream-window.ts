@@ -3,6 +3,7 @@
  * long link it follows the bandwidth-delay product (BDP): the rate at which the reader consumes, times the RTT. All growth beyond the initial
  * size comes out of one budget for the process.
  */
+import type { Timer } from '../../lib/clock.ts'
 import type { WindowTuner } from './window-tuner.ts'
 
 export const windowLimits = {
@@ -25,7 +26,7 @@ export const windowBudget = { used: 0 }
  * The window is the BDP times a gain. A high gain keeps up with TCP's slow start and covers its loss recovery, but on a saturated link it only fills
  * a queue, in which other requests wait. So the gain falls in a round that shows saturation, and rises in any other.
  */
-const gain = { min: 1.5, max: 4, fall: 0.6, rise: 1.4 } as const
+const gain = { min: 1.5, max: 4, fall: 0.6, rise: 1.4, recovery: 2.75 } as const
 /**
  * A link is saturated if data queues (a ping takes `queued` RTTs), arrives without a gap (of `gap` RTTs, as after a loss), and at a rate within
  * `steady` of the median of the last `rounds`. If the queue is that of other traffic, a smaller window lowers the rate, and the gain rises again.
@@ -40,6 +41,7 @@ interface Measurement {
   sampledAtMs: number
   /** Bytes per millisecond in the last rounds. */
   rates: number[]
+  bdpBytes: number
   gain: number
 }
 
@@ -58,11 +60,16 @@ export class StreamWindow {
   private isOpen = true
   /** Exists once the stream has been measured. */
   private round: Measurement | undefined
+  private gapTimer: Timer | undefined
 
   constructor(tuner: WindowTuner, streamId: number, initial: number) {
     this.tuner = tuner
     this.streamId = streamId
     this.initial = this.available = this.size = this.target = initial
+  }
+
+  get updateBytes(): number {
+    return this.size * windowLimits.updateShare
   }
 
   /** Counts received bytes. False if they exceed the window. */
@@ -82,7 +89,7 @@ export class StreamWindow {
     const { round } = this
     if (tuner.watch(this)) {
       if (round === undefined) this.target = Math.max(this.initial, tuner.recentTarget)
-      this.round = { sinceMs: nowMs, bytes: 0, gapMs: 0, sampledAtMs: nowMs, rates: round?.rates ?? [], gain: gain.max }
+      this.round = { sinceMs: nowMs, bytes: 0, gapMs: 0, sampledAtMs: nowMs, rates: round?.rates ?? [], bdpBytes: 0, gain: gain.max }
     } else if (round !== undefined) {
       round.gapMs = Math.max(round.gapMs, nowMs - round.sampledAtMs)
       round.sampledAtMs = nowMs
@@ -91,7 +98,7 @@ export class StreamWindow {
     const isFirst = round === undefined
     // The first update of a lone stream does not count for the pace, which would delay a body of little more than one window.
     if (!tuner.isLongLink || (isFirst && tuner.watchedCount === 1)) this.update()
-    else if (isFirst || pending >= size * windowLimits.updateShare) tuner.requestUpdate(nowMs)
+    else if (isFirst || pending >= this.updateBytes) tuner.requestUpdate(nowMs)
   }
 
   /** Ends a round trip and sets the size for the next one. Returns that size, or 0 if the stream has become idle. */
@@ -104,12 +111,13 @@ export class StreamWindow {
     const usual = round.rates.toSorted((a, b) => a - b)[round.rates.length >> 1] ?? 0
     const isSteady = Math.abs(rate - usual) <= usual * saturation.steady && round.gapMs < rttMs * saturation.gap
     const isSaturated = isSteady && sampleMs > rttMs * saturation.queued
-    round.gain = isSaturated ? Math.max(gain.min, round.gain * gain.fall) : Math.min(gain.max, round.gain * gain.rise)
+    round.bdpBytes = Math.max(rate, usual) * rttMs
+    this.setGain(isSaturated ? Math.max(gain.min, round.gain * gain.fall) : Math.min(gain.max, round.gain * gain.rise))
     round.rates = [...round.rates, rate].slice(-saturation.rounds)
     round.sinceMs = nowMs
     round.bytes = round.gapMs = 0
-    const wanted = Math.round(Math.max(rate, usual) * rttMs * round.gain) + windowLimits.slackBytes
-    return (this.target = Math.min(Math.max(wanted, this.initial), windowLimits.maxBytes))
+    this.watchForGap()
+    return this.target
   }
 
   /** Reopens the window for the consumed bytes, and moves its size towards the target. A grant cannot be revoked, so it shrinks by withholding. */
@@ -131,6 +139,7 @@ export class StreamWindow {
     this.available -= length
     this.resize(-length)
     this.target = this.initial
+    this.gapTimer?.cancel()
     this.update()
     return true
   }
@@ -139,8 +148,33 @@ export class StreamWindow {
   close(buffered = 0): void {
     this.isOpen = false
     if (this.round === undefined) return
+    this.gapTimer?.cancel()
     this.tuner.unwatch(this)
     this.resize(Math.min(0, Math.max(buffered, this.initial) - this.size))
+  }
+
+  private setGain(value: number): void {
+    const round = this.round!
+    round.gain = value
+    const wanted = Math.round(round.bdpBytes * value) + windowLimits.slackBytes
+    this.target = Math.min(Math.max(wanted, this.initial), windowLimits.maxBytes)
+  }
+
+  /**
+   * After a loss, nothing is read for a round trip. With a low gain, the sender would run out of window, send a burst when it reopens, and lose
+   * packets again. So the gain rises as soon as a gap begins.
+   */
+  private watchForGap(): void {
+    const round = this.round!
+    const { clock, rttMs } = this.tuner.link
+    this.gapTimer?.cancel()
+    if (round.gain >= gain.recovery || this.tuner.isDraining) return
+    const waitMs = round.sampledAtMs + rttMs * saturation.gap - clock.monotonicMs()
+    if (waitMs > 0) this.gapTimer = clock.after(Math.ceil(waitMs), () => this.watchForGap())
+    else {
+      this.setGain(gain.recovery)
+      this.update()
+    }
   }
 
   private resize(change: number): void {

@@ -35,6 +35,8 @@ export class WindowTuner {
   /** Since the last measurement. */
   private updates = 0
   private updatedAtMs = -Infinity
+  /** The received bytes at which the next update is due whatever the pace. A larger one would release a burst that overflows the link's queue. */
+  private dueAtBytes = 0
   private updateTimer: Timer | undefined
   private readonly sendUpdate: (streamId: number, increment: number) => void
 
@@ -55,6 +57,7 @@ export class WindowTuner {
   watch(window: StreamWindow): boolean {
     if (!(this.isLongLink || this.isDraining) || this.windows.has(window)) return false
     this.windows.add(window)
+    this.dueAtBytes += window.updateBytes
     this.link.ping()
     return true
   }
@@ -74,7 +77,7 @@ export class WindowTuner {
     const extraUpdates = Math.max(0, this.updates - updatesPerRtt)
     const intervalMs = this.link.sampleMs * Math.min(1, 2 ** extraUpdates / updatesPerRtt)
     const waitMs = this.updatedAtMs + intervalMs - nowMs
-    if (waitMs <= 0) this.updateAll()
+    if (waitMs <= 0 || this.link.received >= this.dueAtBytes) this.updateAll()
     else this.updateTimer ??= this.link.clock.after(Math.ceil(waitMs), () => this.updateAll())
   }
 
@@ -94,7 +97,7 @@ export class WindowTuner {
     if (this.isDraining) return
     for (const window of this.windows) {
       const target = window.measure(nowMs)
-      window.update()
+      this.update(window)
       if (target === 0 || !this.isLongLink) this.windows.delete(window)
       else [this.lastTarget, this.lastTargetAtMs] = [target, nowMs]
     }
@@ -102,11 +105,17 @@ export class WindowTuner {
 
   private updateAll(): void {
     this.countUpdate()
-    for (const window of this.windows) window.update()
+    for (const window of this.windows) this.update(window)
+  }
+
+  private update(window: StreamWindow): void {
+    window.update()
+    this.dueAtBytes += window.updateBytes
   }
 
   private countUpdate(): void {
     this.updates += 1
+    this.dueAtBytes = this.link.received
     this.updatedAtMs = this.link.clock.monotonicMs()
     this.updateTimer?.cancel()
     this.updateTimer = undefined

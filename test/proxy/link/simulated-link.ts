@@ -150,6 +150,16 @@ export async function simulatedLink(t: Test, protocol: 'mux' | 'http2', shape: S
     })
     return most
   }
+  /** The time in which the sender left the link unused. */
+  const idleMs = async (ms: number) => {
+    let steps = 0
+    await run(ms, () => (steps += Number(far.busyUntilMs < clock.monotonicMs())))
+    return steps * stepMs
+  }
+  /** The next packet, and all behind it, wait for its retransmission. */
+  const losePacket = () => {
+    far.onTheWay[0]!.dueMs += 1.4 * shape.rttMs
+  }
   const close = () => {
     near.destroy()
     far.destroy()
@@ -157,5 +167,5 @@ export async function simulatedLink(t: Test, protocol: 'mux' | 'http2', shape: S
   }
   t.teardown(close)
   await run(1000)
-  return { ...sessions, run, receiverPackets, close }
+  return { ...sessions, run, receiverPackets, idleMs, losePacket, close }
 }

@@ -51,6 +51,19 @@ for (const protocol of ['mux', 'http2'] as const) {
     )
   }
 
+  // After a pause, TCP sends its congestion window at once, which overflows a short queue.
+  t.test(`${protocol}: the sender does not pause when its window shrinks, and only briefly after a loss`, async t => {
+    const link = await simulatedLink(t, protocol, { rttMs: 250, mbits: 10 })
+    link.download()
+    await link.run(1500)
+    t.equal(await link.idleMs(8000), 0)
+    for (let i = 0; i < 4; i++) {
+      link.losePacket()
+      const idleMs = await link.idleMs(6100)
+      t.ok(idleMs < 100, `${idleMs} ms`)
+    }
+  })
+
   t.test(`${protocol}: the window follows a path that becomes longer, and a link that becomes faster`, async t => {
     const shape = { rttMs: 0, mbits: 30 }
     const link = await simulatedLink(t, protocol, shape)

@@ -15,7 +15,7 @@ export const windowLimits = {
   updateShare: 1 / 4,
   /** On a long link, the time is read after so many consumed bytes. */
   sampleBytes: 16 * 1024,
-  /** The part of a window that is not in flight, because it is too small for the sender's next read. */
+  /** The part of a window that may not be in flight: it waits for the next sample, or is too small for the sender's next read. */
   slackBytes: 36 * 1024,
 }
 

@@ -10,6 +10,9 @@ import { StreamWindow } from '../link/stream-window.ts'
 import { flag, initialWindow } from './frames.ts'
 import type { MuxSession } from './session.ts'
 
+/** More than the buffers of a reader that stalls at once. */
+const bulkBytes = 4 * initialWindow
+
 export class MuxStream extends EventEmitter implements ByteStream {
   id: number
   session: MuxSession
@@ -63,11 +66,12 @@ export class MuxStream extends EventEmitter implements ByteStream {
   }
 
   /**
-   * The window has room for a whole read of a socket. Bytes beyond the window have to be copied, which costs as much CPU as their
-   * encryption.
+   * Bytes beyond the window have to be copied, which costs as much CPU as their encryption, so the writer waits until a whole read of a socket fits.
+   * A bulk transfer on a long link does not, because the unused part of its window would leave the link idle.
    */
-  private get canSendWholeRead(): boolean {
-    return this.sendWindow >= readBuffer.length
+  private get hasRoom(): boolean {
+    if (this.sendWindow >= readBuffer.length) return true
+    return this.sendWindow > 0 && this.bytesWritten > bulkBytes && this.session.tuner.isLongLink
   }
 
   isPaused(): boolean {
@@ -100,7 +104,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
       this.sendWindow -= sent
       if (sent < data.length) this.unsent.push(bytesOf(data).subarray(sent))
     }
-    if (this.canSendWholeRead && !this.session.congested) return true
+    if (this.hasRoom && !this.session.congested) return true
     this.session.awaitDrain(this)
     this.writableNeedDrain = true
     return false
@@ -203,7 +207,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
 
   /** Called when the connection has room again. */
   drained(): void {
-    if (!this.writableNeedDrain || !this.canSendWholeRead || this.destroyed) return
+    if (!this.writableNeedDrain || !this.hasRoom || this.destroyed) return
     this.writableNeedDrain = false
     this.emit('drain')
   }

@@ -100,6 +100,15 @@ for (const protocol of ['mux', 'http2'] as const) {
   })
 }
 
+t.test('a window of only a few socket reads is used completely', async t => {
+  for (const mbits of [16, 18, 21, 25]) {
+    const link = await simulatedLink(t, 'mux', { rttMs: 80, mbits })
+    link.download()
+    await link.run(3000)
+    t.equal(await link.idleMs(3000), 0, `${mbits} Mbit/s`)
+  }
+})
+
 t.test('a stream that falls idle returns its part of the budget', async t => {
   const link = await simulatedLink(t, 'mux', { rttMs: 80, mbits: 100 })
   const download = link.download()

@@ -3,39 +3,32 @@
  * may come from the shared read buffer. TLS delivers records of 16 KiB one by one; those of one turn of the event loop are written
  * together. The order of bytes with other writes to the stream is kept.
  */
+import { Block, blockBytes } from '../../lib/node-internals/block-pool.ts'
 import type { ByteStream } from './byte-stream.ts'
-
-/** Size of a block. So many bytes are written without waiting for the end of the turn. */
-const blockBytes = 64 * 1024
-/** Most free blocks kept for reuse. */
-const maxFree = 32
 
 /** A ByteStream or a Node stream. */
 type Written = Pick<ByteStream, 'cork' | 'uncork' | 'copies' | 'coalesces' | 'writableLength'> & {
   write(data: Buffer, written?: (error?: Error | null) => void): boolean
 }
 
-/** A reusable piece of memory. It is free again once all its bytes were written. */
-class Block {
-  private static readonly free: Block[] = []
-  readonly bytes = Buffer.allocUnsafeSlow(blockBytes)
-  filled = 0
-  owner: WriteCoalescer | undefined
+/** A block that returns to the pool once all its bytes were written. */
+class BlockWrites {
+  private readonly block = Block.take()
   private pending = 0
+  private readonly owner: WriteCoalescer
 
-  static take(owner: WriteCoalescer): Block {
-    const block = Block.free.pop() ?? new Block()
-    block.owner = owner
-    block.filled = 0
-    return block
+  constructor(owner: WriteCoalescer) {
+    this.owner = owner
   }
 
   /** Copies as many bytes as fit, from offset `at` on. Returns the copy, which has to be written with `written` as its callback. */
   add(bytes: Buffer, at: number): Buffer {
-    const from = this.filled
-    this.filled += bytes.copy(this.bytes, from, at)
+    const { block } = this
+    const from = block.length
+    block.length += bytes.copy(block.bytes, from, at)
     this.pending += 1
-    return this.bytes.subarray(from, this.filled)
+    if (block.length === blockBytes) this.owner.detach(this)
+    return block.bytes.subarray(from, block.length)
   }
 
   readonly written = (error?: Error | null): void => {
@@ -43,15 +36,15 @@ class Block {
     // After an error, the system may still read from the block: never reuse it.
     if (error) this.pending = Infinity
     if (this.pending > 0) return
-    this.owner?.detach(this)
-    if (Block.free.length < maxFree) Block.free.push(this)
+    this.owner.detach(this)
+    this.block.release()
   }
 }
 
 export class WriteCoalescer {
   private readonly stream: Written
   private readonly coalesces: boolean
-  private block: Block | undefined
+  private block: BlockWrites | undefined
   private corked = false
 
   /** `coalesces`: pieces wait for others of the same turn. */
@@ -72,10 +65,9 @@ export class WriteCoalescer {
     if (stream.copies === true) return stream.write(bytes)
     let more = true
     for (let at = 0; at < bytes.length;) {
-      const block = (this.block ??= Block.take(this))
+      const block = (this.block ??= new BlockWrites(this))
       const piece = block.add(bytes, at)
       at += piece.length
-      if (block.filled === blockBytes) this.detach(block)
       more = stream.write(piece, block.written)
     }
     if (this.corked && stream.writableLength >= blockBytes) this.uncork()
@@ -83,8 +75,7 @@ export class WriteCoalescer {
   }
 
   /** Called when the block is full or free again. */
-  detach(block: Block): void {
-    block.owner = undefined
+  detach(block: BlockWrites): void {
     if (this.block === block) this.block = undefined
   }
 

@@ -50,7 +50,7 @@ async function startHost(isShared: boolean) {
 /** Resolves to the rate of the flood, and its failures. */
 async function wrk(port: number, connections: number, path: string, ...flags: string[]): Promise<string> {
   const { stdout } = await runOn('load', 'wrk', ['-t1', `-c${connections}`, `-d${seconds}`, ...flags, `http://127.0.0.1:${port}${path}`])
-  const failed = [...stdout.matchAll(/(?:connect|read|write|responses:) (\d+)/g)].reduce((sum, [, count]) => sum + Number(count), 0)
+  const failed = [...stdout.matchAll(/(?:connect|read|write|timeout|responses:) (\d+)/g)].reduce((sum, [, count]) => sum + Number(count), 0)
   return `${/Requests\/sec: +(\d+)/.exec(stdout)?.[1]} (${failed})`
 }
 

@@ -38,18 +38,22 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
   const traffic = async () => {
     for (let i = 0; !done.isOver; i++) await Promise.all([request(ports[i % services]!, nameOf(i)), delay(20)])
   }
-  /** A new service comes and goes, and so does a second instance of the one that it calls. */
+  /**
+   * A service comes and goes, and so does a second instance of the one that it calls. A service keeps the counters of its callers up to
+   * `callerLimits`, so all new names call the same one, which reaches that limit during the warm-up. Every fourth name recurs, and calls another.
+   */
   const churn = async () => {
     const [Port, ...own] = (await freePorts(3)) as [number, number, number]
     for (let i = 0; !done.isOver; done.replacements = ++i) {
-      const [job, ID] = [`job-${i}`, `instance-${i}`]
+      const [job, callee] = i % 4 === 0 ? [`job-${i % services}`, nameOf(i)] : [`job-${i}`, nameOf(0)]
+      const ID = `instance-${i}`
       await host.api('PUT', '/v1/agent/service/register', {
         ID,
-        Name: nameOf(i),
+        Name: callee,
         Port: host.appPort,
         Connect: { SidecarService: { Port } },
       })
-      const port = await host.register(job, nameOf(i), {}, own)
+      const port = await host.register(job, callee, {}, own)
       for (const id of [job, ID]) await host.state(id, /LIVE/)
       for (let n = 0; n < 10; n++) await Promise.all([request(port, job), delay(100), n === 5 && host.deregister(ID)])
       await host.deregister(job)
@@ -85,7 +89,7 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
   // In the short run, the pools are still filling.
   t.ok(last.descriptors <= (isDeep ? warm.descriptors * 1.05 : services * 10), 'descriptors are flat')
   if (!isDeep) return
-  // Each job leaves its counters at the service that it called, up to `callerLimits`, and V8 still compiles code.
+  // V8 still compiles code, and the authorizer's cache of callers fills.
   t.ok(last.heapMiB <= warm.heapMiB + 2.5, 'the heap is flat')
   t.ok(last.residentMiB <= warm.residentMiB * 1.05, 'resident memory is flat')
 })

@@ -38,7 +38,8 @@ function countsOf({ labels, byClass, buckets, connections, failedConnections, re
     failedConnections,
     receivedBytes,
     sentBytes,
-    buckets: [...buckets],
+    // A spread would box each number, at twice the memory.
+    buckets: Array.from(buckets),
   }
 }
 

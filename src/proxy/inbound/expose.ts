@@ -137,8 +137,7 @@ export class Expose {
     }
     const cpuShare = this.#cpuShare
     server.on('request', (request, response) => inTurn(cpuShare, () => request.destroyed || serve(request, response)))
-    server.on('upgrade', (request: IncomingMessage, socket: Duplex, head: Buffer) => {
-      socket.on('error', () => socket.destroy())
+    const upgrade = (request: IncomingMessage, socket: Duplex, head: Buffer) => {
       if (request.headers.upgrade?.toLowerCase() !== 'websocket') {
         // Node does not read the body of such a request.
         if (hasBody(request))
@@ -152,6 +151,10 @@ export class Expose {
       } catch {
         socket.destroy()
       }
+    }
+    server.on('upgrade', (request, socket, head) => {
+      socket.on('error', () => socket.destroy())
+      inTurn(cpuShare, () => socket.destroyed || upgrade(request, socket, head))
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)

@@ -4,11 +4,12 @@ import { connect, createServer as createTcpServer, type AddressInfo, type Server
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Expose } from '../../../src/proxy/inbound/expose.ts'
+import { CpuShare } from '../../../src/proxy/io/cpu-share.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, converse, sidecarSelf, startHttpApp, until } from '../../support/proxy-scene.ts'
 
-async function start(t: Test, appPort: number, { path = '/health', headersMs = 5000 } = {}) {
-  const expose = new Expose(silentLogger(), undefined, { headersMs, checkMs: 10 })
+async function start(t: Test, appPort: number, { path = '/health', headersMs = 5000 } = {}, cpuShare?: CpuShare) {
+  const expose = new Expose(silentLogger(), undefined, { headersMs, checkMs: 10 }, cpuShare)
   t.teardown(() => expose.close())
   const [listenerPort] = (await freePorts(1)) as [number]
   const self = sidecarSelf('west', 'api', 'http', appPort, { expose: [{ listenerPort, path, localPathPort: appPort, protocol: 'http' }] })
@@ -50,10 +51,12 @@ t.test('the exact path is served, with any query; everything else is 404 and doe
   t.equal(app.seen.length, 1)
 })
 
-t.test('a websocket passes on the exact path only', async t => {
+t.test('a websocket passes on the exact path only, and waits for its turn in a shared process', async t => {
   const app = await startHttpApp()
   t.teardown(() => app.close())
-  const { listenerPort } = await start(t, app.port)
+  const cpuShare = new CpuShare()
+  const turns = t.capture(cpuShare, 'awaitTurn', cpuShare.awaitTurn.bind(cpuShare))
+  const { listenerPort } = await start(t, app.port, {}, cpuShare)
   const upgrade = (path: string) =>
     new Promise<string>(resolve => {
       let heard = ''
@@ -70,6 +73,7 @@ t.test('a websocket passes on the exact path only', async t => {
     })
   t.match(await upgrade('/health'), /^HTTP\/1\.1 101 [\s\S]*ping$/)
   t.match(await upgrade('/other'), /^HTTP\/1\.1 404 /)
+  t.equal(turns().length, 2)
 })
 
 t.test('an answer to a request for an upgrade is whole, whatever the app makes of it', async t => {

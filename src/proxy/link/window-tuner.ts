@@ -16,7 +16,7 @@ const recentMs = 5000
  */
 const drain = { everyMs: 60_000, marginMs: 20, factor: 16, staleFactor: 2 } as const
 /**
- * The updates of all streams are sent together, at most this often per round trip. TCP's acknowledgements of them queue behind the download. From nine
+ * The updates of all streams are sent together, about this often per round trip. TCP's acknowledgements of them queue behind the download. From nine
  * delayed ones in a round trip, CUBIC (HyStart) ends this side's slow start at about 20 packets, and a later upload takes seconds to fill the link.
  */
 const updatesPerRtt = 4

@@ -12,8 +12,11 @@ import { denied, noWebSockets } from '../http1/request-handler.ts'
 import { callerOf, denyHeader } from '../inbound/inbound-authorizer.ts'
 import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
-/** Descriptions that are kept, and how many of them for one endpoint and kind of connection. */
-const limits = { all: 1024, alike: 16 } as const
+/**
+ * Descriptions that are kept, and how many of them for one endpoint and kind of connection. Each holds its last log line and request head, so a new one
+ * clears a cache that is `ageMs` old: callers that have left do not add up.
+ */
+const limits = { all: 1024, alike: 16, ageMs: 60_000 } as const
 
 /** A description with what it was made from, as far as it does not show that itself. */
 interface Known extends Pick<RequestRecord, 'decision' | 'xfcc' | 'upstream' | 'cause'> {
@@ -28,6 +31,7 @@ export class Calls {
   readonly #plan: Plan
   readonly #known = new Map<string, Map<RequestRecord['endpoint'], Known[]>>()
   #count = 0
+  #clearedAtMs = performance.now()
 
   constructor(plan: Plan) {
     this.#plan = plan
@@ -47,9 +51,10 @@ export class Calls {
     }
     const call = describe(record, record.connection.plan?.() ?? this.#plan, told)
     if (alike.unshift({ call, decision, xfcc, upstream, cause, source, reason, told }) > limits.alike) alike.pop()
-    else if (++this.#count > limits.all) {
+    else if (++this.#count > limits.all || performance.now() - this.#clearedAtMs > limits.ageMs) {
       this.#known.clear()
       this.#count = 0
+      this.#clearedAtMs = performance.now()
     }
     return call
   }

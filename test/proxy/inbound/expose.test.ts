@@ -51,11 +51,9 @@ t.test('the exact path is served, with any query; everything else is 404 and doe
   t.equal(app.seen.length, 1)
 })
 
-t.test('a websocket passes on the exact path only, and waits for its turn in a shared process', async t => {
+async function checkWebSockets(t: Test, cpuShare?: CpuShare) {
   const app = await startHttpApp()
   t.teardown(() => app.close())
-  const cpuShare = new CpuShare()
-  const turns = t.capture(cpuShare, 'awaitTurn', cpuShare.awaitTurn.bind(cpuShare))
   const { listenerPort } = await start(t, app.port, {}, cpuShare)
   const upgrade = (path: string) =>
     new Promise<string>(resolve => {
@@ -73,6 +71,14 @@ t.test('a websocket passes on the exact path only, and waits for its turn in a s
     })
   t.match(await upgrade('/health'), /^HTTP\/1\.1 101 [\s\S]*ping$/)
   t.match(await upgrade('/other'), /^HTTP\/1\.1 404 /)
+}
+
+t.test('a websocket passes on the exact path only', t => checkWebSockets(t))
+
+t.test('in a shared process, a websocket waits for its turn', async t => {
+  const cpuShare = new CpuShare()
+  const turns = t.capture(cpuShare, 'awaitTurn', cpuShare.awaitTurn.bind(cpuShare))
+  await checkWebSockets(t, cpuShare)
   t.equal(turns().length, 2)
 })
 

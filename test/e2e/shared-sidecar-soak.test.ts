@@ -12,9 +12,13 @@ const isDeep = process.env['ISTHMUS_DEEP'] === '1'
 const services = 200
 const periodMs = isDeep ? 300_000 : 2000
 const periods = 6
-/** Preloaded into the proxy. */
-const heapProbe = `import v8 from 'node:v8'; import vm from 'node:vm'
-process.on('SIGWINCH', () => { v8.setFlagsFromString('--expose-gc'); vm.runInNewContext('gc')(); console.log('live heap', process.memoryUsage().heapUsed) })`
+/** Preloaded into the proxy. Unlike `gc()`, this collection also releases V8's spare pages, which vary by more than a leak would add. */
+const memoryProbe = `import { Session } from 'node:inspector'
+const session = new Session()
+session.connect()
+const report = () => console.log('memory', JSON.stringify(process.memoryUsage()))
+process.on('SIGWINCH', () => session.post('HeapProfiler.collectGarbage', report))`
+const mib = (bytes: number) => Number((bytes / 2 ** 20).toFixed(1))
 
 t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs /proc' }, async t => {
   const host = await startSharedHost()
@@ -24,7 +28,7 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
   const nameOf = (i: number) => `service-${i % services}`
   const ports: number[] = []
   for (let i = 0; i < services; i++) ports.push(await host.register(nameOf(i), nameOf(i + 1)))
-  process.env['NODE_OPTIONS'] = `--import=data:text/javascript,${encodeURIComponent(heapProbe)}`
+  process.env['NODE_OPTIONS'] = `--import=data:text/javascript,${encodeURIComponent(memoryProbe)}`
   const all = await host.start('--log-level', 'warn')
   for (const port of ports) await host.callerAt(port)
 
@@ -62,21 +66,19 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
   }
   const running = Promise.all([traffic(), churn()])
 
-  /** The minima of a period leave out garbage and connections in flight. */
   const measure = async () => {
-    const least = { descriptors: Infinity, heapMiB: Infinity, residentMiB: Infinity }
+    // The minimum of a period leaves out connections in flight.
+    let descriptors = Infinity
     for (const endMs = performance.now() + periodMs; performance.now() < endMs; await delay(Math.min(periodMs, 10_000))) {
-      const { text } = await host.admin('/metrics')
-      const mib = (name: string) => Math.round(Number(new RegExp(`^${name}\\S* (\\d+)`, 'm').exec(text)![1]) / 2 ** 20)
-      least.descriptors = Math.min(least.descriptors, readdirSync(`/proc/${all.child.pid}/fd`).length)
-      least.residentMiB = Math.min(least.residentMiB, mib('process_resident_memory_bytes'))
+      await host.admin('/metrics')
+      descriptors = Math.min(descriptors, readdirSync(`/proc/${all.child.pid}/fd`).length)
     }
     const logged = all.log().length
     all.child.kill('SIGWINCH')
-    const bytes = await until('the heap is measured', async () => /live heap (\d+)/.exec(all.log().slice(logged))?.[1])
-    least.heapMiB = Number((Number(bytes) / 2 ** 20).toFixed(1))
-    t.comment(JSON.stringify({ ...least, requests: done.requests, replacements: done.replacements, failures: failures.length }))
-    return least
+    const usage = JSON.parse(await until('memory is measured', async () => /memory (\{.*\})/.exec(all.log().slice(logged))?.[1]))
+    const sample = { descriptors, heapMiB: mib(usage.heapUsed), residentMiB: mib(usage.rss) }
+    t.comment(JSON.stringify({ ...sample, requests: done.requests, replacements: done.replacements, failures: failures.length }))
+    return sample
   }
   const samples = []
   while (samples.length < periods) samples.push(await measure())

@@ -143,6 +143,7 @@ class EmbeddedStore implements Store {
   #ordinary = 0
   #queue: Job[] = []
   #draining: Promise<void> | undefined
+  #committing: Promise<void> | undefined
   /** Set while a transaction runs in slices. Reads wait for it: lmdb-js would answer them from its uncommitted state. */
   #sliced: Promise<unknown> | undefined
   /** LMDB failed to write. Its environment may then refuse every write, or abort the process when closed later, so it is reopened. */
@@ -184,7 +185,10 @@ class EmbeddedStore implements Store {
     const bytes = Buffer.from(key)
     if (bytes.length === 0 || bytes.length > storeLimits.maxKeyBytes) return undefined
     const record = this.#early.record(key, this.#snapshot())
-    return record && entryOf(key, record)
+    const entry = record && entryOf(key, record)
+    // LMDB shows a commit to readers before it tells the writer.
+    if (entry && entry.modRevision > this.#revision) await this.#committing
+    return entry
   }
 
   async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
@@ -296,7 +300,7 @@ class EmbeddedStore implements Store {
   }
 
   async #drain(): Promise<void> {
-    while (this.#queue.length > 0) await this.#commit(this.#queue.splice(0, maxGroup))
+    while (this.#queue.length > 0) await (this.#committing = this.#commit(this.#queue.splice(0, maxGroup)))
     // Reset in the same turn as the check above, or a job that arrives in between would wait for ever.
     this.#draining = undefined
   }

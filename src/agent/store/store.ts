@@ -147,6 +147,7 @@ export interface StoreMember {
 export interface Store {
   /** The newest revision that this process has seen. A new store starts at 1. */
   readonly revision: number
+  /** The entry is never newer than `revision`. */
   get(key: string): Promise<Entry | undefined>
   /** All entries under a prefix, in byte order of their keys, as of one revision. Do not change their values: an engine may share them. */
   list(prefix: string): Promise<{ entries: Entry[]; revision: number }>

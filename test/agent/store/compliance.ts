@@ -2,6 +2,7 @@
  * Tests for every engine of the store: run them with a function that opens an empty store. Properties of a single engine (locks, files,
  * history sizes) are tested separately.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import * as fc from 'fast-check'
 import t, { type Test } from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
@@ -106,6 +107,23 @@ export function storeCompliance(
 type Define = (title: string, body: (t: Test, store: Store) => Promise<void>, floors?: FloorRule) => void
 
 function readsAndWrites(test: Define): void {
+  test('a read during a write is not ahead of the revision', async (t, store) => {
+    let ahead = 0
+    for (let i = 0; i < 50; i++) {
+      const writing = store.txn({ ops: [put(`key-${i}`)] })
+      let entry: Entry | undefined
+      while (!entry) {
+        await nextTurn()
+        // Lets the commit end while the event loop is busy.
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2)
+        entry = await store.get(`key-${i}`)
+      }
+      if (entry.modRevision > store.revision) ahead += 1
+      await writing
+    }
+    t.equal(ahead, 0)
+  })
+
   test('a write is read back with its revisions, which start after 1 and never fall', async (t, store) => {
     const start = store.revision
     t.ok(start >= 1)

@@ -70,7 +70,8 @@ t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs
     // The minimum of a period leaves out connections in flight.
     let descriptors = Infinity
     for (const endMs = performance.now() + periodMs; performance.now() < endMs; await delay(Math.min(periodMs, 10_000))) {
-      await host.admin('/metrics')
+      const { text } = await host.admin('/metrics')
+      if (!/^process_resident_memory_bytes\S* \d/m.test(text)) failures.push(`scrape: ${text.slice(0, 200)}`)
       descriptors = Math.min(descriptors, readdirSync(`/proc/${all.child.pid}/fd`).length)
     }
     const logged = all.log().length

@@ -8,10 +8,9 @@ import type { Duplex } from 'node:stream'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { Logger } from '../../lib/log.ts'
 import { socketPair } from '../../lib/socket-pair.ts'
-import { keepsExports } from '../../mesh/plan/consumer-exports.ts'
-import { nameKey } from '../../mesh/service-name.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
-import { addressOf, names, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { names } from '../../mesh/plan/snapshot.ts'
+import { hasEndpoint, tunnelAction, type DrainLimit, type TunnelFacts } from '../../mesh/tunnel-action.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import { Listener } from '../sockets/listener.ts'
@@ -80,19 +79,12 @@ type Client = Socket | MuxStream
 type LookUp = (sni: string) => GatewayRoute | undefined
 
 /** A connection that is forwarded unchanged. */
-interface ForwardedConnection {
+interface ForwardedConnection extends TunnelFacts {
   lookUp: LookUp
   sni: string
-  scope: GatewayRoute['scope']
-  service: string
-  peer: string
-  hasRequests: boolean
-  endpoint: Endpoint | undefined
   tunnel: Tunnel
-  /** The name has left the plan, and the connection will be drained. */
+  /** A delayed drain is scheduled. */
   isEnding: boolean
-  /** The name has left the plan while its export stayed: it has lost its last instance, or a route. */
-  isStillExported?: boolean
 }
 
 export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers' | 'reportWay'>> {
@@ -183,17 +175,10 @@ export class Gateway {
     if (separate) tried.push(this.#listenAt('wan', wan, onListening))
     else this.#stop('wan')
     for (const connection of this.#forwarded) {
-      const route = connection.lookUp(connection.sni)
-      const { scope, hasRequests, isStillExported: was } = connection
-      const isOrphan = !route && scope === 'exported' && (connection.peer !== '' || !hasRequests)
-      connection.isStillExported = isOrphan && keepsExport(connection, before, plan)
-      if (connection.isStillExported) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
-      else if (isOrphan && was) connection.tunnel.destroy()
-      else if (!route && scope === 'server') this.#drainLater(connection)
-      else if (!route && isWithdrawn(connection, plan)) connection.tunnel.destroy()
-      else if (!route) this.#drainConnection(connection)
-      else if (route.upstream !== undefined) connection.tunnel.drain(Infinity, this.#limits.requestsLimitMs)
-      else if (!hasEndpoint(route, connection.endpoint)) this.#drainConnection(connection)
+      const action = tunnelAction(connection, connection.lookUp(connection.sni), before, plan)
+      connection.isStillExported = action.kind === 'drain' && action.reason === 'route-removed'
+      if (action.kind === 'close') connection.tunnel.destroy()
+      else if (action.kind === 'drain') this.#drainConnection(connection, action.limit)
     }
     if (this.#terminator.ready) for (const resume of this.#waiting) resume()
     await Promise.all(tried)
@@ -357,6 +342,7 @@ export class Gateway {
       endpoint,
       tunnel,
       isEnding: false,
+      isStillExported: false,
     }
     this.#forwarded.add(connection)
     if (tunnel.closed) onClose()
@@ -409,41 +395,13 @@ export class Gateway {
     else resetSocket(client)
   }
 
-  /** Drains a connection to a server after a delay. The peer learns the new address of the servers through this connection. */
-  #drainLater(connection: ForwardedConnection): void {
-    if (connection.isEnding) return
-    connection.isEnding = true
-    setTimeout(() => this.#drainConnection(connection), this.#limits.drainQuietMs).unref()
-  }
-
-  #drainConnection({ tunnel, hasRequests, scope, lookUp, sni }: ForwardedConnection): void {
+  #drainConnection(connection: ForwardedConnection, limit: DrainLimit): void {
     const { drainQuietMs, drainLimitMs, requestsLimitMs } = this.#limits
-    const isToServer = scope === 'server' || scope === 'peer-server'
-    // An export was removed too, or the agent is too old to say. An Envoy sidecar would not enforce a removed export.
-    const mayBeRevoked = scope === 'exported' && !hasRequests && !lookUp(sni)
-    tunnel.drain(isToServer ? drainQuietMs : Infinity, isToServer || mayBeRevoked ? drainLimitMs : requestsLimitMs)
+    if (limit !== 'idle-later')
+      return connection.tunnel.drain(limit === 'idle' ? drainQuietMs : Infinity, limit === 'requests' ? requestsLimitMs : drainLimitMs)
+    if (!connection.isEnding) setTimeout(() => this.#drainConnection(connection, 'idle'), drainQuietMs).unref()
+    connection.isEnding = true
   }
-}
-
-function keepsExport({ service, peer }: ForwardedConnection, before: GatewayPlan | undefined, { self }: GatewayPlan): boolean {
-  if (peer !== '') return keepsExports({ names: [nameKey(service)] }, self.consumerExports?.[peer])
-  // The server name identifies neither the calling partition nor the exported name that led to it.
-  const partitions = Object.entries(before?.self.consumerExports ?? {}).filter(([key]) => key.startsWith(names.partitionSource('')))
-  return partitions.length > 0 && partitions.every(([key, exports]) => keepsExports(exports, self.consumerExports?.[key]))
-}
-
-/** The name is gone although its endpoint is not: it may be called no longer. Otherwise its last endpoint is leaving, and calls may end there. */
-function isWithdrawn({ scope, peer, endpoint, hasRequests }: ForwardedConnection, plan: GatewayPlan): boolean {
-  // The exporter enforces its exports. Here the name also disappears with its last caller or instance.
-  if (scope === 'imported') return peer !== '' && ![...plan.roots.values()].some(roots => roots.peer === peer)
-  // Other partitions dial the targets of a chain, whose names disappear with a route. The sidecar enforces the export.
-  if (scope === 'exported' && peer === '' && hasRequests) return false
-  return scope === 'peer-server' || (endpoint !== undefined && plan.isListed(endpoint))
-}
-
-/** A connection over a reverse session has no endpoint. */
-function hasEndpoint(route: GatewayRoute, endpoint: Endpoint | undefined): boolean {
-  return endpoint === undefined || route.endpoints.some(each => addressOf(each) === addressOf(endpoint))
 }
 
 function isAnyAddress(address: string): boolean {

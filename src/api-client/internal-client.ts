@@ -47,16 +47,18 @@ export class InternalClient {
     return `${protocol}//${host}`
   }
 
-  /** Requests a streamed response. The caller reads and closes it. */
+  /** Requests a streamed response. The caller reads and closes it. `isDown`: nothing listens at the address. */
   stream(
     path: string,
     onAnswer: (answer: IncomingMessage) => void,
-    onFailure: (message: string) => void,
+    onFailure: (message: string, isDown: boolean) => void,
     headers: Record<string, string> = {},
   ): ClientRequest {
     const request = this.#request('GET', path, { ...headers, [exposesChecksHeader]: '1' })
     request.on('response', onAnswer)
-    request.on('error', error => onFailure(messageOf(error)))
+    request.on('error', (error: NodeJS.ErrnoException) =>
+      onFailure(messageOf(error), error.code === 'ECONNREFUSED' || error.code === 'ENOENT'),
+    )
     request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))
     request.end()
     return request

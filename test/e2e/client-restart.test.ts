@@ -1,5 +1,5 @@
 // A client agent restarts, for an update, while other hosts call the services of its host.
-import { cpSync, existsSync, readdirSync } from 'node:fs'
+import { cpSync, existsSync, readdirSync, readFileSync } from 'node:fs'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
@@ -24,13 +24,16 @@ t.test('the restart of a client agent loses no request to the services of its ho
   const [caller, callee] = [await startClient('caller'), await startClient('callee')]
   const app = await startApp()
   t.teardown(() => (app.closeAllConnections(), app.close()))
-  const [port] = (await freePorts(1)) as [number]
+  const [port, proxyPort] = (await freePorts(2)) as [number, number]
   await server.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
   const register = (client: ClusterProcess, body: object) => client.api('PUT', '/v1/agent/service/register', body)
   await register(callee, { Name: 'api', Port: (app.address() as AddressInfo).port, Connect: { SidecarService: {} } })
   const Proxy = { Upstreams: [{ DestinationName: 'api', LocalBindPort: port }] }
   await register(caller, { Name: 'web', Port: 9, Connect: { SidecarService: { Proxy } } })
-  await Promise.all([caller.proxy('web', 'sidecar', '--for', 'web'), callee.proxy('api', 'sidecar', '--for', 'api')])
+  await Promise.all([
+    caller.proxy('web', 'sidecar', '--for', 'web'),
+    callee.proxy('api', 'sidecar', '--for', 'api', '--http-proxy', `127.0.0.1:${proxyPort}`),
+  ])
   await until('a request crosses', async () => (await call(port, '/', { timeoutMs: 1000 })).status === 200)
 
   const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 2 })
@@ -44,18 +47,32 @@ t.test('the restart of a client agent loses no request to the services of its ho
 
   // The disk of an agent is behind after a crash, or while it is full.
   const [kept, former] = [join(callee.directory, 'data', 'client', 'snapshots'), join(callee.directory, 'former')]
-  await until('the snapshot is kept', async () => existsSync(kept) && readdirSync(kept).some(name => name.endsWith('.snapshot')))
-  cpSync(kept, former, { recursive: true, filter: path => path === kept || path.endsWith('.snapshot') })
-  await server.api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Action: 'deny' }] })
-  await until('it is denied', async () => (await call(port, '/')).status === 403)
-  await Promise.all([server.killAgent(), callee.killAgent()])
-  cpSync(former, kept, { recursive: true })
   const sidecar = callee.proxies.get('api')!
-  const logged = sidecar.log().length
-  const restarted = callee.restartAgent()
-  await until('the sidecar has heard its agent', async () => /older rules|following the agent again/.test(sidecar.log().slice(logged)))
-  t.equal((await call(port, '/')).status, 403, 'an older snapshot of the agent undoes no deny')
-  await Promise.all([server.restartAgent(), restarted])
+  const afterRollback = async (entry: object, status: () => Promise<number>) => {
+    const files = () => (existsSync(kept) ? readdirSync(kept).filter(name => name.endsWith('.snapshot')) : [])
+    await until('the snapshot is kept', async () =>
+      files().some(name => !readFileSync(join(kept, name), 'utf8').includes('"action":"deny"')),
+    )
+    cpSync(kept, former, { recursive: true, filter: path => path === kept || path.endsWith('.snapshot') })
+    await until('it is allowed', async () => (await status()) === 200, 60_000)
+    await server.api('PUT', '/v1/config', entry)
+    await until('it is denied', async () => (await status()) === 403)
+    await Promise.all([server.killAgent(), callee.killAgent()])
+    cpSync(former, kept, { recursive: true })
+    const logged = sidecar.log().length
+    const restarted = callee.restartAgent()
+    await until('the sidecar has heard its agent', async () => /older rules|following the agent again/.test(sidecar.log().slice(logged)))
+    const result = await status()
+    await Promise.all([server.restartAgent(), restarted])
+    return result
+  }
+  const denial = { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Action: 'deny' }] }
+  t.equal(await afterRollback(denial, async () => (await call(port, '/')).status), 403, 'an older snapshot of the agent undoes no deny')
   await server.api('DELETE', '/v1/config/service-intentions/api')
   await until('the sidecar follows again', async () => (await call(port, '/')).status === 200, 60_000)
+
+  const host = `127.0.0.1:${(app.address() as AddressInfo).port}`
+  const outside = async () => (await call(proxyPort, `http://${host}/`, { headers: { host } })).status
+  const meshOnly = { Kind: 'mesh', TransparentProxy: { MeshDestinationsOnly: true } }
+  t.equal(await afterRollback(meshOnly, outside), 403, 'nor does it undo MeshDestinationsOnly')
 })

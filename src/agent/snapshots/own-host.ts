@@ -5,7 +5,7 @@
 import { aggregateStatus, type AggregateStatus } from '../../mesh/check.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { Endpoint, Endpoints, Self } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint, Endpoints, hostHealthFields, Self } from '../../mesh/plan/snapshot.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { isDown } from './endpoints.ts'
 import { appOf, isDraining } from './sidecar.ts'
@@ -71,7 +71,12 @@ export class OwnHost {
     const app = isSidecar ? appOf(instance.service) : self.app
     const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
-    return isSame ? self : { ...registered, ...(app && { app }), draining, ...(refusesCallers && { refusesCallers }) }
+    const health: Pick<Self, (typeof hostHealthFields.self)[number]> = {
+      ...(app && { app }),
+      draining,
+      ...(refusesCallers && { refusesCallers }),
+    }
+    return isSame ? self : { ...registered, ...health }
   }
 
   /** Maintenance is no failure: the app can still serve callers that have not heard of it. */

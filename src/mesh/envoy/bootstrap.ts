@@ -46,8 +46,8 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
     )
   const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
   const initial_metadata = token === '' ? [] : [{ key: 'x-consul-token', value: token }]
-  // By default, Envoy waits up to 30 s until it connects again.
-  const retry_policy = { retry_back_off: { base_interval: '0.5s', max_interval: '2s' } }
+  // By default, Envoy waits up to 30 s until it connects again, and misses revocations meanwhile.
+  const retry_policy = { retry_back_off: { base_interval: '0.5s', max_interval: '1s' } }
   const agent = { envoy_grpc: { cluster_name: 'local_agent', retry_policy }, initial_metadata }
   const listeners = outletsOf(facts)
   const { caPem } = facts.agent

@@ -224,6 +224,12 @@ export const Endpoint = z.object({
 })
 export type Endpoint = z.infer<typeof Endpoint>
 
+/** The only fields that a client agent corrects by the services and checks of its host, while no server answers. */
+export const hostHealthFields = {
+  self: ['draining', 'refusesCallers', 'deregistered', 'app'],
+  endpoint: ['healthy'],
+} as const satisfies { self: (keyof Self)[]; endpoint: (keyof Endpoint)[] }
+
 /** Identifies an endpoint by its address: two endpoints with the same address are the same place. */
 export function addressOf({ address, port }: { address: string; port: number }): string {
   return `${address}:${port}`

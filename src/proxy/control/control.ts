@@ -98,6 +98,7 @@ export class Control {
       logger,
       onSnapshot,
       names: () => this.subscriptions.next(this.names),
+      revision: () => this.#plan?.revision,
       refuses: (resources, sync) =>
         this.#otherCluster(resources) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)

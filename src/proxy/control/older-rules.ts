@@ -1,43 +1,26 @@
 /**
- * A client agent that restarts while no server answers sends the snapshot on its disk, which may be older than the one that a running proxy has. Taking it
- * would undo a deny.
+ * A client agent that restarts while no server answers sends the snapshot on its disk, which may be older than the one that a running proxy has.
+ * Accepting it would undo a restriction. Only the fields that the agent corrects by itself may differ, so a new field is protected by default.
  */
-import type { Resource, Self, SyncMarker } from '../../mesh/plan/snapshot.ts'
+import { isSameJson } from '../../lib/same-json.ts'
+import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/plan/snapshot.ts'
 
 type Resources = ReadonlyMap<string, Resource>
 
-/** True for an unconfirmed snapshot from before `revision` with other rules. With the same rules it is taken: that agent knows the health of its own host. */
+const ofSelf = new Set<string>(hostHealthFields.self)
+const ofEndpoint = new Set<string>(hostHealthFields.endpoint)
+
+/** True for an unconfirmed snapshot from before `revision` with other rules. One with the same rules is accepted for the health of its host. */
 export function hasOlderRules(offered: Resources, sync: SyncMarker, held: Resources, revision: number): boolean {
-  return Boolean(sync.ageMs) && sync.revision < revision && rulesOf(offered) !== rulesOf(held)
+  if (!sync.ageMs || sync.revision >= revision) return false
+  return offered.size !== held.size || [...offered].some(([key, each]) => !hasSameRules(each, held.get(key)))
 }
 
-/** Without what the agent corrects by the checks of its host. */
-function rulesOf(resources: Resources): string {
-  const accessOf = ({
-    defaultAction,
-    inboundPeers,
-    inboundPartitions,
-    protocol,
-    expose,
-    incomingTls,
-    outgoingTls,
-    hidesClientCert,
-    requestNormalization,
-  }: Self) =>
-    JSON.stringify([
-      defaultAction,
-      inboundPeers,
-      inboundPartitions,
-      protocol,
-      expose,
-      incomingTls,
-      outgoingTls,
-      hidesClientCert,
-      requestNormalization,
-    ])
-  return [...resources]
-    .filter(([, { kind }]) => kind !== 'endpoints')
-    .map(([key, each]) => `${key} ${each.kind === 'self' && each.value ? accessOf(each.value) : each.version}`)
-    .sort()
-    .join('\n')
+function hasSameRules(offered: Resource, held: Resource | undefined): boolean {
+  if (offered.version === held?.version) return true
+  if (offered.kind === 'self') return isSameJson(offered.value, held?.value, ofSelf)
+  if (offered.kind !== 'endpoints' || held?.kind !== 'endpoints') return false
+  // An instance that was removed must not get calls again.
+  const known = new Map(held.value?.endpoints.map(each => [each.id, each]))
+  return offered.value?.endpoints.every(each => isSameJson(each, known.get(each.id), ofEndpoint)) === true
 }

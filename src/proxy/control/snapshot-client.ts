@@ -9,10 +9,11 @@ import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/plan/snapshot.ts'
-import { internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { namesHeaders } from '../../wire/name-subscriptions.ts'
 import { decodeResource, SnapshotReader } from '../../wire/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
+import { AgentWait } from './agent-wait.ts'
 
 /** The stream is considered dead after this time without data. */
 const silenceMs = snapshotHeartbeatMs * 5
@@ -37,6 +38,8 @@ export interface SnapshotClientOptions {
   validUntil?: (() => { certificateUntil?: string } | undefined) | undefined
   /** The names to subscribe to. Called for each connection. */
   names?: () => readonly string[]
+  /** The revision of the plan in use. */
+  revision?: () => number | undefined
   backoff?: Backoff
 }
 
@@ -69,6 +72,7 @@ export interface Failure {
 export class SnapshotClient {
   readonly #options: SnapshotClientOptions
   readonly #backoff: Backoff
+  readonly #wait = new AgentWait(() => this.retryNow())
   #request: ClientRequest | undefined
   /** The stream before `resubscribe`. It stays open until the next one has begun, because an agent takes the end of all streams for the end of the proxy. */
   #replaced: ClientRequest | undefined
@@ -100,22 +104,23 @@ export class SnapshotClient {
   }
 
   start(): void {
-    const { agent, proxyId, onUnknown, onRefused, names } = this.#options
+    const { agent, proxyId, onUnknown, onRefused, names, revision } = this.#options
     const beganMs = performance.now()
     this.#retry = undefined
     this.#attempt = new Promise(resolve => (this.#settleAttempt = resolve))
-    const end = (problem: string, code?: ErrorCode) => {
+    const end = (problem: string, code?: ErrorCode, isDown = false) => {
       if (this.#request !== request) return
       this.#request = undefined
       request.destroy()
       this.isReceiving = false
       this.permanentError = code && { error: new MeshError(code, problem), beganMs }
-      this.#lost(problem)
+      this.#lost(problem, isDown)
       this.#endAttempt()
     }
     const request = agent.stream(
       internalApi.snapshot(proxyId),
       answer => {
+        this.#wait.end()
         if (answer.statusCode === 200) return this.#follow(answer, end)
         readText(answer).then(
           text => {
@@ -127,8 +132,8 @@ export class SnapshotClient {
           (error: unknown) => end(messageOf(error)),
         )
       },
-      end,
-      namesHeaders(names?.() ?? []),
+      (problem, isDown) => end(problem, undefined, isDown),
+      { ...namesHeaders(names?.() ?? []), [heldRevisionHeader]: String(revision?.() ?? 0) },
     )
     this.#request = request
   }
@@ -162,16 +167,18 @@ export class SnapshotClient {
 
   close(): void {
     this.#closed = true
+    this.#wait.end()
     clearTimeout(this.#retry)
     clearTimeout(this.#silence)
     this.#request?.destroy()
     this.#endAttempt()
   }
 
-  #lost(problem: string): void {
+  #lost(problem: string, isDown: boolean): void {
     clearTimeout(this.#silence)
     if (this.#closed) return
-    const waitMs = Math.round(this.#backoff.nextMs())
+    if (!isDown) this.#wait.end()
+    const waitMs = Math.round(Math.min(this.#backoff.nextMs(), isDown ? this.#wait.nextMs(this.#options.agent.at) : Infinity))
     if (this.connected || this.problem !== problem) {
       const { logger, validUntil = () => ({}) } = this.#options
       const kept = validUntil()

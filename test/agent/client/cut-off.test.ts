@@ -1,5 +1,7 @@
 /** A server that is cut off from the shared store sends its agents to the others. */
 import t from 'tap'
+import { clientOnlyId } from '../../../src/mesh/client-only.ts'
+import { heldRevisionHeader, internalApi } from '../../../src/wire/internal-api.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import type { OneOfSeveral } from '../../support/several-servers.ts'
 import { eventually } from '../../support/until.ts'
@@ -67,4 +69,22 @@ t.test('a server that does not reach the leading one sends its nodes to another 
   )
   checkSpeed(t, 'the agent moves', await took, 10_000)
   t.match(agent.log.join(), /the server is closing the connection.*the leading server|the leading server.*does not answer/)
+})
+
+t.test('a server that is behind sends no snapshot to a proxy that has a newer one', async t => {
+  const { servers } = await start(t, ['one', 'two'])
+  const [current, behind] = servers as [OneOfSeveral, OneOfSeveral]
+  const statusAt = async (revision: number) => {
+    const headers = { [heldRevisionHeader]: String(revision) }
+    const response = await fetch(`${behind.url}${internalApi.snapshot(clientOnlyId('web'))}`, { headers })
+    await response.body?.cancel()
+    return response.status
+  }
+  behind.view.cut()
+  await fetch(`${current.url}/v1/config`, { method: 'PUT', body: '{"Kind":"mesh","TransparentProxy":{"MeshDestinationsOnly":true}}' })
+  const { revision } = current.parts.tables
+  t.ok((await statusAt(revision)) >= 500, 'it refuses while it is cut off')
+  t.equal(await statusAt(0), 200, 'a proxy without a plan gets what the server has')
+  behind.view.heal()
+  t.equal(await statusAt(revision + 1000), 200, 'a current server is followed, even if a restore has set its revision back')
 })

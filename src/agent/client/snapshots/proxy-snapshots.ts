@@ -13,7 +13,7 @@ import { maxExtendedMs } from '../../../mesh/acl/settings.ts'
 import { clientOnlyService } from '../../../mesh/client-only.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
-import { exposesChecksHeader, internalApi, proxyNode, registrationTokenHeader } from '../../../wire/internal-api.ts'
+import { exposesChecksHeader, heldRevisionHeader, internalApi, proxyNode, registrationTokenHeader } from '../../../wire/internal-api.ts'
 import { namesHeader, namesHeaders, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import type { Resolver } from '../../acl/resolver.ts'
@@ -191,7 +191,7 @@ export class ProxySnapshots {
           ...namesHeaders(names),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
           ...(isCurrent && { [exposesChecksHeader]: '1' }),
-          ...(held !== undefined && { [heldSnapshotHeader]: held }),
+          ...(held && { [heldSnapshotHeader]: held.digest, [heldRevisionHeader]: String(held.revision) }),
         })
         const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
           sent.destroy(new Error('registered with another token')),

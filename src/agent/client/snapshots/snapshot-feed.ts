@@ -27,8 +27,8 @@ export interface Corrections {
 export interface SnapshotFeedOptions {
   owner: SnapshotOwner
   link: ServerLink
-  /** Asks a server for the stream. `held` is the digest of the snapshot that is kept. */
-  request: (held: string | undefined, names: readonly string[]) => ClientRequest
+  /** Asks a server for the stream. `held` describes the snapshot that is kept. */
+  request: (held: { digest: string; revision: number } | undefined, names: readonly string[]) => ClientRequest
   kept: SnapshotCache
   corrections: Corrections
   /** Whether the proxy is registered with this agent, so that a server which does not know it will hear of it soon. */
@@ -72,6 +72,8 @@ export class SnapshotFeed {
   #push: Timer | undefined
   #write: Timer | undefined
   #unwritten = false
+  #hasUnwrittenRules = false
+  #isWriting = false
   #writtenMs = Number.NEGATIVE_INFINITY
   #timeSetMs = 0
   #closed = false
@@ -197,7 +199,8 @@ export class SnapshotFeed {
     }
     const held = this.#snapshot?.resources
     const names = new Set(this.#names())
-    const sent = (this.#request = request(held && snapshotDigest([...held].map(([key, { version }]) => [key, version])), [...names]))
+    const digest = held && snapshotDigest([...held].map(([key, { version }]) => [key, version]))
+    const sent = (this.#request = request(digest === undefined ? undefined : { digest, revision: this.#snapshot!.revision }, [...names]))
     sent.on('error', error => end(messageOf(error)))
     sent.on('response', answer => {
       if (answer.statusCode === 200) this.#receive(answer, end, held, names)
@@ -265,7 +268,7 @@ export class SnapshotFeed {
     this.#backoff.reset()
     const wasConfirmed = this.#isConfirmed
     this.#isConfirmed = true
-    if (isChanged) this.#writeSoon()
+    if (isChanged) this.#writeSoon(before !== undefined && !isSame(before.resources, resources, 'endpoints'))
     else this.#confirm(this.#snapshot)
     const asksDiffer = !isSameJson(asks, this.#asks)
     this.#asks = asks
@@ -325,19 +328,23 @@ export class SnapshotFeed {
     return this.#isConfirmed && ageMs < freshMs ? syncText(revision, 0, this.#asks) : syncText(revision, ageMs)
   }
 
-  /** Changes may come many times a second. */
-  #writeSoon(): void {
+  /** Endpoints may change many times a second. New rules are written at once, or a crash of this host would undo them. */
+  #writeSoon(hasNewRules: boolean): void {
     const { clock, kept, owner } = this.#options
     kept.remember(owner, this.#snapshot!)
     this.#unwritten = true
-    if (this.#write) return
-    const waitMs = Math.max(writeAfterMs, this.#writtenMs + writeEveryMs - clock.monotonicMs())
+    this.#hasUnwrittenRules ||= hasNewRules
+    if (this.#isWriting || (this.#write && !hasNewRules)) return
+    this.#write?.cancel()
+    const waitMs = this.#hasUnwrittenRules ? 0 : Math.max(writeAfterMs, this.#writtenMs + writeEveryMs - clock.monotonicMs())
     this.#write = clock.after(waitMs, () => {
-      this.#unwritten = false
+      this.#unwritten = this.#hasUnwrittenRules = false
+      this.#isWriting = true
       this.#writtenMs = clock.monotonicMs()
       void kept.write(owner, this.#snapshot!).then(() => {
         this.#write = undefined
-        if (this.#unwritten && !this.#closed) this.#writeSoon()
+        this.#isWriting = false
+        if (this.#unwritten && !this.#closed) this.#writeSoon(false)
       })
     })
   }
@@ -376,6 +383,9 @@ function difference(sent: Map<string, string>, current: readonly (readonly [stri
   return lines
 }
 
-function isSame(before: ReadonlyMap<string, ResourceText>, after: ReadonlyMap<string, ResourceText>): boolean {
-  return before.size === after.size && [...after].every(([key, { version }]) => before.get(key)?.version === version)
+function isSame(before: ReadonlyMap<string, ResourceText>, after: ReadonlyMap<string, ResourceText>, ignoredKind?: string): boolean {
+  return (
+    before.size === after.size &&
+    [...after].every(([key, { kind, version }]) => kind === ignoredKind || before.get(key)?.version === version)
+  )
 }

@@ -7,6 +7,8 @@ import type { ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { ZodType } from 'zod'
+import { inTime } from '../../../lib/abort.ts'
+import { systemClock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { HealthCheck } from '../../../mesh/check.ts'
@@ -19,6 +21,7 @@ import {
   DefaultCall,
   exposesChecksHeader,
   FoundWay,
+  heldRevisionHeader,
   proxyNode,
   registrationTokenHeader,
   SignRequest,
@@ -108,7 +111,17 @@ function noteRefused(asked: Asked): void {
   asked.agent.traffic.refusals.note(askedAs, node, asked.unfiltered.serviceOf(node, proxyId))
 }
 
-function snapshot(call: Call): Reply {
+const catchUpMs = 2000
+
+/** After a restore on a new server, the store itself may be behind the proxy. It is then current, and the snapshot is sent. */
+async function reachHeldRevision({ header, unfiltered }: Call): Promise<void> {
+  const caughtUp = Number(header(heldRevisionHeader)) > unfiltered.revision && unfiltered.catchUp()
+  const late = () => new MeshError('unavailable', 'this server is cut off from the store, and has older rules than the proxy')
+  if (caughtUp) await inTime(systemClock, catchUpMs, caughtUp, late)
+}
+
+async function snapshot(call: Call): Promise<Reply> {
+  await reachHeldRevision(call)
   const { proxyId, node, isOwn } = proxyOf(call)
   const { snapshots, localAgent, proxyNodes, traffic } = call.agent
   if (!snapshots.knows(proxyId, node)) throw unknownProxy(call)

@@ -1,5 +1,5 @@
 /** Proxies of a host get their snapshots also while no server answers, and only what changes when one is back. */
-import { readdirSync, statSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { createServer, request as send, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
@@ -163,6 +163,19 @@ t.test('a proxy that starts while no server answers gets what was kept for its t
   await eventually(() => other.seen.ended)
   t.equal(other.seen.status, 500)
   t.match(other.seen.text, 'this agent has no snapshot of web-sidecar-proxy for its token')
+})
+
+t.test('new rules are written to disk without the delay that endpoints have', async t => {
+  const clock = new FakeClock()
+  const { server, directory, open } = await scene(t, { clock })
+  const proxy = (await open()).follow()
+  await proxy.arrived()
+  server.tell([{ kind: 'intentions', name: 'web', version: 'denial', value: {} }])
+  await eventually(() => proxy.seen.text.includes('denial'))
+  await clock.advance(0)
+  const files = () => readdirSync(directory).filter(name => name.endsWith('.snapshot'))
+  await eventually(() => files().length > 0)
+  t.match(readFileSync(join(directory, files()[0]!), 'utf8'), 'denial', 'the file has the new intentions while no time has passed')
 })
 
 t.test('a break of the link neither ends the stream of a proxy nor repeats what it has', async t => {

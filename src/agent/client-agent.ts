@@ -43,6 +43,7 @@ import { clientDirectory, hasJoined } from './config/own-data.ts'
 import { Coordinates } from './http/endpoints/coordinate.ts'
 import { isForwarded } from './http/guard.ts'
 import type { LocalParts } from './http/parts.ts'
+import { isFromThisHost } from './http/registrant.ts'
 import type { RelayRequest } from './http/server.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
 import { continueMaintenance } from './local/consul-maintenance.ts'
@@ -287,9 +288,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     names.updates.checkToken()
     reporter?.changed()
   })
-  const relayRequest: RelayRequest = (request, response) => {
+  const relayRequest: RelayRequest = (request, response, origin) => {
     // Only a server may judge a request that came through another proxy.
-    if (!isForwarded(request.headers) && snapshots.serve(request, response)) return 'stream'
+    if (!isForwarded(request.headers) && snapshots.serve(request, response, !isFromThisHost(origin, request.headers))) return 'stream'
     return reads.relay(request, response)
   }
   return { parts, ca: new NodeAuthority(membership), relay: relayRequest, names, dnsToken, left }

@@ -8,6 +8,7 @@ import { messageOf } from '../lib/errors.ts'
 import { afterRunningFor } from '../lib/process-pause.ts'
 import { withTrust } from '../lib/tls-trust.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
+import { permittedHost } from './confinement.ts'
 import { timeoutOf } from './poll.ts'
 
 /** `host:port`, with brackets around an IPv6 address. */
@@ -44,12 +45,17 @@ export function tlsOptions({ tlsSkipVerify, tlsServerName }: CheckDefinition): t
 }
 
 /** Connects, including the TLS handshake if `secure` is given. Rejects with the reason as text. */
-export async function dial(address: string, secure: tls.ConnectionOptions | undefined, over: AbortSignal): Promise<net.Socket> {
+export async function dial(
+  definition: CheckDefinition,
+  address: string,
+  secure: tls.ConnectionOptions | undefined,
+  over: AbortSignal,
+): Promise<net.Socket> {
   const target = parseAddress(address)
   if (!target) throw new Error(`dial tcp: address ${address}: missing port in address`)
   let socket: net.Socket | undefined
   try {
-    socket = (await dialer.connect(target, over)).socket
+    socket = (await dialer.connect({ ...target, host: await permittedHost(definition, target.host, over) }, over)).socket
     if (!secure) return socket
     // An error on the open connection must not be thrown.
     socket = tls.connect(withTrust({ ...secure, ...target, socket })).on('error', () => {})

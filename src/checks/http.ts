@@ -2,9 +2,11 @@
 import type http from 'node:http'
 import type https from 'node:https'
 import { urlToHttpOptions } from 'node:url'
+import { hostOfUrl } from '../lib/address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
+import { permittedHost } from './confinement.ts'
 import { tlsOptions, withDeadline } from './connect.ts'
 import { defaultOutputSize, type Outcome } from './poll.ts'
 
@@ -71,14 +73,15 @@ function redirect(exchange: Exchange, answer: Answer): Exchange {
   }
 }
 
-function request({ url, method, headers, body }: Exchange, definition: CheckDefinition, signal: AbortSignal): Promise<Answer> {
-  if (url.protocol !== 'http:' && url.protocol !== 'https:') {
-    return Promise.reject(new Error(`unsupported protocol scheme "${url.protocol.slice(0, -1)}"`))
-  }
+async function request({ url, method, headers, body }: Exchange, definition: CheckDefinition, signal: AbortSignal): Promise<Answer> {
+  if (url.protocol !== 'http:' && url.protocol !== 'https:') throw new Error(`unsupported protocol scheme "${url.protocol.slice(0, -1)}"`)
+  const hostname = await permittedHost(definition, hostOfUrl(url), signal)
   return new Promise((resolve, reject) => {
     const options: https.RequestOptions = {
       method,
-      headers: { 'User-Agent': 'Consul Health Check', Accept: 'text/plain, text/*, */*', ...singly(headers) },
+      hostname,
+      // Node takes the server name for TLS from Host.
+      headers: { Host: url.host, 'User-Agent': 'Consul Health Check', Accept: 'text/plain, text/*, */*', ...singly(headers) },
       agent: httpAgent(url.protocol === 'https:'),
       // Health endpoints may be shell scripts. Lenient parsing is safe here: the connection has one response, which is not forwarded.
       insecureHTTPParser: true,

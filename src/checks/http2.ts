@@ -46,7 +46,7 @@ async function overHttp2<T>(
   ask: (session: ClientHttp2Session) => Promise<T>,
 ): Promise<T> {
   const { address, secure, over } = connection
-  const socket = await dial(address, secure ? { ...tlsOptions(definition), ALPNProtocols: ['h2'] } : undefined, over)
+  const socket = await dial(definition, address, secure ? { ...tlsOptions(definition), ALPNProtocols: ['h2'] } : undefined, over)
   // The socket is open already; the address, which may have no host (`:9090`), is not parsed as a URL.
   const session = http2.connect(`${secure ? 'https' : 'http'}://localhost`, { createConnection: () => socket })
   const broken = new Promise<never>((_, reject) => {

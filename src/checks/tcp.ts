@@ -7,7 +7,9 @@ import type { Outcome } from './poll.ts'
 export async function checkTcp(definition: CheckDefinition, stop: AbortSignal): Promise<Outcome> {
   const { tcp: address = '', tcpUseTls } = definition
   try {
-    const socket = await withDeadline(definition, stop, over => dial(address, tcpUseTls ? tlsOptions(definition) : undefined, over))
+    const socket = await withDeadline(definition, stop, over =>
+      dial(definition, address, tcpUseTls ? tlsOptions(definition) : undefined, over),
+    )
     socket.destroy()
     return { status: 'passing', output: `TCP${tcpUseTls ? '+TLS' : ''} connect ${address}: Success` }
   } catch (error) {

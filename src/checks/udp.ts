@@ -5,6 +5,7 @@
 import dgram from 'node:dgram'
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
+import { permittedHost } from './confinement.ts'
 import { parseAddress, withDeadline } from './connect.ts'
 import type { Outcome } from './poll.ts'
 
@@ -12,7 +13,12 @@ export async function checkUdp(definition: CheckDefinition, stop: AbortSignal): 
   const { udp: address = '' } = definition
   const target = parseAddress(address)
   if (!target) return { status: 'critical', output: `dial udp: address ${address}: missing port in address` }
-  return withDeadline(definition, stop, over => ask(address, target, over))
+  return withDeadline(definition, stop, over =>
+    permittedHost(definition, target.host, over).then(
+      host => ask(address, { ...target, host }, over),
+      (error: unknown): Outcome => ({ status: 'critical', output: `dial udp ${address}: ${messageOf(error)}` }),
+    ),
+  )
 }
 
 function ask(address: string, target: { host: string; port: number }, over: AbortSignal): Promise<Outcome> {

@@ -82,6 +82,8 @@ interface WireMeta {
   sparse?: boolean
   /** A pointer to a number in Go: 0 differs from unset, and is written. */
   keepsZero?: boolean
+  /** Stored and sent between agents, but neither shown nor accepted by the API. */
+  internal?: boolean
 }
 
 const codecs = new WeakMap<z.core.$ZodType, Codec>()
@@ -279,8 +281,12 @@ function recordCodec(valueType: z.core.$ZodType): Codec {
   }
 }
 
+export function publicMembers(schema: z.ZodObject): [string, z.core.$ZodType][] {
+  return Object.entries(schema.shape as Record<string, z.core.$ZodType>).filter(([, type]) => !metaOf(type).internal)
+}
+
 function objectCodec(schema: z.ZodObject): Codec {
-  const members = Object.entries(schema.shape).map(([key, type]) => {
+  const members = publicMembers(schema).map(([key, type]) => {
     const meta = metaOf(type)
     return {
       key,

@@ -11,9 +11,9 @@ export class TokenBucket {
     this.left = burst
   }
 
-  /** Takes a token. False if none is left. */
-  take(nowMs: number): boolean {
-    if (this.waitMs(nowMs) > 0) return false
+  /** Takes a token. False if none is left, not even on `credit`, which later tokens repay. */
+  take(nowMs: number, credit = 0): boolean {
+    if (this.waitMs(nowMs) > 0 && this.left + credit < 1) return false
     this.left -= 1
     return true
   }

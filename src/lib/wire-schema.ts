@@ -3,7 +3,7 @@
  * `shape.decode` accepts.
  */
 import * as z from 'zod'
-import { wireName } from './shape.ts'
+import { publicMembers, wireName } from './shape.ts'
 
 export type JsonSchema = { [key: string]: unknown }
 
@@ -30,7 +30,7 @@ export function wireSchema(schema: z.core.$ZodType, depth = 0): JsonSchema {
 }
 
 function objectSchema(schema: z.ZodObject, inner: (type: z.core.$ZodType) => JsonSchema): JsonSchema {
-  const members = Object.entries(schema.shape)
+  const members = publicMembers(schema)
   const required = members.filter(([, type]) => !isOptional(type)).map(([key, type]) => metaOf(type).wire ?? wireName(key))
   const loose = schema.def.catchall instanceof z.ZodUnknown
   return {

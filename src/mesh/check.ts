@@ -53,6 +53,8 @@ export const CheckDefinition = z.object({
   dockerContainerId: z.string().optional(),
   osService: z.string().optional(),
   token: z.string().optional(),
+  /** Set if another host registered it without authority over the node: the only IP address that it may connect to. Empty for none. */
+  confinedTo: z.string().optional().meta({ internal: true }),
 })
 export type CheckDefinition = z.infer<typeof CheckDefinition>
 

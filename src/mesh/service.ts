@@ -83,6 +83,10 @@ export const NodeService = z.object({
   connect: z.object({ native: z.boolean().optional(), peerMeta: PeerMeta.optional() }).default({}),
   peerName: z.string().default(''),
   locality: Locality.optional(),
+  /** The registrant had no authority over the node, and did not register from this address. Other services' connections to it are not captured. */
+  isAddressUnverified: z.boolean().optional().meta({ internal: true }),
+  /** A proxy that another host registered without authority over the node. No proxy on the agent's host may follow this registration. */
+  runsElsewhere: z.boolean().optional().meta({ internal: true }),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
 })

@@ -1,8 +1,10 @@
 /** The settings and addresses of transparent proxying, which agents, sidecars and `connect redirect-traffic` must agree on. */
 import { hashText } from './balance/hash.ts'
+import type { HealthCheck } from './check.ts'
 import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from './config/config-entry.ts'
+import { podCheck } from './kubernetes.ts'
 import type { Self } from './plan/snapshot.ts'
-import type { NodeService } from './service.ts'
+import { lanAddress, type CheckServiceNode, type NodeService } from './service.ts'
 
 /** `dns` gets the captured queries of the app, `stubZone` those that the host's resolver forwards. */
 export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654 } as const
@@ -35,6 +37,17 @@ export function hasCaptureSettings(entry: ConfigEntry): boolean {
 
 export function isDormant(entry: ConfigEntry): boolean {
   return hasCaptureSettings(entry) && !('appliesCapture' in entry)
+}
+
+export function isDialedDirectly(entry: ServiceDefaults | ProxyDefaults | undefined): boolean {
+  return entry?.transparentProxy.dialedDirectly === true && !isDormant(entry)
+}
+
+/** Otherwise any service could claim any address, and cut all callers off from it. The server that follows Kubernetes vouches for a pod's address. */
+export function hasVerifiedAddress(instance: CheckServiceNode): boolean {
+  const isOfPod = ({ checkId, serviceId, notes }: HealthCheck) =>
+    checkId === podCheck.checkId && serviceId === '' && notes === lanAddress(instance).address
+  return !instance.service.isAddressUnverified || instance.checks.some(isOfPod)
 }
 
 export function destinationOf(entry: ServiceDefaults | undefined): ServiceDefaults['destination'] {

@@ -15,6 +15,9 @@ export const exposesChecksHeader = 'x-isthmus-exposes-checks'
 /** In a snapshot request: the revision of the snapshot in use. A server that is behind it must catch up first, or it would undo restrictions. */
 export const heldRevisionHeader = 'x-isthmus-held-revision'
 
+/** A client agent sets it in the snapshot request of a proxy that runs on another host. */
+export const remoteProxyHeader = 'x-isthmus-remote-proxy'
+
 /** A client agent adds the token that registered a proxy to the proxy's requests for its snapshot and certificates. */
 export const registrationTokenHeader = 'x-isthmus-registration-token'
 

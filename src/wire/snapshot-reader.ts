@@ -7,11 +7,12 @@ import { LineReader } from '../lib/line-reader.ts'
 import { resourceKey } from '../mesh/plan/plan.ts'
 import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../mesh/plan/snapshot.ts'
 
-const limits = { maxLineLength: 4 * 1024 * 1024, maxResources: 100_000, maxSize: 64 * 1024 * 1024 } as const
+export const snapshotLineLimits = { length: 4 * 1024 * 1024, nameLength: 1024 } as const
+const limits = { maxResources: 100_000, maxSize: 64 * 1024 * 1024 } as const
 
 export const ResourceLine = z.object({
   kind: z.string().max(64),
-  name: z.string().max(1024),
+  name: z.string().max(snapshotLineLimits.nameLength),
   version: z.string().max(1024),
   value: z.unknown(),
   /** See snapshot-text.ts. */
@@ -46,7 +47,7 @@ export interface SnapshotReaderOptions<T> {
 
 export class SnapshotReader<T> {
   readonly #options: SnapshotReaderOptions<T>
-  readonly #lines = new LineReader(limits.maxLineLength, text => this.#read(text))
+  readonly #lines = new LineReader(snapshotLineLimits.length, text => this.#read(text))
   #resources: ReadonlyMap<string, T> = new Map()
   #staged: Map<string, T> | undefined
   #size = 0

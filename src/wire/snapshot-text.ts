@@ -7,10 +7,22 @@ import { byteString } from '../mesh/match/path.ts'
 import { literalPattern, pathText } from '../mesh/match/text.ts'
 import type { ChainNode } from '../mesh/routing/discovery-chain.ts'
 import type { SnapshotLine } from '../mesh/plan/snapshot.ts'
+import { snapshotLineLimits } from './snapshot-reader.ts'
 
 type Route = NonNullable<ChainNode['routes']>[number]
 
+/** These describe other services, which can make them as large as they like. A proxy that lacks one only fails the calls to that service. */
+const ofOtherServices = new Set<SnapshotLine['kind']>(['endpoints', 'upstream', 'chain', 'name', 'exported', 'internal'])
+
+/** Returns whole lines. A resource of another service that a proxy cannot read is left out: the proxy would refuse its intentions with it. */
 export function snapshotText(line: SnapshotLine): string {
+  const text = lineText(line)
+  if (line.kind === 'sync' || !ofOtherServices.has(line.kind)) return `${text}\n`
+  if (line.name.length > snapshotLineLimits.nameLength) return ''
+  return `${Buffer.byteLength(text) < snapshotLineLimits.length ? text : JSON.stringify({ ...line, version: '', value: null })}\n`
+}
+
+function lineText(line: SnapshotLine): string {
   const text = JSON.stringify(line)
   if ((line.kind !== 'chain' && line.kind !== 'listener') || !/"caseInsensitive":true|TimeoutMs":-/.test(text)) return text
   return JSON.stringify({ ...(JSON.parse(text, inEarlierTerms) as object), current: line.value })

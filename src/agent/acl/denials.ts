@@ -32,7 +32,19 @@ export interface DefaultCall {
   lastMs: number
 }
 
-const limits = { callers: 1000, names: 100, calls: 10_000, lines: 50, linesMs: 60_000, repeatMs: 3_600_000 } as const
+/** `callersPerToken` and `callsPerService` keep one token from filling the report. */
+const limits = {
+  callers: 1000,
+  callersPerToken: 100,
+  names: 100,
+  calls: 10_000,
+  callsPerService: 1000,
+  lines: 50,
+  linesMs: 60_000,
+  repeatMs: 3_600_000,
+} as const
+
+const elsewhere = 'other addresses'
 
 interface Noted extends Denied {
   loggedMs: number
@@ -46,6 +58,8 @@ export class Denials {
   readonly #logger: Logger
   readonly #callers = new Map<string, OfCaller>()
   readonly #calls = new Map<string, DefaultCall>()
+  /** The number of callers by `token ACCESSOR`, and of calls by `service NAME`. */
+  readonly #counts = new Map<string, number>()
   /** When `noteOutside` last logged each. */
   readonly #outside = new Map<string, number>()
   /** When the certificates of proxies expire, by the ids of the proxies. */
@@ -71,6 +85,10 @@ export class Denials {
     if (known === undefined) {
       // Clients may have any number of addresses.
       if (this.#callers.size >= limits.callers) return this.#logFull()
+      const { accessorId, from } = asking
+      const isOwnToken = accessorId !== '' && accessorId !== anonymousAccessorId
+      if (isOwnToken && from !== elsewhere && !this.#count(`token ${accessorId}`, limits.callersPerToken))
+        return this.note({ ...asking, from: elsewhere }, permissions, isDenied, count)
       this.#callers.set(caller, (known = new Map()))
     }
     if (permissions.length === 0) this.#noteOne(known, asking, undefined, isDenied, count)
@@ -94,7 +112,7 @@ export class Denials {
     const known = this.#calls.get(`${source} ${destination}`)
     const lastMs = this.#clock.nowMs()
     if (known) known.lastMs = lastMs
-    if (known || this.#calls.size >= limits.calls) return
+    if (known || this.#calls.size >= limits.calls || !this.#count(`service ${destination}`, limits.callsPerService)) return
     this.#calls.set(`${source} ${destination}`, { source, destination, lastMs })
     if (this.#mayLog())
       this.#logger.warn(
@@ -128,6 +146,14 @@ export class Denials {
     this.#recordedMode = mode
     this.#callers.clear()
     this.#calls.clear()
+    this.#counts.clear()
+  }
+
+  /** Returns false if the key has reached the limit. */
+  #count(key: string, limit: number): boolean {
+    const count = this.#counts.get(key) ?? 0
+    if (count < limit) this.#counts.set(key, count + 1)
+    return count < limit
   }
 
   #noteOne(known: OfCaller, asking: Asking, permission: Permission | undefined, isDenied: boolean, count: number): void {

@@ -154,6 +154,7 @@ export class ProxyNodes {
   report({ node, services, checks }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
     return this.#locked(node.node, async () => {
       this.#refuseTaken(node, services)
+      this.#refuseForeignId(node)
       const { node: name, address } = node
       const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
       const health = { checkId: livenessId, name: proxyLivenessName, status: 'passing', output: 'The proxy is connected to a server' }
@@ -281,6 +282,13 @@ export class ProxyNodes {
       'conflict',
       `node ${JSON.stringify(name)} belongs to another running proxy, at ${known.address}; choose another name (--node)`,
     )
+  }
+
+  /** Proxies and agents are found by the id of their node, which any token can read. */
+  #refuseForeignId({ node: name, id }: Node): void {
+    const { tables } = this.#options
+    const owner = tables.node(name).value?.id !== id && tables.findNode(each => each.id === id || (each.node === id && id !== name))
+    if (owner) throw new MeshError('conflict', `the id ${id} belongs to the node ${JSON.stringify(owner.node)}; restart this proxy`)
   }
 
   #indexOf(node: string): number {

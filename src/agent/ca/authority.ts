@@ -6,6 +6,7 @@ import { createPublicKey, randomUUID, type KeyObject } from 'node:crypto'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { RecentMap } from '../../lib/recent-map.ts'
 import { TokenBucket } from '../../lib/token-bucket.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../../mesh/spiffe.ts'
@@ -97,6 +98,8 @@ export class CertificateAuthority {
   readonly #serials: SerialNumbers
   readonly #random: () => number
   /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
+  /** By SPIFFE ID, in monotonic ms. */
+  readonly #signedAtMs = new RecentMap<number>()
   readonly #partitions = new Map<string, { rate?: TokenBucket; leaves: LeafCache }>()
   readonly #renewal: RootRenewal
   readonly #listeners = new Set<() => void>()
@@ -198,7 +201,7 @@ export class CertificateAuthority {
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
   async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = []): Promise<SignedLeaf> {
     const expected = parseSpiffeId(expectUri)
-    this.#limitRate(expected && 'partition' in expected ? expected.partition : defaultPartition)
+    this.#limitRate(expected && 'partition' in expected ? expected.partition : defaultPartition, expectUri)
     const { uri, publicKey } = readSigningRequest(csrPem)
     const lower = uri.replace(/^spiffe:\/\/[^/]*/i, host => host.toLowerCase())
     const domain = trustDomainOf(lower)
@@ -270,12 +273,18 @@ export class CertificateAuthority {
 
   // ---- signing
 
-  /** Allows a burst of one second's worth of signatures. A rate of 0 means no limit. */
-  #limitRate(partition: string): void {
+  /**
+   * Allows a burst of one second's worth of signatures. A rate of 0 means no limit. An identity without a signature in the last second may
+   * overdraw it by a tenth, so that one service cannot keep the others from renewing.
+   */
+  #limitRate(partition: string, uri: string): void {
     const [own, perSecond] = [this.#of(partition), this.#state.settings.csrMaxPerSecond]
     if (own.rate?.perSecond !== perSecond) own.rate = new TokenBucket(Math.max(1, perSecond), perSecond)
-    if (perSecond > 0 && !own.rate.take(this.#clock.monotonicMs()))
+    const nowMs = this.#clock.monotonicMs()
+    const isRepeated = nowMs - (this.#signedAtMs.get(uri) ?? -Infinity) < 1000
+    if (perSecond > 0 && !own.rate.take(nowMs, isRepeated ? 0 : Math.floor(perSecond / 10)))
       throw new MeshError('unavailable', 'rate limit of certificate requests reached; try again in a second, or raise CSRMaxPerSecond')
+    this.#signedAtMs.set(uri, nowMs)
   }
 
   #of(partition: string): { rate?: TokenBucket; leaves: LeafCache } {

@@ -4,6 +4,7 @@
  */
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import { ownPortMark } from '../../mesh/acl/defaults-permissions.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../mesh/config/restrictions.ts'
@@ -51,8 +52,8 @@ export class ConfigEntries {
    * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are kept, unless
    * it `isComplete`.
    */
-  async write(entry: ConfigEntry, cas?: number, { isComplete = false } = {}): Promise<boolean> {
-    const given = this.#checked(entry)
+  async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
+    const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
     const name = configEntryName(given)
     return this.#commit(given.kind, () => {
       const current = this.#tables.configEntry(given.kind, name).value

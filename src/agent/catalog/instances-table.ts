@@ -156,6 +156,12 @@ export class InstancesTable {
     )
   }
 
+  /** For decisions: it has no topic, and does not sort the nodes. */
+  findNode(test: (node: Node) => boolean): Node | undefined {
+    for (const node of this.#nodes.values()) if (test(node)) return node
+    return undefined
+  }
+
   node(name: string): Reading<Node | undefined> {
     const key = nameKey(name)
     return this.#topics.read(this.#nodes.get(key), `node/${key}`)

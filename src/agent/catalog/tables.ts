@@ -219,6 +219,10 @@ export class Tables {
     return this.#catalog.nodes()
   }
 
+  findNode(test: (node: Node) => boolean): Node | undefined {
+    return this.#catalog.findNode(test)
+  }
+
   node(name: string): Reading<Node | undefined> {
     return this.#catalog.node(name)
   }

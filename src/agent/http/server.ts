@@ -93,7 +93,7 @@ export interface HttpServerOptions {
 }
 
 /** Has a server answer the request. Returns `stream` for an answer without end, which does not keep this agent from closing. */
-export type RelayRequest = (request: IncomingMessage, response: ServerResponse) => 'stream' | void
+export type RelayRequest = (request: IncomingMessage, response: ServerResponse, origin: Origin) => 'stream' | void
 
 export interface HttpsListener {
   listen: HttpAddress[]
@@ -373,7 +373,7 @@ class ApiServer {
       if (!query) return reply(empty({}, 500))
       if (route.body === 'upload') allowSlowUpload(request, response)
       if (this.#relay && (!route.agentLocal || route.relayed)) {
-        if (this.#relay(request, response) === 'stream') this.#pending.remove(response)
+        if (this.#relay(request, response, routed.origin) === 'stream') this.#pending.remove(response)
         return
       }
       reply(await this.#handle(route, request, response, query, routed))

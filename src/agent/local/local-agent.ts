@@ -74,6 +74,8 @@ export interface RegisterOptions {
   token?: string
   /** Throws to refuse. Called right before the change: other requests may have taken its ids while this one waited. */
   authorize?: () => void
+  /** Gets the service and its sidecar with their defaults, and returns what is to be stored of each. Throws to refuse. */
+  confine?: (instance: Sidecar) => Sidecar
 }
 
 /** A service with its checks, or only checks. */
@@ -191,7 +193,7 @@ export class LocalAgent {
   }
 
   async registerService(definition: ServiceDefinition, options: RegisterOptions = {}): Promise<void> {
-    const { replaceExistingChecks: replace = false, scripts = this.#apiScripts, authorize } = options
+    const { replaceExistingChecks: replace = false, scripts = this.#apiScripts, authorize, confine = each => each } = options
     const problem = checkServiceDefinition(definition, scripts)
     if (problem !== undefined) throw new MeshError('bad-request', problem)
     const service = withTaggedAddresses(nodeServiceOf(definition))
@@ -203,11 +205,11 @@ export class LocalAgent {
         })
         const wrong = sidecar && checkNodeService(sidecar.service)
         if (wrong !== undefined) throw new MeshError('bad-request', `Failed Validation: ${wrong}`)
+        const added = [confine({ service, checks: definedChecks(definition) })]
+        if (sidecar) added.push(confine({ ...sidecar, service: withTaggedAddresses(sidecar.service) }))
         const token = definition.token || options.token || ''
         const ofSidecar = sidecar ? [[sidecar.service, definition.connect?.sidecarService?.token || token] as const] : []
         await this.tokens?.keep([[service, token], ...ofSidecar])
-        const added = [{ service, checks: definedChecks(definition) }]
-        if (sidecar) added.push({ ...sidecar, service: withTaggedAddresses(sidecar.service) })
         const left = await this.#addServices(added, replace, { scripts, authorize })
         this.#options.logger.debug({ service: service.id, sidecar: sidecar?.service.id }, 'service registered')
         options.onLeftChecks?.(left)
@@ -332,6 +334,11 @@ export class LocalAgent {
 
   service(id: string): NodeService | undefined {
     return this.#services.get(id)
+  }
+
+  /** True for a port of the range from which sidecars get theirs. */
+  isSidecarPort(port: number): boolean {
+    return port >= this.#options.sidecarPorts.min && port <= this.#options.sidecarPorts.max
   }
 
   check(id: string): HealthCheck | undefined {

@@ -4,12 +4,12 @@
  */
 import { isIPv6, SocketAddress } from 'node:net'
 import { hostPort } from '../../lib/address.ts'
-import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
 import { lanAddress, type CheckServiceNode } from '../../mesh/service.ts'
 import { destinationSni, internalSni } from '../../mesh/sni.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
-import { destinationOf, isDormant } from '../../mesh/transparent.ts'
+import { destinationOf, hasVerifiedAddress, isDialedDirectly } from '../../mesh/transparent.ts'
 import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { isDown, lanEndpoints, servingStatus } from './endpoints.ts'
@@ -27,25 +27,26 @@ export interface CapturedAddress {
 const withSettings = new WeakMap<readonly ServiceDefaults[], ServiceDefaults[]>()
 
 export function capturedAddresses(builder: SnapshotBuilder, { tables }: SnapshotContext): Map<string, CapturedAddress> {
-  const isDirect = (entry: ServiceDefaults | ProxyDefaults | undefined) => entry?.transparentProxy.dialedDirectly && !isDormant(entry)
   const all = builder.read(tables.configEntries('service-defaults'))
   if (!withSettings.has(all))
     withSettings.set(
       all,
-      all.filter(each => isDirect(each) || destinationOf(each)),
+      all.filter(each => isDialedDirectly(each) || destinationOf(each)),
     )
   const entries = withSettings.get(all)!
-  const direct = isDirect(builder.read(tables.configEntry('proxy-defaults', 'global')))
+  const direct = isDialedDirectly(builder.read(tables.configEntry('proxy-defaults', 'global')))
     ? builder.read(tables.virtualIpOwners()).flatMap(({ service, peer }) => (peer === '' ? service : []))
-    : entries.filter(isDirect).map(each => each.name)
+    : entries.filter(isDialedDirectly).map(each => each.name)
   const captured = new Map<string, CapturedAddress>()
-  for (const service of direct) {
-    for (const each of builder.read(tables.connectInstances(service))) {
-      // The address of a failed instance may have been given to another one.
-      const key = addressOfApp(each)
-      if (!isTerminating(each) && !(captured.has(key) && isDown(servingStatus(each)))) captured.set(key, { service })
-    }
-  }
+  const claims = direct.flatMap(service =>
+    builder
+      .read(tables.connectInstances(service))
+      .filter(each => !isTerminating(each) && hasVerifiedAddress(each))
+      .map(each => ({ service, key: addressOfApp(each), isDown: isDown(servingStatus(each)), since: each.service.createIndex })),
+  )
+  // The oldest instance keeps an address. That of a failed instance may have been given to another one.
+  claims.sort((a, b) => Number(b.isDown) - Number(a.isDown) || b.since - a.since)
+  for (const { key, service } of claims) captured.set(key, { service })
   // Of several entries with one address, the oldest keeps it.
   for (const entry of entries.toSorted((a, b) => b.createIndex - a.createIndex)) {
     const { addresses = [], port = 0 } = destinationOf(entry) ?? {}

@@ -68,7 +68,8 @@ export class OwnHost {
     const draining = isSidecar
       ? isDraining(instance, self.service, new SnapshotBuilder(), this.#tables)
       : aggregateStatus(instance.checks) === 'maintenance'
-    const app = isSidecar ? appOf(instance.service) : self.app
+    // A proxy of this host may still be running for an earlier registration of the id.
+    const app = isSidecar && !instance.service.runsElsewhere ? appOf(instance.service) : self.app
     const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
     const health: Pick<Self, (typeof hostHealthFields.self)[number]> = {

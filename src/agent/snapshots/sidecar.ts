@@ -4,6 +4,7 @@
  */
 import { isIP } from 'node:net'
 import { exposedAddress, exposedPaths } from '../../mesh/exposed-check.ts'
+import { permittedPaths } from '../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../mesh/check.ts'
 import { clientOnlyId } from '../../mesh/client-only.ts'
 import { Node } from '../../mesh/node.ts'
@@ -107,7 +108,7 @@ function sidecarSelf(
     listen: listenAddress(instance),
     lanNamesOnWan: false,
     app: appOf(instance.service),
-    expose: firstPaths(proxy.expose.paths, defaults?.expose.paths, global?.expose.paths),
+    expose: firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths),
     ...([proxy, defaults, global].some(each => each?.expose.checks) && {
       exposedChecks: exposedChecksOf(instance, builder.read(tables.instances(service))),
     }),

@@ -53,12 +53,17 @@ export interface SnapshotContext {
   mayWrite?: (service: string) => Reading<boolean>
   /** The names that the sidecar has subscribed to. */
   names?: readonly string[] | undefined
+  /** The proxy runs on the host of its agent, so it must not follow a registration that `runsElsewhere`. */
+  isLocalProxy?: boolean | undefined
   /** The cluster stores nothing. */
   isTemporary?: boolean
 }
 
 /** Limits for one proxy. Resources beyond them are left out, in order. */
 export const snapshotLimits = { maxUpstreams: 4096, maxEndpoints: 1024, maxImportedPerPeer: 10_000 } as const
+
+/** Of the endpoints in one part, as JSON. A service could otherwise multiply its own by subsets, until its callers refuse their whole snapshots. */
+const maxEndpointsLength = 8 * 1024 * 1024
 
 interface Part {
   build: (builder: SnapshotBuilder) => unknown
@@ -71,6 +76,7 @@ interface Part {
 export class SnapshotBuilder extends ReadSet {
   readonly #resources = new Map<string, Resource>()
   readonly #parts: Part[] = []
+  #endpointsLength = 0
 
   get(kind: ResourceKind, name: string): Resource | undefined {
     return this.#resources.get(`${kind}/${name}`)
@@ -80,7 +86,9 @@ export class SnapshotBuilder extends ReadSet {
   add<K extends ResourceKind>(kind: K, name: string, value: ResourceValue<K>): void {
     const key = `${kind}/${name}`
     if (this.#resources.has(key)) return
-    this.#resources.set(key, { kind, name, version: versionOf(value), value } as Resource)
+    if (kind === 'endpoints' && this.#endpointsLength <= maxEndpointsLength) this.#endpointsLength += digestOf(value).length
+    const fitting = kind === 'endpoints' && this.#endpointsLength > maxEndpointsLength ? { endpoints: [] } : value
+    this.#resources.set(key, { kind, name, version: versionOf(fitting), value: fitting } as Resource)
   }
 
   /**
@@ -140,13 +148,17 @@ function outlineOf({ result, topics, resources }: Part): unknown[] {
 }
 
 /** Reused values are the same objects (endpoints.ts), so they are not hashed again. */
-const versions = new WeakMap<object, string>()
+const digests = new WeakMap<object, { version: string; length: number }>()
 
 export function versionOf(value: object): string {
-  let version = versions.get(value)
-  if (version === undefined) {
-    version = hash('sha256', JSON.stringify(value), 'base64url').slice(0, 22)
-    versions.set(value, version)
+  return digestOf(value).version
+}
+
+function digestOf(value: object): { version: string; length: number } {
+  let digest = digests.get(value)
+  if (digest === undefined) {
+    const text = JSON.stringify(value)
+    digests.set(value, (digest = { version: hash('sha256', text, 'base64url').slice(0, 22), length: text.length }))
   }
-  return version
+  return digest
 }

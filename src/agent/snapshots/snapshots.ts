@@ -53,7 +53,7 @@ function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: Snaps
   const caller = clientOnlyService(proxyId)
   if (caller !== undefined) return clientOnlyInstance(caller, builder, context)
   const service = builder.read(tables.nodeServices(node))?.services.find(each => each.id === proxyId)
-  if (service === undefined) return undefined
+  if (service === undefined || (service.runsElsewhere && context.isLocalProxy)) return undefined
   const isHere = (each: CheckServiceNode) => each.service.id === proxyId && each.node.node.toLowerCase() === node.toLowerCase()
   if (service.kind === 'mesh-gateway') return builder.read(tables.gateways()).find(isHere)
   if (isEdgeKind(service.kind) || service.kind === 'terminating-gateway')
@@ -116,9 +116,10 @@ export class Snapshots {
       node = this.#context.node,
       held,
       names,
-    }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[] } = {},
+      isLocalProxy,
+    }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[]; isLocalProxy?: boolean } = {},
   ): { close(): void } | undefined {
-    const context = { ...this.#context, node, names }
+    const context = { ...this.#context, node, names, isLocalProxy }
     // What is remembered of tables is remembered by the object: one for as long as the token may see the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
     let builder: SnapshotBuilder

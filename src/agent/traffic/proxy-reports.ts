@@ -16,6 +16,8 @@ export const keptReportLimits = {
   bytes: 32 * 1024 * 1024,
   /** So that one proxy cannot displace the reports of the others. */
   bytesPerProxy: 1024 * 1024,
+  /** The same for a service with many proxies. */
+  bytesPerService: 16 * 1024 * 1024,
   certificates: 50_000,
 } as const
 
@@ -23,6 +25,7 @@ interface Kept {
   report: TrafficReport
   atMs: number
   bytes: number
+  service: string
 }
 
 export class ProxyReports {
@@ -31,7 +34,9 @@ export class ProxyReports {
   readonly #kept = new LRUCache<string, Kept[]>({
     maxSize: keptReportLimits.bytes,
     sizeCalculation: all => all.reduce((sum, { bytes }) => sum + bytes, 1),
+    dispose: all => this.#charge(all, -1),
   })
+  readonly #bytesByService = new Map<string, number>()
   readonly #signed = new LRUCache<string, number>({ maxSize: keptReportLimits.certificates, sizeCalculation: () => 1 })
   /** Open snapshot streams by proxy. */
   readonly #streams = new Map<string, number>()
@@ -72,13 +77,23 @@ export class ProxyReports {
     this.#signed.set(proxy, validBeforeMs)
   }
 
-  take(proxy: string, report: TrafficReport, bytes: number): void {
+  take(proxy: string, report: TrafficReport, bytes: number, service = proxy): void {
     if (!this.#watch) return
     const atMs = this.#clock.monotonicMs()
     const others = (this.#kept.get(proxy) ?? []).filter(each => each.report.process !== report.process && isValid(each, atMs))
-    let room = keptReportLimits.bytesPerProxy
-    const fitting = [{ report, atMs, bytes }, ...others].filter(each => (room -= each.bytes) >= 0)
+    this.#kept.delete(proxy)
+    let room = Math.min(keptReportLimits.bytesPerProxy, keptReportLimits.bytesPerService - (this.#bytesByService.get(service) ?? 0))
+    const fitting = [{ report, atMs, bytes, service }, ...others].filter(each => (room -= each.bytes) >= 0)
+    this.#charge(fitting, 1)
     this.#kept.set(proxy, fitting)
+  }
+
+  #charge(reports: readonly Kept[], sign: 1 | -1): void {
+    for (const { service, bytes } of reports) {
+      const sum = (this.#bytesByService.get(service) ?? 0) + sign * bytes
+      if (sum > 0) this.#bytesByService.set(service, sum)
+      else this.#bytesByService.delete(service)
+    }
   }
 
   /** Also starts or prolongs the reports. */

@@ -29,8 +29,8 @@ async function writeChecks({ cluster: { pods }, parts: { tables, catalog } }: Sc
   for (const pod of key === '' ? pods.items.values() : [pods.items.get(key)]) {
     const stored = pod && tables.checkOf(pod.node, podCheck.checkId)
     if (!stored) continue
-    const check = { ...podCheck, ...healthOf(pod) }
-    if (stored.status === check.status && stored.output === check.output) continue
+    const check = { ...podCheck, ...healthOf(pod), notes: pod.address ?? '' }
+    if (stored.status === check.status && stored.output === check.output && stored.notes === check.notes) continue
     const { node } = pod
     // The write must not recreate the node of a proxy that has just left.
     const hasLeft = () => !tables.node(node).value

@@ -7,7 +7,7 @@ import type { RE2JS } from 're2js'
 import { re2js } from '../../lib/re2js-on-demand.ts'
 import * as z from 'zod'
 import { messageOf } from '../../lib/errors.ts'
-import { wireName } from '../../lib/shape.ts'
+import { publicMembers, wireName } from '../../lib/shape.ts'
 import { type Expression, FilterRefusal, type Operator, parseFilter } from './grammar.ts'
 
 type Field =
@@ -206,9 +206,7 @@ function fieldOf(schema: z.core.$ZodType): Field {
 
 function buildField(schema: z.core.$ZodType): Field {
   if (schema instanceof z.ZodObject) {
-    const members = Object.entries(schema.shape as Record<string, z.core.$ZodType>).map(
-      ([key, type]) => [wireOf(key, type), { key, field: fieldOf(type) }] as const,
-    )
+    const members = publicMembers(schema).map(([key, type]) => [wireOf(key, type), { key, field: fieldOf(type) }] as const)
     // `isMap`: a map whose possible keys are known.
     return { kind: 'struct', members: new Map(members), isMap: schema.meta()?.['isMap'] === true }
   }

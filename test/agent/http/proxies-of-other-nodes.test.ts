@@ -104,7 +104,7 @@ t.test('the token of a service registers a node for it, and takes no other', asy
   )
   t.match(await report('db1', 'shop'), /^403 .*'node:write' on "db1"/)
   await tokens.set('nodes', 'service "shop" { policy = "write" } node_prefix "" { policy = "write" }')
-  t.equal(await report('db1', 'nodes'), 200)
+  t.equal(await report('db1', 'nodes', 'shop', { ID: id.replaceAll('1', '2') }), 200)
   t.match(await report('alpha', 'nodes'), /^409 node "alpha" is registered by an agent/)
   t.match(await report('n1', 'nodes'), /^409 node "n1" is registered by an agent or another program/)
   t.match(

@@ -13,12 +13,19 @@ import { maxExtendedMs } from '../../../mesh/acl/settings.ts'
 import { clientOnlyService } from '../../../mesh/client-only.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
-import { exposesChecksHeader, heldRevisionHeader, internalApi, proxyNode, registrationTokenHeader } from '../../../wire/internal-api.ts'
+import {
+  exposesChecksHeader,
+  heldRevisionHeader,
+  internalApi,
+  proxyNode,
+  registrationTokenHeader,
+  remoteProxyHeader,
+} from '../../../wire/internal-api.ts'
 import { namesHeader, namesHeaders, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import type { Resolver } from '../../acl/resolver.ts'
 import type { LocalAgent } from '../../local/local-agent.ts'
-import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
+import { ownerKey, type SnapshotCache, type SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
@@ -76,7 +83,7 @@ export class ProxySnapshots {
   }
 
   /** False if the request is not for a snapshot, and has to be relayed. One that may name a linked service gets the token of the proxy's registration. */
-  serve(request: IncomingMessage, response: ServerResponse): boolean {
+  serve(request: IncomingMessage, response: ServerResponse, isRemote = false): boolean {
     const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
     if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
     const owner = this.#ownerOf(request, 'GET', internalApi.snapshot(''))
@@ -85,7 +92,7 @@ export class ProxySnapshots {
       this.#byDefault.set(response, owner.token)
       response.once('close', () => this.#byDefault.delete(response))
     }
-    this.#answer(owner, response).catch((error: unknown) => {
+    this.#answer(isRemote ? { ...owner, isRemote } : owner, response).catch((error: unknown) => {
       logInternalError(this.#options.logger, error, 'serving the snapshot of a proxy', { proxyId: owner.proxyId })
       response.destroy()
     })
@@ -177,7 +184,7 @@ export class ProxySnapshots {
 
   /** Processes of an earlier release have a separate feed, so that the server knows of them. */
   #feedOf(owner: SnapshotOwner, isCurrent: boolean, isRegisteredHere: () => boolean): SnapshotFeed {
-    const key = `${keyOf(owner)}${isCurrent}`
+    const key = `${ownerKey(owner)}${isCurrent}`
     const known = this.#feeds.get(key)
     if (known) return known
     const { request, localAgent } = this.#options
@@ -190,6 +197,7 @@ export class ProxySnapshots {
           ...this.#registrationHeader(owner),
           ...namesHeaders(names),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
+          ...(owner.isRemote && { [remoteProxyHeader]: '1' }),
           ...(isCurrent && { [exposesChecksHeader]: '1' }),
           ...(held && { [heldSnapshotHeader]: held.digest, [heldRevisionHeader]: String(held.revision) }),
         })
@@ -227,10 +235,6 @@ export class ProxySnapshots {
     const needed: Permission = { resource: 'service', access: 'write', name: serviceIn(snapshot) }
     return isGranted(resolved.authorizer, needed) ? undefined : refusalOf(resolved.accessorId, needed)
   }
-}
-
-function keyOf({ node, proxyId, token }: SnapshotOwner): string {
-  return JSON.stringify([node.toLowerCase(), proxyId, token])
 }
 
 function serviceIn({ resources }: SnapshotText): string {

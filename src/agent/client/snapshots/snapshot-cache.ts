@@ -20,6 +20,12 @@ export interface SnapshotOwner {
   node: string
   proxyId: string
   token: string
+  /** The proxy runs on another host. */
+  isRemote?: true
+}
+
+export function ownerKey({ node, proxyId, token, isRemote }: SnapshotOwner): string {
+  return JSON.stringify([node.toLowerCase(), proxyId, token, ...(isRemote ? ['remote'] : [])])
 }
 
 export interface SnapshotCacheOptions {
@@ -101,9 +107,8 @@ export class SnapshotCache {
     if (this.#options.directory !== undefined) await this.#attempt(path, () => rm(path, { force: true }))
   }
 
-  #nameOf({ node, proxyId, token }: SnapshotOwner): string {
-    const text = JSON.stringify([node.toLowerCase(), proxyId, token])
-    return createHmac('sha256', this.#options.secret).update(text).digest('hex').slice(0, 40)
+  #nameOf(owner: SnapshotOwner): string {
+    return createHmac('sha256', this.#options.secret).update(ownerKey(owner)).digest('hex').slice(0, 40)
   }
 
   #pathOf(name: string): string {

@@ -1,5 +1,7 @@
 /** /v1/agent/check(s): the checks that this agent runs, and status updates of TTL checks. */
 import { localCheckWrite, registerCheckPermissions } from './registration-permissions.ts'
+import { demandAgentRoom } from './registration-quota.ts'
+import { confineCheck } from './remote-registration.ts'
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
@@ -38,7 +40,9 @@ async function register(call: Call): Promise<Reply> {
   const { localAgent, config } = call.agent
   const authorize = () => call.caller.demandAll(registerCheckPermissions(definition, localAgent, config.nodeName))
   authorize()
-  await localAgent.registerCheck(definition, { authorize })
+  const service = localAgent.service(definition.serviceId ?? '')
+  if (service) demandAgentRoom(call, service, [definition.id || definition.name || ''])
+  await localAgent.registerCheck(confineCheck(call, definition), { authorize })
   return empty()
 }
 

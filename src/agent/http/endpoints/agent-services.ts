@@ -1,5 +1,9 @@
 /** /v1/agent/service(s): the services registered with this agent. */
 import { localService, registerServicePermissions } from './registration-permissions.ts'
+import { demandAgentRoom } from './registration-quota.ts'
+import { confineInstance } from './remote-registration.ts'
+import { serviceCheckId } from '../../../mesh/registration.ts'
+import type { Sidecar } from '../../../mesh/sidecar-service.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { NodeService, ServiceDefinition } from '../../../mesh/service.ts'
 import type { Reading } from '../../catalog/tables.ts'
@@ -67,7 +71,16 @@ async function register(call: Call): Promise<Reply> {
   const replaceExistingChecks = call.query.has('replace-existing-checks') && (replace === '' || replace === 'true')
   const leftNotes: string[] = []
   const onLeftChecks = (ids: string[]) => leftNotes.push(...ids.slice(0, maxLeftChecks).map(leftCheckNote))
-  await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize, onLeftChecks })
+  const confine = (instance: Sidecar) => {
+    const { service: own, checks } = instance
+    demandAgentRoom(
+      call,
+      own,
+      checks.map((_, i) => serviceCheckId(own.id, checks, i)),
+    )
+    return confineInstance(call, instance)
+  }
+  await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize, confine, onLeftChecks })
   return empty(noteHeader([...registrationNotes(definition, config.datacenter), ...leftNotes]))
 }
 

@@ -1,5 +1,6 @@
 /** /v1/catalog: the services and nodes of this cluster, or with ?peer= those imported from a peer. */
 import { deregisterPermissions, registerPermissions } from './registration-permissions.ts'
+import { admitted, demandCheckRoom } from './registration-quota.ts'
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { forEachInSlices, mapInSlices } from '../../../lib/slices.ts'
@@ -63,7 +64,8 @@ async function register(call: Call): Promise<Reply> {
   checkDatacenter(request.datacenter ?? '', call.agent.config.datacenter, call.agent.tables)
   call.caller.demandAll(registerPermissions(request, call.unfiltered))
   const id = request.skipNodeUpdate ? request.id : nodeIdAfter(call.unfiltered, request.node, request.id)
-  await call.agent.catalog.register({ ...request, id })
+  for (const check of [request.check ?? [], request.checks ?? []].flat()) demandCheckRoom(call, request.node, check)
+  await call.agent.catalog.register({ ...request, id, service: request.service && admitted(call, request.node, request.service) })
   return json(true)
 }
 

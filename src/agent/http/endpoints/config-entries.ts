@@ -1,5 +1,6 @@
 /** /v1/config: reads, writes and deletes config entries, with compare-and-set. */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
+import { changedGuardedSetting, unapprovedPaths } from '../../../mesh/acl/defaults-permissions.ts'
 import { mayReadEntry, readPermissions, writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import type { Caller } from '../caller.ts'
@@ -53,6 +54,8 @@ async function write(call: Call): Promise<Reply> {
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
   const stored = call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value
   const normal = normaliseConfigEntry(entry, call.partition)
+  demandOperator(call, changedGuardedSetting(stored, normal))
+  const exposesOwnPortOnly = isLimitedToOwnPort(call, stored, normal)
   const exports = () => call.agent.tables.configEntry('exported-services', call.partition).value
   const notes = [
     ...entryNotes(entry),
@@ -62,10 +65,27 @@ async function write(call: Call): Promise<Reply> {
     ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
     ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
+    ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
   ]
   const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
-  const isWritten = await call.agent.configEntries.write(entry, cas)
+  const isWritten = await call.agent.configEntries.write(entry, cas, { exposesOwnPortOnly })
   return json(isWritten, noteHeader([...notes, ...(isWritten ? [...closing, ...subsetNotes(entry, call)] : [])]))
+}
+
+/** Throws if there is a `setting`, and the token lacks `mesh:write`. */
+function demandOperator({ caller }: Call, setting: string | undefined): void {
+  const refusal = setting && caller.refusal([{ resource: 'mesh', access: 'write' }])
+  if (refusal) throw new MeshError('permission-denied', `${refusal.message}, which a change of ${setting} needs: it affects other services`)
+}
+
+/** Throws for a path that would apply to none of the registered sidecars. */
+function isLimitedToOwnPort(call: Call, stored: ConfigEntry | undefined, next: ConfigEntry): boolean {
+  const paths = unapprovedPaths(stored, next)
+  if (paths.length === 0) return false
+  const ports = new Set(call.unfiltered.connectInstances(configEntryName(next)).value.map(each => each.service.proxy.localServicePort))
+  const foreign = ports.size > 0 && paths.some(each => !ports.has(each.localPathPort))
+  demandOperator(call, foreign ? "Expose.Paths to another port than the app's" : undefined)
+  return !call.caller.overlooks && !call.caller.may('mesh', 'write')
 }
 
 function subsetNotes(entry: ConfigEntry, { agent, unfiltered }: Call): string[] {
@@ -139,6 +159,7 @@ async function remove(call: Call): Promise<Reply> {
   const known = kindOf(call.rest.slice(0, slash))
   if (known === undefined) throw badRequest(`invalid config entry kind: ${call.rest.slice(0, slash)}`)
   const cas = uintParam(call.query, 'cas')
+  if (known !== 'empty') demandOperator(call, changedGuardedSetting(call.unfiltered.configEntry(known.kind, name).value, undefined))
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
   const lifted = known === 'empty' ? [] : restrictionNotes(call.unfiltered.configEntry(known.kind, name).value, undefined)
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)

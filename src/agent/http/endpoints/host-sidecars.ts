@@ -31,7 +31,7 @@ function entryOf(service: NodeService, address: string): HostSidecar {
     listen: listenAddress({ node: { address }, service }),
     httpProxyPort: portOf(proxy.config?.[httpProxyPortKey]),
     // Nomad's Envoys are in network namespaces, so their ports look free.
-    isDedicated: proxy.config?.[dedicatedKey] === true || meta?.['external-source'] === 'nomad',
+    isDedicated: proxy.config?.[dedicatedKey] === true || meta?.['external-source'] === 'nomad' || service.runsElsewhere === true,
   }
 }
 

@@ -24,6 +24,7 @@ import {
   heldRevisionHeader,
   proxyNode,
   registrationTokenHeader,
+  remoteProxyHeader,
   SignRequest,
   SignResponse,
 } from '../../../wire/internal-api.ts'
@@ -39,6 +40,7 @@ import { coalesceMs } from '../../snapshots/snapshots.ts'
 import { badRequest } from '../errors.ts'
 import { parseJson } from '../json.ts'
 import { httpLimits } from '../limits.ts'
+import { headersOf, isFromThisHost } from '../registrant.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
@@ -125,6 +127,12 @@ async function snapshot(call: Call): Promise<Reply> {
   const { proxyId, node, isOwn } = proxyOf(call)
   const { snapshots, localAgent, proxyNodes, traffic } = call.agent
   if (!snapshots.knows(proxyId, node)) throw unknownProxy(call)
+  const isLocalProxy = isOnHostOfAgent(call)
+  if (isLocalProxy && call.unfiltered.serviceOf(node, proxyId)?.runsElsewhere)
+    throw new MeshError(
+      'not-found',
+      `another host registered ${proxyId} without node:write; run its proxy there, or register it from this host`,
+    )
   return {
     kind: 'stream',
     status: 200,
@@ -143,7 +151,7 @@ async function snapshot(call: Call): Promise<Reply> {
         expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }
       const names = parseNames(call.header(namesHeader))
-      const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names })
+      const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names, isLocalProxy })
       // Deregistered since the check above: the proxy asks again and gets the error.
       if (!stream) return void response.end()
       const { socket } = response
@@ -167,6 +175,10 @@ async function snapshot(call: Call): Promise<Reply> {
       else response.once('close', onClose)
     },
   }
+}
+
+function isOnHostOfAgent(call: Call): boolean {
+  return call.origin.kind === 'node' ? call.header(remoteProxyHeader) === undefined : isFromThisHost(call.origin, headersOf(call))
 }
 
 /** False if this server ended the connection: it stops, or the token was revoked. */
@@ -211,7 +223,7 @@ function asksOf(call: Call): Asks | undefined {
 function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks | undefined): void {
   if (response.destroyed) return
   if (response.writableLength > httpLimits.streamBufferBytes) return void response.destroy()
-  response.write(lines.map(line => `${snapshotText(asks && line.kind === 'sync' ? { ...line, asks } : line)}\n`).join(''))
+  response.write(lines.map(line => snapshotText(asks && line.kind === 'sync' ? { ...line, asks } : line)).join(''))
 }
 
 /** Throws unless the proxy is a terminating gateway that links the service, and its token may write that. */
@@ -324,7 +336,7 @@ function tapReport(call: Call): Reply {
 
 function trafficReport(call: Call): Reply {
   const { proxyId, node } = proxyOf(call)
-  call.agent.traffic.reports.take(proxyKey(node, proxyId), reportOf(call, TrafficReport), call.body.length)
+  call.agent.traffic.reports.take(proxyKey(node, proxyId), reportOf(call, TrafficReport), call.body.length, serviceOfProxy(call))
   return json({})
 }
 

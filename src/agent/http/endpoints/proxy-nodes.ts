@@ -16,6 +16,7 @@ import { handlerDemands } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
+import { admitted } from './registration-quota.ts'
 import { servicePermissions, writeNode, writeService } from './registration-permissions.ts'
 
 async function report(call: Call): Promise<Reply> {
@@ -47,7 +48,7 @@ async function firstReport(call: Call, digest: string): Promise<Reply> {
   }
   const foreign = checks.find(({ serviceId }) => !services.some(each => each.id === serviceId))
   if (foreign) throw new MeshError('invalid', `check ${JSON.stringify(foreign.checkId)} belongs to no service of the report`)
-  await proxyNodes.report({ node, services, checks }, { digest, permissions })
+  await proxyNodes.report({ node, services: services.map(each => admitted(call, name, each, address)), checks }, { digest, permissions })
   return json({})
 }
 

@@ -94,7 +94,7 @@ export function registerPermissions(request: RegisterRequest, tables: Tables): P
   const known = tables.node(node).value
   const changesNode = known === undefined || (request.skipNodeUpdate !== true && !isSameNode(known, request))
   return [
-    ...(service ? servicePermissions(node, service, tables) : []),
+    ...(service ? catalogServicePermissions(node, service, tables) : []),
     ...(changesNode ? [writeNode(node)] : []),
     ...[...(request.check ? [request.check] : []), ...(request.checks ?? [])].flatMap(check =>
       checkPermissions(node, check, tables, service),
@@ -110,6 +110,12 @@ export function deregisterPermissions(
   const service = tables.serviceOf(node, serviceId)?.service
   const owner = serviceId === '' ? tables.checkOf(node, checkId)?.serviceName : service
   return owner ? [writeService(owner)] : [writeNode(node)]
+}
+
+/** The proxies of an agent's host follow the catalog, and would connect to whatever is written there. Only its agent may configure them. */
+export function catalogServicePermissions(node: string, service: Partial<NodeService>, tables: Tables): Permission[] {
+  const isOfLiveNode = service.kind && tables.checkOf(node, livenessId)
+  return [...servicePermissions(node, service, tables), ...(isOfLiveNode ? [writeNode(node)] : [])]
 }
 
 export function servicePermissions(node: string, service: Partial<NodeService>, tables: Tables): Permission[] {
@@ -131,6 +137,8 @@ export function checkPermissions(
   const owner = serviceId === registeredId ? registered?.service : tables.serviceOf(node, serviceId)?.service
   // A check of an unknown service is refused later.
   const own = serviceId === '' ? [writeNode(node)] : owner === undefined ? [] : [writeService(owner)]
+  // The sidecar would open that port.
+  if (check.exposedPort) own.push(writeNode(node))
   const replaced = tables.checkOf(node, check.checkId || check.name || '')
   return replaced === undefined || replaced.serviceId === serviceId ? own : [...own, writeCheck(replaced, node)]
 }

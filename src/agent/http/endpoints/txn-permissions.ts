@@ -8,7 +8,7 @@ import type { NodeService } from '../../../mesh/service.ts'
 import type { Operation, Outcome } from '../../kv/transactions.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { Caller } from '../caller.ts'
-import { checkPermissions, deregisterPermissions, servicePermissions, writeNode } from './registration-permissions.ts'
+import { catalogServicePermissions, checkPermissions, deregisterPermissions, writeNode } from './registration-permissions.ts'
 
 /** Reads whose results are filtered by permissions. */
 const filteredVerbs = new Set(['get', 'get-or-empty', 'get-tree'])
@@ -29,7 +29,9 @@ export function writePermissions(operation: Operation, earlier: readonly Operati
     case 'service': {
       const { verb, node, service } = operation
       const serviceId = service.id || service.service
-      return verb.startsWith('delete') ? deregisterPermissions({ node, serviceId }, tables) : servicePermissions(node, service, tables)
+      return verb.startsWith('delete')
+        ? deregisterPermissions({ node, serviceId }, tables)
+        : catalogServicePermissions(node, service, tables)
     }
     case 'check': {
       const { verb, check } = operation

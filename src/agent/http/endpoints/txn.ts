@@ -1,5 +1,6 @@
 /** PUT /v1/txn: executes all operations or none. For transactions that only read, the response has query metadata. */
 import { maySee, mayRun, writePermissions } from './txn-permissions.ts'
+import { admitted, demandCheckRoom } from './registration-quota.ts'
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
@@ -76,15 +77,22 @@ async function txn(call: Call): Promise<Reply> {
 }
 
 /** If permissions are missing, returns an error for each operation concerned, and executes nothing. */
-async function run({ agent, caller, unfiltered }: Call, operations: readonly Operation[]): Promise<TransactionResult> {
+async function run(call: Call, operations: readonly Operation[]): Promise<TransactionResult> {
+  const { agent, caller, unfiltered } = call
   const errors = operations.flatMap((operation, opIndex) => {
     const refusal = caller.refusal(writePermissions(operation, operations.slice(0, opIndex), unfiltered))
     return refusal ? [{ opIndex, what: refusal.message }] : []
   })
   if (errors.length > 0) return { ok: false, errors }
   const indexes = caller.only([...operations.keys()], at => mayRun(caller, operations[at]!))
-  const result = await agent.transactions.run(indexes.map(at => operations[at]!))
+  const result = await agent.transactions.run(indexes.map(at => admittedOperation(call, operations[at]!)))
   return result.ok ? result : { ok: false, errors: result.errors.map(each => ({ ...each, opIndex: indexes[each.opIndex]! })) }
+}
+
+function admittedOperation(call: Call, operation: Operation): Operation {
+  if (operation.verb !== 'set' && operation.verb !== 'cas') return operation
+  if (operation.kind === 'check') demandCheckRoom(call, operation.check.node ?? '', operation.check)
+  return operation.kind === 'service' ? { ...operation, service: admitted(call, operation.node, operation.service) } : operation
 }
 
 /** Query metadata as Consul includes it in some response bodies. */

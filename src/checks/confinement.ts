@@ -1,0 +1,18 @@
+/** Keeps a check that another host registered from connecting to anything but that host. Every probe asks here before each connection. */
+import { once } from 'node:events'
+import { systemResolver } from '../lib/dial/resolver.ts'
+import { isOwnAddress, isSameAddress } from '../lib/own-addresses.ts'
+import type { CheckDefinition } from '../mesh/check.ts'
+
+/** Returns the host to connect to. For a confined check that is an IP address, so that a second lookup cannot lead elsewhere. */
+export async function permittedHost({ confinedTo }: CheckDefinition, host: string, over: AbortSignal): Promise<string> {
+  if (confinedTo === undefined) return host
+  // A name that does not resolve gets the same output, which would otherwise tell the names of this host's network.
+  const addresses = await Promise.race([systemResolver.resolve(host).catch(() => []), once(over, 'abort').then(() => [])])
+  over.throwIfAborted()
+  if (!isOwnAddress(confinedTo) && addresses.some(each => isSameAddress(each, confinedTo))) return confinedTo
+  throw new Error(
+    `not permitted: this check was registered from ${confinedTo || 'another host'} without node:write, so it cannot connect to ${host}; ` +
+      'point it at the address that registers it, or register it with node:write',
+  )
+}

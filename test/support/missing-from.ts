@@ -1,7 +1,7 @@
 // Compares a response of the API with an earlier recording: everything in the recording must still be there; additions are allowed.
 
 /** Members that change without a request: times, indexes and states. */
-const passing = new Set(['CreateIndex', 'ModifyIndex', 'LockIndex', 'State', 'Status', 'Output', 'StreamStatus', 'Freshness'])
+const passing = new Set(['Index', 'CreateIndex', 'ModifyIndex', 'LockIndex', 'State', 'Status', 'Output', 'StreamStatus', 'Freshness'])
 
 /** What `now` lacks of `before`, as paths with both values; empty if nothing is missing. */
 export function missingFrom(now: unknown, before: unknown, path = ''): string[] {

@@ -203,7 +203,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       partitions,
       { start: () => importing.collectImported(), stop: () => {} },
       { start: () => sessions.start(), stop: () => sessions.close() },
-      new ShareExpiry({ tables, configEntries: data.configEntries, clock, logger }),
+      new ShareExpiry({ tables, configEntries: data.configEntries, audit: data.audit, clock, logger }),
       new StoreHealth({ members: () => servers.storeMembers(), clock, logger }),
       ...(formatChange ? [formatChange] : []),
       ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),

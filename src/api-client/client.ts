@@ -230,7 +230,12 @@ async function forward(incoming: IncomingMessage, write: (chunk: Buffer) => void
 }
 
 /** Writes which settings of a request have no effect to stderr, if the agent's answer names any. */
-export function warnOf({ headers }: Pick<Answer, 'headers'>, label: string, context: Pick<UserStreams, 'stderr'>): void {
+export function warnOf(
+  { headers }: Pick<Answer, 'headers'>,
+  label: string,
+  context: Pick<UserStreams, 'stderr'>,
+  edit = (note: string) => note,
+): void {
   const note = headers['x-isthmus-note']
-  if (note !== undefined) context.stderr.write(`${label}: ${[note].flat().join('; ')}\n`)
+  if (note !== undefined) context.stderr.write(`${label}: ${edit([note].flat().join('; '))}\n`)
 }

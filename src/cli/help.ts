@@ -24,7 +24,7 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   'peering generate-token': ['--name east > west.peering'],
   'peering establish': ['--name west --peering-token @west.peering'],
   'peering limit': ['--name east --rate 500/s --connections 200 --bandwidth 100Mbit/s'],
-  share: ['api db --with web@east', 'api --with web@east --path /v1 --method GET --rate 100/s --for 30d'],
+  share: ['api db --with web@east', 'api --with web@east --path /v1 --method GET --rate 100/s --for 30d', 'api --with web@east --for 30d'],
   unshare: ['api --with web@east', '--peer east'],
   audit: ['--format json'],
   'intention create': ['--allow web api'],

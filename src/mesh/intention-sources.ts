@@ -4,6 +4,7 @@
  */
 import type { Permission, ServiceIntentions } from './config/intention-entry.ts'
 import { precedenceOf } from './config/intention.ts'
+import { hasExpired, type ExpiredSource } from './config/shares.ts'
 import { names, type Intentions } from './plan/snapshot.ts'
 import { plainHeaderMatch } from './match/header-match.ts'
 
@@ -25,7 +26,7 @@ export function compileSources(entryOf: (name: string) => ServiceIntentions | un
   return { sources: sources.sort((a, b) => b.precedence - a.precedence) }
 }
 
-function sourceOf({ partition, ...source }: ServiceIntentions['sources'][number], entry: ServiceIntentions): Source {
+function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource, entry: ServiceIntentions): Source {
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
@@ -33,7 +34,8 @@ function sourceOf({ partition, ...source }: ServiceIntentions['sources'][number]
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
-    ...(entry.meta?.[auditMeta] === 'true' ? { audit: true } : {}),
+    // Audit mode does not suspend an expiry.
+    ...(entry.meta?.[auditMeta] === 'true' && !hasExpired(source) ? { audit: true } : {}),
   }
 }
 

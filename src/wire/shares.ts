@@ -23,6 +23,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   ttlMs: duration('TTL').optional(),
   limits: Quota.optional(),
   replace: z.boolean().optional(),
+  replaceRequests: z.boolean().optional(),
 })
 
 /** The response to both. */
@@ -41,9 +42,16 @@ export interface ShareRow {
   /** `all`, `denied`, `expired at …`, or the allowed requests. */
   Access: string
   Exported: boolean
-  /** RFC 3339; empty for never. */
+  /** RFC 3339, also after the expiry; empty for never. */
   ExpiresAt: string
+  /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
+  Renewal?: string | undefined
+  /** As PUT accepts them; for an expired share, those of a renewal. Absent if they do not express its rules. */
+  Paths?: string[] | undefined
+  Methods?: string[] | undefined
   Limits: string
+  RequestsPerSecond?: number | undefined
+  MaxConcurrentRequests?: number | undefined
   /** Of all callers of the peer together. */
   PeerLimits: string
 }

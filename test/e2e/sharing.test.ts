@@ -144,7 +144,7 @@ await t.test('a write that omits a restriction keeps it, and an empty value remo
   await source('Name = "*", Peer = "east", ExpiresAt = "2020-01-01T00:00:00Z"')
   await until('expired', async () => (await listed()).includes('expired'))
   t.match(await source('Name = "*", Peer = "east"'), 'keeps the expiry')
-  t.match(await cli('share books --with *@east'), { code: 1, stderr: /expired at.*--replace/ })
+  t.match(await cli('share books --with *@east'), { code: 1, stderr: /expired at.*--for 30d/ })
 
   await source('Name = "job", Limits = { RequestsPerSecond = 5 }')
   await west.api('PUT', '/v1/connect/intentions/exact?source=job&destination=books', { Action: 'allow' })
@@ -333,7 +333,7 @@ await t.test('unshare revokes, also beside a wildcard', async t => {
   t.equal(await status(east.api), 200)
 })
 
-await t.test('a share expires during a control-plane outage, and is not renewed without its terms', async t => {
+await t.test('a share expires during a control-plane outage, and keeps its terms for a renewal', async t => {
   const socket = await openDb(east.db)
   await must('share one db --with web@east --rate 99/s --for 4s')
   await west.killAgent()
@@ -341,7 +341,7 @@ await t.test('a share expires during a control-plane outage, and is not renewed 
   await until('the connection is closed', async () => socket.destroyed)
   await west.restartAgent()
   t.match((await must('share db')).stdout, /web@east +expired at \S+ \(all; 99\/s\) \(not exported\)/)
-  t.match(await cli('share db --with web@east --for 30d'), { code: 1, stderr: /99\/s.*--replace/ })
+  t.match((await must('share db --with web@east --for 30d --dry-run')).stdout, /\+ .*web@east \(all; 99\/s per instance; until/)
   await must('share one --with web@east --replace')
   await becomes(east.one, 200)
   await must('unshare db')

@@ -6,6 +6,7 @@ import { actingAs } from '../../src/agent/audit/actor.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { definitionsTemplate } from '../../src/kubernetes/resources/definitions.ts'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'
+import { renewalAdvice } from '../../src/mesh/config/shares.ts'
 import { eventually } from '../support/until.ts'
 import { customPath, namesPath, startScene } from './scene.ts'
 
@@ -97,6 +98,8 @@ t.test('an expired source becomes a denial', async t => {
   const sources = [{ name: 'web', peer: 'west', action: 'allow', expiresAt: new Date(Date.now() + 500).toISOString() }]
   t.match(await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources }), /^True/)
   await eventually(() => parts.tables.configEntry('service-intentions', 'api').value?.sources[0]?.action === 'deny')
+  const entry = parts.tables.configEntry('service-intentions', 'api').value!
+  t.equal(renewalAdvice(entry, entry.sources[0]!), 'to renew it, set a later expiresAt: kubectl edit serviceintentions api -n shop')
 })
 
 t.test('a resource removes its own restrictions, but not by omission those that were set outside Kubernetes', async t => {

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { compareText } from '../../lib/order.ts'
 import { forEachInSlices } from '../../lib/slices.ts'
-import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { isConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { isSameName } from '../../mesh/service-name.ts'
@@ -50,6 +50,11 @@ export class AuditLog {
       if (mayRead(by, record)) found.push({ ID, Index, ...record })
     })
     return found.reverse()
+  }
+
+  /** All records of a kind, for the server's own use. */
+  history(kind: string): Promise<AuditRecord[]> {
+    return this.read(managementAuthorizer, { kind, name: '', afterIndex: 0, limit: Infinity })
   }
 }
 

@@ -3,8 +3,9 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
-import { expire } from '../../mesh/config/shares.ts'
+import { expire, hasLostTerms } from '../../mesh/config/shares.ts'
 import type { ConfigEntries } from './config-entries.ts'
+import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
 import type { Tables } from './tables.ts'
 
 /** The wall clock may be changed, and a write may fail. */
@@ -15,6 +16,7 @@ const settleMs = 500
 interface ShareExpiryOptions {
   tables: Tables
   configEntries: ConfigEntries
+  audit: { history(kind: string): Promise<RecordedChange[]> }
   clock: Clock
   logger: Logger
 }
@@ -24,6 +26,8 @@ export class ShareExpiry {
   #subscription: { close(): void } | undefined
   #timer: Timer | undefined
   #dueMs = Infinity
+  /** Expired sources whose terms were looked up in the audit log. */
+  readonly #searched = new Set<string>()
 
   constructor(options: ShareExpiryOptions) {
     this.#options = options
@@ -36,6 +40,7 @@ export class ShareExpiry {
       () => topics,
       () => this.#checkWithin(settleMs),
     )
+    this.#searched.clear()
     return this.#check()
   }
 
@@ -60,6 +65,25 @@ export class ShareExpiry {
       const leftMs = sources.reduce((first, each) => Math.min(first, expiryMsOf(each)), Infinity) - clock.nowMs()
       if (leftMs <= 0 && this.#subscription) await this.#expire(name)
       if (leftMs < Infinity) this.#checkWithin(leftMs > 0 ? Math.min(leftMs, recheckMs) : recheckMs)
+    }
+    await this.#recoverTerms()
+  }
+
+  /** Earlier releases did not store the paths and methods of an expired share, but their audit log has them. */
+  async #recoverTerms(): Promise<void> {
+    const { tables, configEntries, audit, logger } = this.#options
+    let history: RecordedChange[] | undefined
+    for (const { name, sources } of tables.configEntries('service-intentions').value) {
+      const lost = sources.filter(hasLostTerms).map(each => JSON.stringify([name, each.name, each.peer, each.description]))
+      if (this.#subscription === undefined || lost.every(each => this.#searched.has(each))) continue
+      try {
+        const changes = (history ??= await audit.history('service-intentions'))
+        await configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes))
+        for (const each of lost) this.#searched.add(each)
+      } catch (error) {
+        logger.warn({ service: name, error: messageOf(error) }, 'cannot recover the terms of an expired share; retrying')
+        this.#checkWithin(recheckMs)
+      }
     }
   }
 

@@ -93,7 +93,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
       ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
       { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
       { start: () => sessions.start(), stop: () => sessions.close() },
-      new ShareExpiry({ tables, configEntries: writers.configEntries, clock, logger }),
+      new ShareExpiry({ tables, configEntries: writers.configEntries, audit: writers.audit, clock, logger }),
     ],
     termOf: term => ({
       get holds() {

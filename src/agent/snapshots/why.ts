@@ -5,6 +5,7 @@
 import { encode } from '../../lib/shape.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from '../../mesh/config/shares.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Peering } from '../../mesh/peering.ts'
@@ -76,6 +77,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     partition: tables.partitionName,
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
+    expiredShare: (service, caller) => expiredShare(context, service, caller),
     chain: service => readChain(tables, { service, datacenter, trustDomain }).value,
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
@@ -170,6 +172,16 @@ function indexOf({ tables }: SnapshotContext, kind: ConfigEntryKind, name: strin
 function intentionsEntry({ tables }: SnapshotContext, service: string): IntentionsEntry | undefined {
   const entry = tables.configEntry('service-intentions', service).value
   return entry && (encode(ServiceIntentions, entry) as IntentionsEntry)
+}
+
+function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {
+  // By descending precedence, like the sources of an entry.
+  for (const name of [service, '*']) {
+    const entry = tables.configEntry('service-intentions', name).value
+    const source = entry?.sources.find(each => isCaller(each, caller) || isCaller(each, { ...caller, name: '*' }))
+    if (entry && source) return hasExpired(source) ? { text: expiryText(entry, source), next: renewalAdvice(entry, source) } : undefined
+  }
+  return undefined
 }
 
 /** The sidecars of a service, those on this node first. */

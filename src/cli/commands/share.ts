@@ -19,6 +19,7 @@ import type { CliContext } from '../context.ts'
 import { warnOfDetached } from '../detached-proxies.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
+import { withFlags } from '../with-flags.ts'
 
 interface Flags extends QuotaFlags {
   with?: string[]
@@ -47,7 +48,12 @@ export function registerShare(program: Command, context: CliContext): void {
     if (Object.values({ ...terms, ...Limits, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
       return list(call)
     if (args.length === 0 || flags.with === undefined) throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER')
-    await change(call, 'PUT', { ...terms, Limits })
+    await change(call, 'PUT', { ...terms, Limits }).catch((error: unknown) => {
+      // A refused renewal ends with a command, which a closing parenthesis would break.
+      if (error instanceof UserError)
+        error.message = withFlags(error.message.replace(/Unexpected response code: 400 \((.*: isthmus share .*)\)$/, '$1'), call.sameAgent)
+      throw error
+    })
     const known = new KnownNames(call.client)
     printNotes(context, [...(await known.serviceNotes(args)), ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!)))])
   })
@@ -55,7 +61,11 @@ export function registerShare(program: Command, context: CliContext): void {
     .option(...callers)
     .option('--path <path>', 'allow only this path and those below it; repeatable', collectTexts)
     .option('--method <method>', 'allow only these HTTP methods; comma-separated or repeated', commaSeparated)
-    .option('--for <duration>', 'revoke the share after this time, such as 12h or 30d', parseLifetime)
+    .option(
+      '--for <duration>',
+      'revoke the share after this time, such as 12h or 30d; renews an expired share on its former terms',
+      parseLifetime,
+    )
   withFormat(withQuotaFlags(share))
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')
     .option(...dryRun)

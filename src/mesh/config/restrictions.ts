@@ -10,7 +10,7 @@ import { configEntryName } from './config-entry-check.ts'
 import type { ConfigEntry, ExportedServices } from './config-entry.ts'
 import type { IntentionSource } from './intention-entry.ts'
 import { quotaText } from './quotas.ts'
-import { grantsAccess, hasExpired, pathText, withDenial } from './shares.ts'
+import { grantsAccess, hasExpired, pathText, withDenial, withStoredTerms } from './shares.ts'
 
 /** The notes of an entry are sent in one header. */
 const maxNotes = 5
@@ -32,7 +32,7 @@ function keptSource(before: IntentionSource | undefined, source: IntentionSource
   // Neither a copy from before the expiry, nor a denial and then an allow, may renew the share.
   if (source.expiresAt === undefined && before && hasExpired(before))
     return { ...(grantsAccess(source) || hasExpired(source) ? before : withDenial(before)), limits }
-  return { ...source, expiresAt: (source.expiresAt ?? before?.expiresAt) || undefined, limits }
+  return { ...withStoredTerms(source, before), expiresAt: (source.expiresAt ?? before?.expiresAt) || undefined, limits }
 }
 
 /** The restrictions that a write keeps although it omits them, each with the value that would remove it. */

@@ -3,6 +3,8 @@
  * changes to the exported-services and service-intentions entries.
  */
 import { MeshError } from '../../lib/errors.ts'
+import { isSameJson } from '../../lib/same-json.ts'
+import { shellWord } from '../../lib/shell-word.ts'
 import { neverExported } from '../routing/exported.ts'
 import { isSameName } from '../service-name.ts'
 import { ExportedServices } from './config-entry.ts'
@@ -28,7 +30,12 @@ export interface ShareTerms {
   expiresAt?: string | undefined
   limits?: Quota | undefined
   replace?: boolean | undefined
+  /** Like `replace`, but keeps the expiry and the limits. */
+  replaceRequests?: boolean | undefined
 }
+
+/** The denial that an expiry leaves. `beforeExpiry` is only stored: no API shows or accepts it, and earlier releases ignore it. */
+export type ExpiredSource = IntentionSource & { beforeExpiry?: Pick<IntentionSource, 'action' | 'permissions' | 'description'> | undefined }
 
 /** An entry without sources or services is to be deleted. */
 export type ShareEntry = ExportedServices | ServiceIntentions
@@ -50,7 +57,7 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     let { sources } = entry
     for (const caller of callers) {
       const at = sources.findIndex(each => isCaller(each, caller))
-      const source = sharedSource(caller, sources[at], terms)
+      const source = sharedSource(caller, sources[at] && renewed(entry, sources[at], terms), terms)
       sources = at < 0 ? [...sources, source] : sources.with(at, source)
       exports = withExport(exports, service, caller.peer)
     }
@@ -59,24 +66,28 @@ export function share(entries: ShareEntries, services: readonly string[], caller
   return [exports, ...intentions]
 }
 
+/** Gives an expired source its former terms. Throws if that needs terms that are lost, or if the share would no longer expire. */
+function renewed(entry: ServiceIntentions, source: IntentionSource, terms: ShareTerms): IntentionSource {
+  if (!hasExpired(source)) return source
+  const former = grantOf(source)
+  if (terms.replace || (terms.expiresAt && (former || terms.replaceRequests))) return former ?? { ...source, description: undefined }
+  throw new MeshError('bad-request', `${expiryText(entry, source)}; ${renewalAdvice(entry, source)}`)
+}
+
 function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, terms: ShareTerms): IntentionSource {
   const kept = terms.replace ? undefined : before
-  if (kept && hasExpired(kept) && !(terms.expiresAt && kept.description!.endsWith('(all)')))
-    throw new MeshError(
-      'bad-request',
-      `the share with ${caller.name}@${caller.peer} ${kept.description}: repeat the terms that it should have, and add --replace`,
-    )
+  const keptPermissions = terms.replaceRequests ? undefined : kept?.permissions
   const permissions = permissionsOf(terms)
-  if (permissions && kept?.permissions?.some(each => wouldBeWidened(each, terms)))
+  if (permissions && keptPermissions?.some(each => wouldBeWidened(each, terms)))
     throw new MeshError(
       'bad-request',
       `this would remove restrictions of ${caller.name}@${caller.peer}: give both --path and --method, or add --replace to discard the present terms`,
     )
-  const access = permissions ?? (kept?.permissions?.length ? kept.permissions : undefined)
+  const access = permissions ?? (keptPermissions?.length ? keptPermissions : undefined)
   const limits = Object.entries({ ...kept?.limits, ...terms.limits }).filter(([, value]) => value)
   return IntentionSource.parse({
     ...caller,
-    description: before && !hasExpired(before) ? before.description : undefined,
+    description: before?.description,
     ...(access ? { permissions: access } : { action: 'allow' }),
     expiresAt: terms.expiresAt ?? kept?.expiresAt,
     limits: limits.length > 0 ? Object.fromEntries(limits) : undefined,
@@ -100,6 +111,17 @@ function permissionsOf({ paths = [], methods = [] }: ShareTerms): Permission[] |
   }))
 }
 
+/** The paths and methods that give a source its permissions. Undefined if it has rules that they cannot express, or is a denial. */
+export function requestTermsOf(source: IntentionSource): { paths: string[]; methods: string[] } | undefined {
+  const grant = grantOf(source)
+  if (grant === undefined) return undefined
+  const matches = (grant.permissions ?? []).map(each => each.http ?? {})
+  const exact = new Set(matches.map(each => each.pathExact && `${each.pathExact}/`))
+  const paths = matches.flatMap(({ pathExact, pathPrefix }) => pathExact || (pathPrefix && !exact.has(pathPrefix) ? pathPrefix : []))
+  const terms = { paths, methods: matches[0]?.methods ?? [] }
+  return isSameJson(permissionsOf(terms) ?? [], grant.permissions ?? []) ? terms : undefined
+}
+
 /** Also if `*` exports the service, because that may be removed. */
 function withExport(entry: ExportedServices, service: string, peer: string): ExportedServices {
   if (entry.services.some(row => isSameName(row.name, service) && row.consumers.some(each => each.peer === peer))) return entry
@@ -117,7 +139,8 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
     const isRevoked = (source: IntentionSource) =>
       (grantsAccess(source) || hasExpired(source)) &&
       revoked.get(service)?.some(each => (each.name === '' ? each.peer === source.peer : isCaller(source, each)))
-    const revoke = (source: IntentionSource) => (wasDenied(source) ? { ...source, description: undefined, limits: undefined } : [])
+    const revoke = (source: IntentionSource) =>
+      wasDenied(source) ? { ...source, description: undefined, limits: undefined, beforeExpiry: undefined } : []
     return entries.intentions(service)?.sources.flatMap(each => (isRevoked(each) ? revoke(each) : each)) ?? []
   }
   let { exports } = entries
@@ -147,8 +170,47 @@ export function hasExpired({ action, description }: IntentionSource): boolean {
   return action === 'deny' && description?.startsWith(expiredMark) === true
 }
 
+/** RFC 3339: when the source expires, or when it expired. */
+export function expiryOf(source: IntentionSource): string | undefined {
+  return hasExpired(source) ? source.description!.slice(expiredMark.length).split(' ')[0] : source.expiresAt
+}
+
+/** The source as it allows calls, now or after a renewal. Undefined for a denial, and for an expired source whose terms are lost. */
+function grantOf(source: ExpiredSource): IntentionSource | undefined {
+  if (!hasExpired(source)) return source.action === 'deny' ? undefined : source
+  // Earlier releases stored only the description. It is abridged and ambiguous, unless it says "all".
+  const former = source.beforeExpiry ?? (/^[^(]*\(all[;)]/.test(source.description!) ? { action: 'allow' } : undefined)
+  if (former === undefined || wasDenied(source)) return undefined
+  return IntentionSource.parse({ name: source.name, peer: source.peer, limits: source.limits, ...former })
+}
+
+export function hasLostTerms(source: IntentionSource): boolean {
+  return hasExpired(source) && !wasDenied(source) && grantOf(source) === undefined
+}
+
+/** If `source` is a copy of the expired source `stored`, adds the terms that the API has left out of it. */
+export function withStoredTerms(source: IntentionSource, stored: ExpiredSource | undefined): ExpiredSource {
+  const isCopy = stored?.beforeExpiry && hasExpired(source) && source.description === stored.description
+  return isCopy ? { ...source, beforeExpiry: stored.beforeExpiry } : source
+}
+
+export function expiryText({ name }: ServiceIntentions, source: IntentionSource): string {
+  return `the share of ${name} with ${source.name}@${source.peer} ${source.description}`
+}
+
+/** How to renew an expired source, or to extend one that will expire. Ends with the command. */
+export function renewalAdvice({ name, meta }: ServiceIntentions, source: IntentionSource): string {
+  const verb = hasExpired(source) ? 'renew' : 'extend'
+  const [namespace, resource] = meta?.['k8s-resource']?.split('/').map(shellWord) ?? []
+  if (resource) return `to ${verb} it, set a later expiresAt: kubectl edit serviceintentions ${resource} -n ${namespace}`
+  const command = `isthmus share ${shellWord(name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for 30d`
+  if (grantOf(source)) return `to ${verb} it on the same terms: ${command}`
+  const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
+  return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`
+}
+
 /** An expired source that the operator has also denied. */
-function wasDenied(source: IntentionSource): boolean {
+export function wasDenied(source: IntentionSource): boolean {
   return hasExpired(source) && /^[^(]*\(denied/.test(source.description!)
 }
 
@@ -157,12 +219,14 @@ export function withDenial(expired: IntentionSource): IntentionSource {
   return wasDenied(expired) ? expired : { ...expired, description: expired.description!.replace('(', '(denied; ') }
 }
 
-/** The denial keeps the limits and describes the former terms, so that a renewal does not drop them unnoticed. */
-export function deniedIfExpired(source: IntentionSource, nowMs: number): IntentionSource {
-  const { name, peer, limits, expiresAt } = source
+/** The denial keeps the limits and the former terms, for a renewal. */
+export function deniedIfExpired(source: IntentionSource, nowMs: number): ExpiredSource {
+  const { name, peer, action, permissions, description, limits, expiresAt } = source
   if (!(peer && expiryMsOf(source) <= nowMs)) return source
+  if (hasExpired(source)) return { ...source, expiresAt: undefined }
   const terms = [accessText(source).slice(0, 120), quotaText(limits)].filter(Boolean).join('; ')
-  return IntentionSource.parse({ name, peer, action: 'deny', limits, description: `${expiredMark}${expiresAt} (${terms})` })
+  const denial = IntentionSource.parse({ name, peer, action: 'deny', limits, description: `${expiredMark}${expiresAt} (${terms})` })
+  return { ...denial, beforeExpiry: { action, permissions, description } }
 }
 
 export function expire(entries: ShareEntries, service: string, nowMs: number): ShareEntry[] {

@@ -5,6 +5,7 @@ import type { Peering, PeeringState } from '../peering.ts'
 import type { GatewayPlan, SidecarPlan } from '../plan/plan.ts'
 import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import type { Endpoint } from '../plan/snapshot.ts'
+import type { PeerCaller } from '../config/shares.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
 import type { EdgeFacts } from './why-edge.ts'
 import type { CalledSidecar } from './why-intentions.ts'
@@ -65,6 +66,8 @@ export interface WhyScene {
   indexOf(kind: ConfigEntryKind, name: string): number | undefined
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
+  /** Set if the intention that decides on this caller of a peer has expired. */
+  expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
   chain(service: string): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined

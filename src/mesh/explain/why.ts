@@ -157,7 +157,12 @@ class Explanation {
       const next = `add ${JSON.stringify(row)} to the Services of ${exports}`
       const unknown = this.#scene.unknownConsumers(destination.service)
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
-      this.#add({ step: 'export', state: 'failed', code: 'not-exported', text: `${text}${also}`, from, next })
+      this.#add(
+        this.#withExpiry(
+          { step: 'export', state: 'failed', code: 'not-exported', text: `${text}${also}`, from, next },
+          destination.service,
+        ),
+      )
     } else this.#add({ step: 'export', state: 'ok', text: `${destination.service} is exported to ${source.peer}`, from })
     if (peer?.bundle !== undefined) this.#add(trustStep(peer.bundle.pems, `peer ${source.peer}`, this.#scene))
     const targets = this.#atGateway()
@@ -424,7 +429,14 @@ class Explanation {
     } else if (this.#question.source.peer === '') return
     this.steps.push(...links.filter(each => !isMissing(each)))
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
-    if (step !== undefined) this.#add(target === undefined ? step : { ...step, target })
+    if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
+  }
+
+  /** If an expired share explains the refusal, the next step is its renewal: a write of the export or the intention would not renew it. */
+  #withExpiry(step: WhyStep, service: string): WhyStep {
+    const { service: name, peer } = this.#question.source
+    const expired = peer !== '' && step.state === 'failed' && this.#scene.expiredShare(service, { name, peer })
+    return expired ? { ...step, text: `${step.text}; ${expired.text}`, next: expired.next } : step
   }
 
   /** Without `plan`, a mesh gateway has passed the call of a peer through. */

@@ -3,13 +3,17 @@ import { compareText } from '../../../lib/order.ts'
 import { shellWord } from '../../../lib/shell-word.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
-import type { IntentionSource } from '../../../mesh/config/intention-entry.ts'
+import type { IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
 import {
   accessText,
+  expiryOf,
   grantsAccess,
+  renewalAdvice,
+  requestTermsOf,
   share,
   unshare,
+  wasDenied,
   type PeerCaller,
   type ShareEntries,
   type ShareEntry,
@@ -38,17 +42,35 @@ function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] 
     Caller: source?.name ?? '',
     Access: source ? accessText(source) : 'no intention',
     Exported: Service === '*' ? importers.has(Peer) : consumersIn(exports, Service).includes(Peer),
-    ExpiresAt: source?.expiresAt ?? '',
+    ExpiresAt: (source && expiryOf(source)) ?? '',
     Limits: quotaText(source?.limits),
     PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
   })
   const rows = tables
     .configEntries('service-intentions')
-    .value.flatMap(({ name, sources }) => sources.flatMap(each => (each.peer ? row(name, each.peer, each) : [])))
+    .value.flatMap(entry =>
+      entry.sources.flatMap(each => (each.peer ? { ...row(entry.name, each.peer, each), ...termsOf(entry, each) } : [])),
+    )
   const listed = new Set(rows.map(each => `${nameKey(each.Service)}@${each.Peer}`))
   for (const { name, consumers } of exports?.services ?? [])
-    for (const { peer } of consumers) if (peer && !listed.has(`${nameKey(name)}@${peer}`)) rows.push(row(name, peer))
+    for (const { peer } of consumers) {
+      if (!peer || listed.has(`${nameKey(name)}@${peer}`)) continue
+      listed.add(`${nameKey(name)}@${peer}`)
+      rows.push(row(name, peer))
+    }
   return rows.sort((a, b) => compareText(a.Service, b.Service) || compareText(a.Peer, b.Peer) || compareText(a.Caller, b.Caller))
+}
+
+function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
+  const { paths, methods } = requestTermsOf(source) ?? {}
+  const isDenied = accessText(source) === 'denied' || wasDenied(source)
+  return {
+    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source) : undefined,
+    Paths: paths,
+    Methods: methods,
+    RequestsPerSecond: source.limits?.requestsPerSecond,
+    MaxConcurrentRequests: source.limits?.maxConcurrentRequests,
+  }
 }
 
 async function put(call: Call): Promise<Reply> {

@@ -8,20 +8,26 @@ import { runChecks, type Result } from './checks.ts'
 
 export function registerCheck(program: Command, context: CliContext): void {
   const what = 'Check the agent, certificates, clocks, backups, peers and shares'
-  const command = agentCommand<{ format: string; strict?: boolean }>(program, 'check', what, context, async ({ client, flags }) => {
-    const isJson = checkFormat(flags.format) === 'json'
-    const all: (Result & { Subject: string })[] = []
-    for await (const [Subject, results] of runChecks(client)) {
-      all.push(...results.map(each => ({ Subject, ...each })))
-      if (!isJson && results.length > 0) say(context, [Subject, ...results.flatMap(linesOf)].map(visible).join('\n'))
-    }
-    const count = (state: Result['State']) => all.filter(each => each.State === state).length
-    say(
-      context,
-      isJson ? JSON.stringify(all, undefined, 2) : `\n${count('ok')} ok, ${count('warning')} with a warning, ${count('failed')} failed`,
-    )
-    if (count('failed') > 0 || (flags.strict && count('warning') > 0)) throw new UserError('')
-  })
+  const command = agentCommand<{ format: string; strict?: boolean }>(
+    program,
+    'check',
+    what,
+    context,
+    async ({ client, flags, sameAgent }) => {
+      const isJson = checkFormat(flags.format) === 'json'
+      const all: (Result & { Subject: string })[] = []
+      for await (const [Subject, results] of runChecks(client, sameAgent)) {
+        all.push(...results.map(each => ({ Subject, ...each })))
+        if (!isJson && results.length > 0) say(context, [Subject, ...results.flatMap(linesOf)].map(visible).join('\n'))
+      }
+      const count = (state: Result['State']) => all.filter(each => each.State === state).length
+      say(
+        context,
+        isJson ? JSON.stringify(all, undefined, 2) : `\n${count('ok')} ok, ${count('warning')} with a warning, ${count('failed')} failed`,
+      )
+      if (count('failed') > 0 || (flags.strict && count('warning') > 0)) throw new UserError('')
+    },
+  )
   withFormat(command).option('--strict', 'exit with 1 for a warning, too; default: only if a check fails')
 }
 

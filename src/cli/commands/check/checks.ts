@@ -8,6 +8,7 @@ import { hostOf } from '../../../mesh/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering.ts'
 import { shortTime, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
+import { withFlags } from '../../with-flags.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/probe.ts'
 
@@ -30,7 +31,7 @@ const warning = (Text: string, Next?: string): Result => ({ State: 'warning', Te
 const failed = (Text: string, Next?: string): Result => ({ State: 'failed', Text, Next })
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
-export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: string, results: Result[]]> {
+export async function* runChecks(client: AgentClient, sameAgent: string): AsyncGenerator<[subject: string, results: Result[]]> {
   let summary: TrafficSummary
   try {
     ;({ summary } = await completeSummary(client, { limit: 1000 }))
@@ -64,7 +65,7 @@ export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: 
       [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports],
     ]
   }
-  yield ['shares', await checkShares(client).catch(unchecked)]
+  yield ['shares', await checkShares(client, sameAgent).catch(unchecked)]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
@@ -122,18 +123,28 @@ async function checkImport(client: AgentClient, service: string, peer: string): 
   })
 }
 
-async function checkShares(client: AgentClient): Promise<Result[]> {
+async function checkShares(client: AgentClient, sameAgent: string): Promise<Result[]> {
   const results: Result[] = []
-  for (const row of await client.json<ShareRow[]>('GET', sharesPath))
-    if (row.Access !== 'denied' && row.Service !== '*') results.push(await checkShare(client, row))
-  return results
+  for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
+    const result = row.Access !== 'denied' && (await checkShare(client, row))
+    if (result) results.push(result)
+  }
+  return results.map(each => ({ ...each, Next: each.Next && withFlags(each.Next, sameAgent) }))
 }
 
-async function checkShare(client: AgentClient, { Service, Caller, Peer, Access, ExpiresAt }: ShareRow): Promise<Result> {
+async function checkShare(
+  client: AgentClient,
+  { Service, Caller, Peer, Access, ExpiresAt, Renewal }: ShareRow,
+): Promise<Result | undefined> {
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
-  const share = `isthmus share ${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
-  if (Access.startsWith('expired'))
-    return warning(`${name} ${Access}`, `renew it with ${share} and its terms, or remove it with isthmus unshare`)
+  const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
+  const share = `isthmus share ${pair}`
+  if (Access.startsWith('expired')) return warning(`${name} ${Access}`, Renewal ?? `to remove it: isthmus unshare ${pair}`)
+  const expiring =
+    Date.parse(ExpiresAt) - Date.now() < warnsMs.share
+      ? warning(`${name} expires at ${ExpiresAt}`, Renewal ?? `to extend it: ${share} --for 30d`)
+      : undefined
+  if (Service === '*') return expiring
   const { verdict, text, next, code } = await why(client, {
     source: `${Caller.replace('*', '') || someCaller}@${Peer}`,
     destination: Service,
@@ -141,7 +152,5 @@ async function checkShare(client: AgentClient, { Service, Caller, Peer, Access, 
   // The export may be for discovery only, and the intention for the target of an exported name.
   if (verdict === 'unreachable') return (Caller === '' || code === 'not-exported' ? warning : failed)(`${name}: ${text}`, next)
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
-  if (Date.parse(ExpiresAt) - Date.now() < warnsMs.share)
-    return warning(`${name} expires at ${ExpiresAt}`, `to extend it: ${share} --for 30d`)
-  return ok(`${name} has a gateway and a healthy instance`)
+  return expiring ?? ok(`${name} has a gateway and a healthy instance`)
 }

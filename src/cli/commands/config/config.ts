@@ -6,6 +6,7 @@ import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { readText } from '../../../lib/user-input.ts'
 import { agentCommand, say, wholeNumber, type AgentCall } from '../../command.ts'
+import { withFlags } from '../../with-flags.ts'
 import { readEntries } from './documents.ts'
 import type { CliContext } from '../../context.ts'
 import { field, parseDocument } from '../../../lib/document.ts'
@@ -93,7 +94,7 @@ function checkForm(entry: Record<string, unknown>, isOneOfSeveral: boolean): voi
 }
 
 async function writeEntry(
-  { client, context }: AgentCall,
+  { client, context, sameAgent }: AgentCall,
   entry: Record<string, unknown>,
   cas: number | undefined,
   known: KnownNames,
@@ -104,7 +105,7 @@ async function writeEntry(
   const before = (await storedRules(client, kind, name)) ?? []
   const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
   if (client.parse(answer.body) !== true) throw new UserError(`Config entry not updated: ${label}`)
-  warnOf(answer, label, context)
+  warnOf(answer, label, context, note => withFlags(note, sameAgent))
   say(context, `Config entry written: ${label}`)
   const after = await storedRules(client, kind, name)
   if (after !== undefined) printNotes(context, await writtenEntryNotes(label, before, after, known))

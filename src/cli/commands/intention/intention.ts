@@ -252,6 +252,11 @@ async function refusePeer({ client, sameAgent }: AgentCall, { source, destinatio
   if (peer === undefined) return
   const answer = await client.call('GET', apiPath`/v1/config/service-intentions/${destination}`, {}, [404])
   const entry = answer.status === 404 ? undefined : (client.parse(answer.body) as IntentionsEntry)
+  const stored = entry?.Sources?.find(each => each.Name === source && each.Peer === peer)
+  if (action === 'allow' && stored?.['Action'] === 'deny' && String(stored['Description']).startsWith('expired at '))
+    throw new UserError(
+      `${source}@${peer} is a service of a peer, and its share has expired. To renew it: ${shareCommand(action, `${source}@${peer}`, destination)} --for 30d${sameAgent}`,
+    )
   const text = entryWithSource(entry, destination, { Name: source, Peer: peer, Action: action })
   throw new UserError(
     `${source}@${peer} is a service of a peer. Use: ${shareCommand(action, `${source}@${peer}`, destination)}${sameAgent}\nOr write only the intention, as a config entry:\n  echo ${shellWord(text)} | isthmus config write -${sameAgent}`,

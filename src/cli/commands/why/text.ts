@@ -1,5 +1,6 @@
 /** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
+import { withFlags } from '../../with-flags.ts'
 import type { ProbeReport } from './probe.ts'
 
 const marks = { ok: 'ok', warning: '! ', failed: 'NO', unknown: '? ' } as const
@@ -17,12 +18,6 @@ export function reportText(report: WhyReport, sameAgent = ''): string {
   ]
   if (next) lines.push(`next: ${withFlags(next, sameAgent)}`)
   return lines.join('\n')
-}
-
-/** Adds the flags to commands. Stops at the first brace, where a config entry begins. */
-function withFlags(next: string, flags: string): string {
-  const command = /\bisthmus (?:peering (?:read|establish)|sidecar|gateway)\b/g
-  return next.replace(/^[^{]*/, head => head.replace(command, found => `${found}${flags}`))
 }
 
 function stepLines(step: WhyStep): string[] {

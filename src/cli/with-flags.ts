@@ -1,0 +1,7 @@
+/** Adds the flags that name an agent to the commands in an advice, so that they can be pasted. */
+
+/** Stops where a config entry begins. */
+export function withFlags(advice: string, flags: string): string {
+  const command = /\bisthmus (?:peering (?:read|establish)|sidecar|gateway|share|unshare)\b/g
+  return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(command, found => `${found}${flags}`))
+}

@@ -67,6 +67,12 @@ export function callerOf({ Name, Peer = '', Partition }: Source, own: string): S
   return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition }
 }
 
+/** When the share that a source belongs to expired; undefined if it has not. The agent replaces such a source with a denial that has the time. */
+export function expiredAt({ Action, Description = '', ExpiresAt = '' }: Source): string | undefined {
+  if (Date.parse(ExpiresAt) < Date.now()) return ExpiresAt
+  return Action === 'deny' ? /^expired at (\S+)/.exec(Description)?.[1] : undefined
+}
+
 /** `GET /items*, x-user = a`; empty if every request matches. */
 export function matchText({ Methods = [], PathExact, PathPrefix, PathRegex, Header = [], QueryParam = [] }: HttpMatch = {}): string {
   const path = PathExact || (PathPrefix && `${PathPrefix}*`) || (PathRegex && `~ ${PathRegex}`) || ''

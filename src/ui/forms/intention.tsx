@@ -1,15 +1,17 @@
 /** Creates, edits and deletes one intention: one source of a service-intentions entry. The other sources stay as they are stored. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { callerOf, type Intentions, type Jwt, type Source } from '../entries.ts'
+import { callerOf, expiredAt, type Intentions, type Jwt, type Source } from '../entries.ts'
 import { conflict, readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Choice, Field, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
-import { isSame } from '../text.ts'
+import { Notice } from '../parts/status.tsx'
+import { date, isSame } from '../text.ts'
 import { ChangeForm, toHttp, type Change } from './change.tsx'
 import { blankPermission, JwtField, PermissionsField, ProtocolCheck } from './permissions.tsx'
+import { openShare } from './share.tsx'
 import { demandLocal, isForeign, typedService } from './typed-names.ts'
 
 const kind = 'service-intentions'
@@ -86,6 +88,14 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
       notes={notes}
       remove={stored && (async () => [await replaceBy([])])}
     >
+      {stored && expiredAt(stored) && (
+        <Notice tone="warn">
+          This share expired on {date(expiredAt(stored))}. Allowing the caller here does not restore its paths, methods or export.{' '}
+          <button type="button" class="link" onClick={() => openShare(to, callerOf(stored, own))}>
+            Renew the share
+          </button>
+        </Notice>
+      )}
       <div class="fields">
         <ServiceField
           withEdges

@@ -1,4 +1,4 @@
-/** Shares a service with a caller of a peer, or revokes that. The agent computes the change; its dry run is the preview. */
+/** Shares a service with a caller of a peer, edits or renews the share, or revokes it. The agent computes the change; its dry run is the preview. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareResult, ShareRow, sharesPath as path } from '../../wire/shares.ts'
@@ -8,7 +8,7 @@ import { finish, Form, openDialog, openLoaded, type Action } from '../parts/dial
 import { DiffLines } from '../parts/diff-lines.tsx'
 import { Field, PeerField, Select, ServiceField } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
-import { nameText, words } from '../text.ts'
+import { date, isSame, nameText, words } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 import { demandLocal, typedService } from './typed-names.ts'
 
@@ -41,12 +41,42 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object)
 export const addShare = (service: string, caller: ServiceName) =>
   openDialog(<ShareForm service={service} caller={caller.service} peer={caller.peer} />)
 
+export const isExpired = ({ Access }: ShareRow) => Access.startsWith('expired at ')
+
+/** With `renews`, a new lifetime is preselected. */
+export const editShare = (row: ShareRow, renews = isExpired(row)) =>
+  openDialog(<ShareForm service={row.Service} caller={row.Caller} peer={row.Peer} row={row} renews={renews} />)
+
+/** Opens the renewal of an expired share, or else a new share. */
+export function openShare(service: string, { service: caller, peer }: ServiceName): void {
+  openLoaded(async () => {
+    const rows = await api<ShareRow[]>('GET', sharesPath)
+    const row = rows.find(each => isExpired(each) && isSame(each.Service, service) && isSame(each.Caller, caller) && each.Peer === peer)
+    return <ShareForm service={service} caller={caller} peer={peer} row={row} renews={row !== undefined} />
+  })
+}
+
 export function removeShare({ Service, Caller, Peer }: ShareRow): void {
   openLoaded(async () => <Review {...await preview('DELETE', Service, Caller ? { Callers: [`${Caller}@${Peer}`] } : { Peers: [Peer] })} />)
 }
 
-function ShareForm(given: { service: string; caller: string; peer: string }) {
-  const [fields, setFields] = useState({ ...given, paths: '', methods: '', ttl: '', rate: '' })
+interface ShareFormProps {
+  service: string
+  caller: string
+  peer: string
+  /** The share to change. Only the terms that the user edits are sent, so the others stay exactly as they are. */
+  row?: ShareRow | undefined
+  renews?: boolean
+}
+
+function ShareForm({ row, renews, ...given }: ShareFormProps) {
+  const initial = {
+    paths: row?.Paths?.join(' ') ?? '',
+    methods: row?.Methods?.join(' ') ?? '',
+    rate: String(row?.RequestsPerSecond ?? ''),
+    concurrency: String(row?.MaxConcurrentRequests ?? ''),
+  }
+  const [fields, setFields] = useState({ ...given, ...initial, ttl: renews ? '720h' : '' })
   const [previewed, setPreviewed] = useState<Previewed>()
   const peers = useView('peers').value
   if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
@@ -55,35 +85,68 @@ function ShareForm(given: { service: string; caller: string; peer: string }) {
     onChange: (value: string) => setFields(now => ({ ...now, [name]: value })),
   })
   const run = async () => {
-    const { service, caller, peer, paths, methods, ttl, rate } = fields
+    const { service, caller, peer, paths, methods, ttl, rate, concurrency } = fields
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
     if (!/^\d*\.?\d+$/.test(rate || '0')) throw new Error(`"${rate}" is not a rate. Write a number of requests per second, such as 100.`)
-    const terms = {
-      Callers: [nameText(typedService({ service: caller, peer }, peers))],
-      Paths: words(paths),
+    if (!/^\d*$/.test(concurrency)) throw new Error(`"${concurrency}" is not a number of requests. Write a whole number, such as 20.`)
+    const isEdited = (name: keyof typeof initial) => fields[name] !== initial[name]
+    const requests = {
+      Paths: isEdited('paths') ? words(paths) : row?.Paths,
       Methods: words(methods.toUpperCase()),
+      ReplaceRequests: row !== undefined,
+    }
+    const terms = {
+      Callers: [nameText(row ? { service: caller, peer } : typedService({ service: caller, peer }, peers))],
+      ...((isEdited('paths') || isEdited('methods')) && requests),
       ...(ttl && { TTL: ttl }),
-      ...(rate && { Limits: { RequestsPerSecond: Number(rate) } }),
+      Limits: {
+        ...(isEdited('rate') && { RequestsPerSecond: Number(rate), RequestsMaxBurst: 0 }),
+        ...(isEdited('concurrency') && { MaxConcurrentRequests: Number(concurrency) }),
+      },
     }
     setPreviewed(await preview('PUT', service, terms))
   }
   return (
-    <Form title="Share a service" submit={{ text: 'Preview', run }}>
-      <p class="muted">Exports the service to the peer and allows its caller. An existing share keeps the terms that you leave empty.</p>
-      <ServiceField label="Service" required peer="" {...bind('service')} />
-      <div class="fields">
-        <Field label="Caller" required trims placeholder="Name, or * for all" {...bind('caller')} />
-        <PeerField label="Peer" required {...bind('peer')} />
-      </div>
+    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'Share a service'} submit={{ text: 'Preview', run }}>
+      {row ? (
+        <PresentTerms {...row} />
+      ) : (
+        <>
+          <p class="muted">
+            Exports the service to the peer and allows its caller. An existing share keeps the terms that you leave empty.
+          </p>
+          <ServiceField label="Service" required peer="" {...bind('service')} />
+          <div class="fields">
+            <Field label="Caller" required trims placeholder="Name, or * for all" {...bind('caller')} />
+            <PeerField label="Peer" required {...bind('peer')} />
+          </div>
+        </>
+      )}
       <div class="fields">
         <Field label="Only these paths" placeholder="Such as /v1" {...bind('paths')} />
         <Field label="Only these methods" placeholder="Such as GET" {...bind('methods')} />
       </div>
       <div class="fields">
-        <Select label="Expires after" options={lifetimes} {...bind('ttl')} />
         <Field label="Requests per second" trims placeholder="For each instance" {...bind('rate')} />
+        <Field label="Concurrent requests" trims placeholder="For each instance" {...bind('concurrency')} />
       </div>
+      <Select label="Expires after" options={renews ? lifetimes.slice(1) : lifetimes} {...bind('ttl')} />
     </Form>
+  )
+}
+
+function PresentTerms(row: ShareRow) {
+  const { Service, Caller, Peer, Access, ExpiresAt, Paths } = row
+  const expiry = ExpiresAt ? `${isExpired(row) ? 'expired' : 'expires'} on ${date(ExpiresAt)}` : 'does not expire'
+  return (
+    <>
+      <p class="muted">
+        The share of {Service} with {Caller}@{Peer} {expiry}. Terms that you do not change stay as they are.
+      </p>
+      {Paths === undefined && (
+        <Notice tone="warn">This form cannot show the rules of the share: {Access}. Paths or methods that you enter replace them.</Notice>
+      )}
+    </>
   )
 }
 

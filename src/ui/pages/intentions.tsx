@@ -1,5 +1,5 @@
 /** Intentions, one row for each caller of a service. */
-import { callerOf, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
+import { callerOf, expiredAt, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
@@ -101,8 +101,9 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
   )
 }
 
-function Decision({ entry, source: { Action, ExpiresAt = '' } }: { entry: Intentions; source: Source }) {
-  if (Date.parse(ExpiresAt) < Date.now()) return <Status of="deny">Expired</Status>
+function Decision({ entry, source }: { entry: Intentions; source: Source }) {
+  const { Action } = source
+  if (expiredAt(source)) return <Status of="deny">Expired</Status>
   if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow') return <Status of="warning">Audit only</Status>
   return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
 }

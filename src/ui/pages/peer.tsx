@@ -1,6 +1,5 @@
 /** One peer: the steps to the first call in each direction, its usage, what is imported and shared, and its stream. */
 import type { Peering } from '../../mesh/peering.ts'
-import { editIntention } from '../forms/intention.tsx'
 import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { api } from '../live/api.ts'
@@ -14,7 +13,6 @@ import { UsageCard } from '../parts/usage.tsx'
 import { go, href, type Route } from '../route.ts'
 import { date, duration } from '../text.ts'
 import { metaTags } from './instances.tsx'
-import { IntentionTable } from './intentions.tsx'
 import { InboundSteps, OutboundSteps } from './peer-steps.tsx'
 import { Age } from './peers.tsx'
 import { SharesCard } from './shares.tsx'
@@ -103,16 +101,6 @@ function Peer(peering: Peering) {
         />
       </Card>
       <SharesCard service="" peer={name} />
-      <Card
-        title={`Intentions for callers from ${name}`}
-        actions={
-          <button type="button" onClick={() => editIntention({ service: '', peer: name }, '')}>
-            New intention
-          </button>
-        }
-      >
-        <IntentionTable only={source => source.Peer === name} />
-      </Card>
       <Card title="Stream">
         <Facts
           of={{

@@ -3,13 +3,14 @@ import { useEffect, useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareRow } from '../../wire/shares.ts'
 import { exportsEntry } from '../forms/export.tsx'
-import { addShare, removeShare, sharesPath } from '../forms/share.tsx'
+import { editIntention } from '../forms/intention.tsx'
+import { addShare, editShare, isExpired, removeShare, sharesPath } from '../forms/share.tsx'
 import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
-import { Name, ServiceLink } from '../parts/status.tsx'
+import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, isSame, messageOf } from '../text.ts'
 
@@ -29,9 +30,52 @@ function useShares(): Loaded<ShareRow[]> {
   return exports.error ? { error: exports.error } : shares
 }
 
-function termsOf({ Access, Exported, Limits, ExpiresAt }: ShareRow): string {
-  const expiry = Access !== 'denied' && ExpiresAt && `${Date.parse(ExpiresAt) < Date.now() ? 'expired' : 'until'} ${date(ExpiresAt)}`
-  return [!Exported && 'not exported', Access, Limits, expiry].filter(Boolean).join('; ')
+function termsOf(row: ShareRow): string {
+  const { Access, Exported, Limits } = row
+  // The text of an expired share has its former terms in parentheses.
+  if (isExpired(row)) return `was ${/\((.*)\)$/s.exec(Access)?.[1] ?? 'shared'}`
+  return [!Exported && 'not exported', Access, Limits].filter(Boolean).join('; ')
+}
+
+function Expiry(row: ShareRow) {
+  return (
+    <>
+      {isExpired(row) && <Status of="deny">Expired</Status>}{' '}
+      <span class="muted">{row.Caller === '' || row.Access === 'denied' ? '–' : date(row.ExpiresAt)}</span>
+    </>
+  )
+}
+
+function Actions(row: ShareRow) {
+  const { Service, Caller, Peer, Access, Exported, Renewal } = row
+  const button = (text: string, label: string, run: () => void) => (
+    <button type="button" class="small" aria-label={`${label} ${Caller}@${Peer}`} onClick={run}>
+      {text}
+    </button>
+  )
+  return (
+    <div class="row-actions">
+      {Renewal && button('Renew', `Renew the share of ${Service} with`, () => editShare(row, true))}
+      {Caller && Access !== 'denied' && !isExpired(row) && button('Edit', `Edit the share of ${Service} with`, () => editShare(row))}
+      {(Exported || Access !== 'denied') && button('Unshare', `Unshare ${Service} from`, () => removeShare(row))}
+    </div>
+  )
+}
+
+/** Leads to the intention, which may have rules beyond paths and methods. */
+function CallerName({ Service, Caller, Peer }: ShareRow) {
+  const name = <Name service={Caller} peer={Peer} />
+  if (Caller === '') return name
+  return (
+    <button
+      type="button"
+      class="link"
+      aria-label={`Edit ${Caller === '*' ? 'any service' : Caller}@${Peer} to ${Service}`}
+      onClick={() => editIntention({ service: Caller, peer: Peer }, Service)}
+    >
+      {name}
+    </button>
+  )
 }
 
 export function SharesCard({ service, peer }: ServiceName) {
@@ -40,9 +84,16 @@ export function SharesCard({ service, peer }: ServiceName) {
     <Card
       title={`Shared with ${peer || 'peers'}`}
       actions={
-        <button type="button" onClick={() => addShare(service, { service: '', peer })}>
-          New share
-        </button>
+        <>
+          {peer && (
+            <button type="button" onClick={() => editIntention({ service: '', peer }, '')}>
+              New intention
+            </button>
+          )}
+          <button type="button" onClick={() => addShare(service, { service: '', peer })}>
+            New share
+          </button>
+        </>
       }
     >
       <Show view={useShares()}>
@@ -54,23 +105,10 @@ export function SharesCard({ service, peer }: ServiceName) {
             empty={<Empty title={peer ? `Nothing is shared with ${peer}` : 'Not shared with any peer'} />}
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.Service} peer="" /> },
-              { title: 'Caller', cell: row => <Name service={row.Caller} peer={row.Peer} /> },
-              { title: 'Access', class: 'broad wide-only', cell: termsOf },
-              {
-                title: 'Actions',
-                class: 'buttons',
-                cell: row =>
-                  (row.Exported || row.Access !== 'denied') && (
-                    <button
-                      type="button"
-                      class="small"
-                      aria-label={`Unshare ${row.Service} from ${row.Caller}@${row.Peer}`}
-                      onClick={() => removeShare(row)}
-                    >
-                      Unshare
-                    </button>
-                  ),
-              },
+              { title: 'Caller', cell: row => <CallerName {...row} /> },
+              { title: 'Access', class: 'wide-only', cell: termsOf },
+              { title: 'Expires', class: 'wide-only', cell: row => <Expiry {...row} /> },
+              { title: 'Actions', class: 'buttons several', cell: row => <Actions {...row} /> },
             ]}
           />
         )}

@@ -2,7 +2,7 @@
 import { useState } from 'preact/hooks'
 import type { WhyReport, WhyStep, WhyStepName } from '../../mesh/explain/why-report.ts'
 import { addExport } from '../forms/export.tsx'
-import { addShare } from '../forms/share.tsx'
+import { openShare } from '../forms/share.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { useHasPartitions } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
@@ -183,7 +183,7 @@ function Remedy({ code, verdict, ...report }: WhyReport) {
   if (report.steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
   if (code === 'not-exported' && (source.peer || source.partition))
     return (
-      <button type="button" onClick={() => (source.peer ? addShare(service, source) : addExport({ ...source, service }))}>
+      <button type="button" onClick={() => (source.peer ? openShare(service, source) : addExport({ ...source, service }))}>
         {source.peer ? 'Share' : 'Export'} it
       </button>
     )

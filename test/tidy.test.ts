@@ -44,7 +44,12 @@ const table: Row[] = [
     packages: ['node:*', '@grpc/grpc-js'],
     why: 'its engine for several servers',
   },
-  { at: 'src/agent/catalog', src: [...everyMesh, 'src/agent/store'], packages: ['node:*', 'zod'], why: 'tables and writes over the store' },
+  {
+    at: 'src/agent/catalog',
+    src: [...everyMesh, 'src/agent/store', 'src/agent/audit/actor.ts'],
+    packages: ['node:*', 'zod'],
+    why: 'tables and writes over the store',
+  },
   {
     at: 'src/agent/audit',
     src: [...everyMesh, 'src/wire', 'src/agent/store', 'src/agent/catalog/keys.ts'],
@@ -71,7 +76,15 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/acl',
-    src: [...everyMesh, 'src/wire/jwt-verifier.ts', 'src/wire/key-refresher.ts', 'src/agent/store', 'src/agent/catalog'],
+    src: [
+      ...everyMesh,
+      'src/wire/jwt-verifier.ts',
+      'src/wire/key-refresher.ts',
+      'src/agent/store',
+      'src/agent/catalog',
+      'src/agent/audit/actor.ts',
+      'src/agent/audit/redact.ts',
+    ],
     packages: ['node:*', 'zod'],
     why: 'tokens, and what they may do',
   },
@@ -89,7 +102,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/ca',
-    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog'],
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/audit/actor.ts'],
     packages: ['node:*', 'node-forge', 'zod'],
     why: 'identity',
   },

@@ -2,11 +2,11 @@
 
 export const auditPath = '/v1/isthmus/audit'
 
-/** Empty for a change that a server made by itself or for a peer. */
+/** Empty for a change that a server made by itself. */
 export interface AuditActor {
-  /** Absent while ACLs are off. */
+  /** Absent for an actor without an ACL token. */
   AccessorID?: string
-  /** The description or the identities of that token, at the time. */
+  /** The description or the identities of that token, at the time. Without a token: the join token, login, peer, node or Kubernetes resource. */
   Name?: string
   /** The client's address, or the node whose agent relayed the request. */
   From?: string
@@ -23,6 +23,9 @@ export interface AuditRecord {
   Time: string
   Server: string
   Actor: AuditActor
+  /** What the actor did, such as `peering delete` or `share renewal`. Absent for a server's housekeeping. */
+  Operation?: string | undefined
+  /** The effect on this record. */
   Action: 'create' | 'update' | 'delete'
   Kind: string
   Name: string
@@ -32,8 +35,12 @@ export interface AuditRecord {
   Omitted?: 'unchanged' | 'all'
 }
 
+const anonymousAccessorId = '00000000-0000-0000-0000-000000000002'
+const anonymous = 'a client without an ACL token'
+
 export function actorText({ AccessorID, Name, From }: AuditActor): string {
-  if (AccessorID === undefined) return From === undefined ? 'the server' : 'a client without an ACL token'
+  if (AccessorID === undefined) return Name ?? (From === undefined ? 'the server' : anonymous)
+  if (AccessorID === anonymousAccessorId) return anonymous
   return `token ${AccessorID.slice(0, 8)}${Name ? ` (${Name})` : ''}`
 }
 

@@ -32,8 +32,9 @@ t.test('an entry follows its resource, survives an invalid update and a failed l
   const { api, parts, apply } = await startScene(t)
   const action = () => parts.tables.configEntry('service-intentions', 'api').value?.sources[0]?.action
   t.equal(await apply('shop', 'serviceintentions/rules', intentions('api', 'deny')), 'True')
+  t.has(await parts.audit.history('service-intentions'), [{ Operation: 'config write', Actor: { Name: 'Kubernetes resource shop/rules' } }])
   const remove = () => parts.configEntries.delete('service-intentions', 'api')
-  await t.rejects(actingAs({ from: '127.0.0.1', request: 'DELETE' }, remove), /kubectl edit serviceintentions rules -n shop/)
+  await t.rejects(actingAs({ operation: '', from: '127.0.0.1', request: 'DELETE' }, remove), /kubectl edit serviceintentions rules -n shop/)
   await remove()
   await eventually(() => action() === 'deny')
   t.match(await apply('shop', 'serviceintentions/rules', intentions('api', 'permit')), /^False .*Action/)
@@ -139,6 +140,8 @@ t.test('an acceptor and a dialer peer two clusters with one token, until a resou
   const [east, west] = [await startScene(t), await startScene(t, {}, 'west')]
   const [spec, secret] = [{ peer: { secret: { name: 'token' } } }, corePath('isthmus', 'secrets', 'token')]
   t.equal(await east.apply('isthmus', 'peeringacceptors/west', spec), 'True')
+  const Actor = { Name: 'Kubernetes resource PeeringAcceptor/west' }
+  t.has(await east.parts.audit.history('peering'), [{ Operation: 'peering generate-token', Actor }])
   const { data } = east.api.objects.get(secret)!
   t.match(await east.apply('isthmus', 'peeringacceptors/north', spec), /^False the Secret token has another use/)
   t.match(await west.apply('isthmus', 'peeringdialers/east', spec), /^False the token is missing/)

@@ -3,6 +3,8 @@
  * method cannot create tokens.
  */
 import { randomUUID } from 'node:crypto'
+import { refineActor } from '../audit/actor.ts'
+import { redacted } from '../audit/redact.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -196,6 +198,8 @@ export class Logins {
       local: method.tokenLocality !== 'global',
       expirationTtlMs: method.maxTokenTtlMs,
     })
+    const claims = Object.entries(redacted(identity.variables) as object).map(([name, value]) => `${name}=${value}`)
+    refineActor({ name: `auth method ${method.name}${claims.length > 0 ? ` (${claims.join(', ')})` : ''}` })
     return tokens.create(request, method.name)
   }
 

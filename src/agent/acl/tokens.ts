@@ -11,6 +11,7 @@ import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
+import { actingAs } from '../audit/actor.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
@@ -247,7 +248,7 @@ export class Tokens {
     const expired = due.flatMap(([accessorId]) => records.tokens.get(accessorId).value ?? [])
     const batch = expired.slice(0, storeLimits.batchOps / 2)
     try {
-      if (batch.length > 0) await leaderStore.txn({ ops: batch.flatMap(deletion) })
+      if (batch.length > 0) await actingAs({ operation: 'token expiry' }, () => leaderStore.txn({ ops: batch.flatMap(deletion) }))
       if (this.#closed) return
       this.#schedule()
     } catch (error) {

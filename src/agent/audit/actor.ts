@@ -1,10 +1,15 @@
-/** Carries the caller of a request down to the store. Work that outlives the request, such as a peer stream that it started, has no caller. */
+/** Carries the cause of a write down to the store: what was done, and by whom. Work that outlives the request, such as a peer stream that it started, has no caller. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 
 export interface Actor {
+  /** What was done, in the words of the command, such as `peering delete`. */
+  operation: string
   token?: { accessorId: string; partition?: string } | undefined
-  from: string
-  request: string
+  /** Names an actor without an ACL token, such as `peer east`. It must not contain a secret. Without both, the actor is the server or an anonymous client. */
+  name?: string | undefined
+  /** Absent for work that no client has requested. */
+  from?: string
+  request?: string
 }
 
 const storage = new AsyncLocalStorage<{ actor: Actor | undefined }>()
@@ -20,6 +25,12 @@ export async function actingAs<T>(actor: Actor | undefined, work: () => T | Prom
     // Before Node 24, an enabled storage slows every promise of the process.
     if (--running === 0) storage.disable()
   }
+}
+
+/** Adds what a handler has learnt about its request. It applies to the writes that follow. */
+export function refineActor(more: Partial<Actor>): void {
+  const scope = storage.getStore()
+  if (scope?.actor) scope.actor = { ...scope.actor, ...more }
 }
 
 export function currentActor(): Actor | undefined {

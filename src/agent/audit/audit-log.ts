@@ -9,6 +9,7 @@ import { isSameName } from '../../mesh/service-name.ts'
 import type { AuditRecord } from '../../wire/audit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'
+import { operationOf } from './operations.ts'
 
 export interface AuditSelection {
   /** Empty for all, like `name`. */
@@ -24,6 +25,7 @@ const StoredRecord = z.looseObject({
   Time: z.string(),
   Server: z.string(),
   Actor: z.record(z.string(), z.string()),
+  Operation: z.string().optional(),
   Action: z.enum(['create', 'update', 'delete']),
   Kind: z.string(),
   Name: z.string(),
@@ -47,7 +49,9 @@ export class AuditLog {
     await forEachInSlices(newestFirst, ({ value, ID, Index }) => {
       const record = found.length < limit && StoredRecord.safeParse(JSON.parse(Buffer.from(value).toString())).data
       if (!record || (kind !== '' && record.Kind !== kind) || (name !== '' && !isSameName(record.Name, name))) return
-      if (mayRead(by, record)) found.push({ ID, Index, ...record })
+      // Earlier releases recorded only the request.
+      const { Request } = record.Actor
+      if (mayRead(by, record)) found.push({ ID, Index, Operation: Request && operationOf(Request), ...record })
     })
     return found.reverse()
   }

@@ -25,6 +25,8 @@ export const auditLimits = {
   changeBytes: 32 * 1024,
 } as const
 
+const maxNameLength = 128
+
 export interface AuditWriterOptions {
   /** Its `engine` also has the sealed records that do not open. */
   store: StoreLayer
@@ -67,12 +69,12 @@ export class AuditWriter {
     const unguarded = ops
       .filter(({ key }) => !compare.some(each => 'key' in each && each.key === key))
       .slice(0, Math.max(0, storeLimits.maxCompares - compare.length))
-    const by = await this.#describeActor(actor)
+    const cause = { Actor: await this.#describeActor(actor), Operation: actor?.operation }
     for (;;) {
       const guards = await this.#revisions(unguarded)
       const changes = (await Promise.all(ops.map(op => this.#changeOf(op, ops)))).filter(each => each !== undefined)
       // Only the deletion of an auth method with over a thousand binding rules has no room for all. The method comes first.
-      const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), by, txn)
+      const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
       if (result.ok) for (const record of records) await this.#trimIfDue(record, write)
       if (result.ok || isSameJson(guards, await this.#revisions(unguarded))) return result
@@ -86,8 +88,8 @@ export class AuditWriter {
 
   async #describeActor(actor: Actor | undefined): Promise<AuditActor> {
     if (!actor) return {}
-    const { token, from: From, request: Request } = actor
-    if (!token) return { From, Request }
+    const { token, name, from: From, request: Request } = actor
+    if (!token) return { Name: name?.slice(0, maxNameLength), From, Request }
     const stored = parsed(await this.#options.store.get(within(token.partition, keys.aclToken(token.accessorId))))
     const { description, serviceIdentities = [], nodeIdentities = [] } = (stored ?? {}) as Partial<AclToken>
     const names = [
@@ -95,7 +97,7 @@ export class AuditWriter {
       ...nodeIdentities.map(each => `node ${each.nodeName}`),
       description,
     ]
-    return { AccessorID: token.accessorId, Name: names.filter(Boolean).join(', ').slice(0, 128), From, Request }
+    return { AccessorID: token.accessorId, Name: names.filter(Boolean).join(', ').slice(0, maxNameLength), From, Request }
   }
 
   async #changeOf(op: KeyOp, others: readonly KeyOp[]): Promise<Change | undefined> {
@@ -104,8 +106,8 @@ export class AuditWriter {
     const stored = sides[1] ?? sides[0]
     const subject = stored && subjects.find(({ prefix, applies }) => own.startsWith(prefix) && (applies?.(stored) ?? true))
     if (!subject) return undefined
-    const [before, after] = sides.map(each => each && valueOf(subject, each))
-    if (before && after && isSameJson(before, after)) return undefined
+    const [before, after] = sides.map(each => (each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined))
+    if (isSameJson(before, after)) return undefined
     const { kind, group, prefix } = subject
     const id = decodeURIComponent(own.slice(prefix.length))
     const { name } = kind === 'peering-token' ? await this.#peeringOf(id, op.key, others) : stored
@@ -128,7 +130,7 @@ export class AuditWriter {
     return [...written, ...entries].map(parsed).find(each => each?.['id'] === id) ?? {}
   }
 
-  #records(changes: readonly Change[], Actor: AuditActor, txn: Txn): Put[] {
+  #records(changes: readonly Change[], cause: Pick<AuditRecord, 'Actor' | 'Operation'>, txn: Txn): Put[] {
     const { store, clock, server: Server } = this.#options
     const Time = new Date(clock.nowMs()).toISOString()
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
@@ -137,9 +139,9 @@ export class AuditWriter {
     return changes.map(({ group, key, before, after, ...change }) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
-      const record = { Time, Server, Actor, ...change, ...fitted(redacted(before), redacted(after), room) }
+      const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room) }
       // What a peer or a timer causes does not displace what people did.
-      const own = keys.audit(`${group}${Actor.From === undefined ? '-automatic' : ''}/${id}`)
+      const own = keys.audit(`${group}${cause.Actor.From === undefined ? '-automatic' : ''}/${id}`)
       return { op: 'put', key: within(placeOf(key)?.partition, own), value: Buffer.from(JSON.stringify(record)) }
     })
   }

@@ -14,6 +14,8 @@ export interface Subject {
   group: string
   /** Default: all records under the prefix. */
   applies?: (stored: Stored) => boolean
+  /** True for a record that is only kept until its data is removed. Marking it is recorded as the deletion, and its removal not at all. */
+  isDeleted?: (stored: Stored) => boolean
   value: (stored: Stored) => object
 }
 
@@ -31,6 +33,7 @@ export const subjects: readonly Subject[] = [
     prefix: keys.peering(''),
     kind: 'peering',
     group: 'peerings',
+    isDeleted: ({ state }) => state === 'DELETING',
     value: only('id', 'state', 'meta', 'peerId', 'peerServerName', 'manualServerAddresses'),
   },
   { prefix: keys.peeringSecrets(''), kind: 'peering-token', group: 'peerings', value: peeringToken },
@@ -63,7 +66,13 @@ export const subjects: readonly Subject[] = [
     group: 'joins',
     value: stored => (stored['services'] ? except('digest', 'node') : except('digest'))(stored),
   },
-  { prefix: keys.member(''), kind: 'node', group: 'joins', applies: ({ isServer }) => !isServer, value: only('id', 'name') },
+  {
+    prefix: keys.member(''),
+    kind: 'node',
+    group: 'joins',
+    applies: ({ isServer }) => !isServer,
+    value: stored => ({ ...only('id', 'name')(stored), ...(stored['state'] === 'left' && { Left: true }) }),
+  },
   { prefix: keys.aclMode(), kind: 'acl-mode', group: 'cluster', value: only('mode') },
   { prefix: keys.caConfiguration(), kind: 'ca-config', group: 'cluster', value: only('provider', 'config', 'forceWithoutCrossSigning') },
   {
@@ -72,7 +81,7 @@ export const subjects: readonly Subject[] = [
     group: 'cluster',
     value: only('id', 'active', 'notAfter', 'privateKeyType', 'privateKeyBits'),
   },
-  { prefix: keys.partition(''), kind: 'partition', group: 'cluster', value: except() },
+  { prefix: keys.partition(''), kind: 'partition', group: 'cluster', isDeleted: ({ deletedAt }) => Boolean(deletedAt), value: except() },
   { prefix: keys.restore(), kind: 'restore', group: 'cluster', value: except() },
 ]
 

@@ -11,6 +11,7 @@ import { TokenBucket } from '../../lib/token-bucket.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../../mesh/spiffe.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
+import { actingAs } from '../audit/actor.ts'
 import { keys } from '../catalog/keys.ts'
 import type { CaRoot, Reading, Tables } from '../catalog/tables.ts'
 import type { Op, Store, Watch } from '../store/store.ts'
@@ -413,7 +414,8 @@ export class CertificateAuthority {
         ])
         // The comparison fails if a server that did not know of the rotation signed a leaf in the meantime.
         const compare = [{ key: keys.caLedger(), modRevision }]
-        await this.#leaderStore.txn({ compare, ops: [...ops, putLedger({ ...ledger, neededUntilMs })] })
+        const txn = { compare, ops: [...ops, putLedger({ ...ledger, neededUntilMs })] }
+        await actingAs({ operation: 'ca-root expiry' }, () => this.#leaderStore.txn(txn))
         await this.#reload()
       }
     } catch (error) {

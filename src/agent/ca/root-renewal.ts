@@ -6,6 +6,7 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { outOfDate, whenDue, type Validity } from '../../lib/validity.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 
 const retryMs = 60_000
@@ -39,7 +40,7 @@ export class RootRenewal {
     const due = () => {
       if (!isLeading()) return void (this.#timer = clock.after(lookEveryMs, due))
       logger.warn({ root: root.id, problem: outOfDate(validity, clock.nowMs()) ?? 'expires soon' }, 'renewing the CA root')
-      rotate().catch((error: unknown) => {
+      actingAs({ operation: 'ca rotation' }, rotate).catch((error: unknown) => {
         logger.error({ error: messageOf(error), retryMs }, 'renewing the CA root failed; retrying')
         if (!this.#closed) this.#timer = clock.after(retryMs, due)
       })

@@ -3,6 +3,7 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
 import { parseConfigEntry } from '../../mesh/config/config-entry.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { ConfigEntries } from './config-entries.ts'
 import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
@@ -28,7 +29,8 @@ export async function bootstrapEntries(
     }
     const entry = normaliseConfigEntry(parsed.value)
     const stored = configEntries.compare(entry)
-    if (stored === 'missing') await configEntries.write(entry)
+    if (stored === 'missing')
+      await actingAs({ operation: 'config write', name: 'the configuration file' }, () => configEntries.write(entry))
     else if (stored === 'different') kept.push(`${entry.kind}/${configEntryName(entry)}`)
   }
   if (kept.length === 0) return

@@ -4,6 +4,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { expire, hasLostTerms } from '../../mesh/config/shares.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { ConfigEntries } from './config-entries.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
 import type { Tables } from './tables.ts'
@@ -78,7 +79,7 @@ export class ShareExpiry {
       if (this.#subscription === undefined || lost.every(each => this.#searched.has(each))) continue
       try {
         const changes = (history ??= await audit.history('service-intentions'))
-        await configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes))
+        await actingAs(undefined, () => configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes)))
         for (const each of lost) this.#searched.add(each)
       } catch (error) {
         logger.warn({ service: name, error: messageOf(error) }, 'cannot recover the terms of an expired share; retrying')
@@ -90,7 +91,7 @@ export class ShareExpiry {
   async #expire(service: string): Promise<void> {
     const { configEntries, clock, logger } = this.#options
     try {
-      await configEntries.changeShares(entries => expire(entries, service, clock.nowMs()))
+      await actingAs({ operation: 'share expiry' }, () => configEntries.changeShares(entries => expire(entries, service, clock.nowMs())))
       logger.info({ service }, 'a share has expired')
     } catch (error) {
       logger.warn(

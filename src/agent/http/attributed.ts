@@ -1,22 +1,40 @@
-/** Runs a handler so that the audit log knows its caller. Every route that writes is covered, unless it is listed here. */
+/** Runs a handler so that the audit log knows its operation and its caller. Every route that writes is covered, unless it is listed here. */
+import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { actingAs, type Actor } from '../audit/actor.ts'
+import { operationOf } from '../audit/operations.ts'
 import type { Call, Route } from './route.ts'
 
-/** Frequent writes that change nothing that is audited. */
-const unaudited =
-  /^\/v1\/(?:kv|session|txn|catalog|event|coordinate|agent\/(?:check|service|connect)|internal\/isthmus\/(?:traffic|tap|serving|sign|default-call|proxy-node))\b/
+/** Frequent writes that change nothing that is audited. These are whole paths, so that a new route is covered. */
+const unaudited = new Set(
+  [
+    'kv/*',
+    'txn',
+    'event/fire/*',
+    'coordinate/update',
+    'agent/connect/authorize',
+    ...['create', 'destroy/*', 'renew/*'].map(each => `session/${each}`),
+    ...['register', 'deregister'].map(each => `catalog/${each}`),
+    ...['register', 'deregister/*', 'maintenance/*'].map(each => `agent/service/${each}`),
+    ...['register', 'deregister/*', 'pass/*', 'warn/*', 'fail/*', 'update/*'].map(each => `agent/check/${each}`),
+    ...['traffic', 'tap', 'serving', 'sign', 'default-call'].map(each => `internal/isthmus/${each}/:proxy`),
+    'internal/isthmus/proxy-node/:node',
+  ].map(path => `/v1/${path}`),
+)
 
 export function handleAttributed(route: Route, call: Call, from: () => string): ReturnType<Route['handler']> {
-  if (route.method === 'GET' || unaudited.test(route.path)) return route.handler(call)
-  return actingAs({ token: tokenOf(call), from: from(), request: `${route.method} ${route.path}` }, () => route.handler(call))
+  if (route.method === 'GET' || unaudited.has(route.path)) return route.handler(call)
+  const request = `${route.method} ${route.path}`
+  // A login has a credential of its own, which its handler names.
+  const token = route.scope === 'login' ? undefined : tokenOf(call)
+  return actingAs({ operation: operationOf(request), token, from: from(), request }, () => route.handler(call))
 }
 
+/** A valid token is named while ACLs are off, too: switching them on needs one. */
 function tokenOf(call: Call): Actor['token'] {
   const { resolver } = call.agent
-  if (resolver.mode === 'off') return undefined
   try {
     const resolved = resolver.resolve(call.token)
-    return resolved instanceof Error ? undefined : resolved
+    return resolved instanceof Error || (resolver.mode === 'off' && resolved.accessorId === anonymousAccessorId) ? undefined : resolved
   } catch {
     // Routes that need no token accept a request with two.
     return undefined

@@ -14,6 +14,7 @@ import { pointOfLife } from '../../lib/validity.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { nodeLinkVersion, type JoinReply, type JoinRequest, type RenewRequest, type ServerProof } from '../../wire/node-link.ts'
+import { refineActor } from '../audit/actor.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { readRequestedKey } from '../ca/csr.ts'
 import { unchanged } from '../catalog/commit.ts'
@@ -129,6 +130,7 @@ export class Admission {
         `this cluster has no partition ${partition}; correct the agent's partition, or run "isthmus partition create ${partition}"`,
       )
     }
+    refineActor(token ? { name: `join token ${token.id}` } : this.#proofs.actorOf(request, place))
     this.#checkClock(request)
     const keyDigest = keyDigestOf(readRequestedKey(request.csr))
     const admit = () => this.#admit(place, request, keyDigest)

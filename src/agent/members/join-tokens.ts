@@ -9,6 +9,7 @@ import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { encodeJoinToken } from '../../wire/join-token.ts'
+import { actingAs } from '../audit/actor.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Compare, Entry, Op, Store } from '../store/store.ts'
@@ -117,7 +118,8 @@ export class JoinTokens {
       ...(workload && { node: noNode, services: workload.services }),
     }
     const deletions = gone.slice(0, 100).map<Op>(each => ({ op: 'delete', key: keys.joinToken(each.id) }))
-    await store.txn({ ops: [putRecord(keys.joinToken(id), token), ...deletions] })
+    if (deletions.length > 0) await actingAs({ operation: 'join-token expiry' }, () => store.txn({ ops: deletions }))
+    await store.txn({ ops: [putRecord(keys.joinToken(id), token)] })
     return { text: encodeJoinToken({ secret: `${id}.${secret}`, addresses, ...facts }), token }
   }
 

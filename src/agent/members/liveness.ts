@@ -9,6 +9,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { afterRunningFor } from '../../lib/process-pause.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { JoinedNode } from './joined-node.ts'
 import { LivenessRules, livenessTimes } from './liveness-rules.ts'
 import type { Member, MemberTable } from './members.ts'
@@ -207,7 +208,7 @@ export class Liveness {
     for (const id of forgotten) {
       void this.#once(id, async () => {
         const facts = { node: this.#nameOf(id), after: formatDuration(this.#reconnectTimeoutMs) }
-        await this.forget(id)
+        await actingAs({ operation: 'node expiry' }, () => this.forget(id))
         logger.warn(facts, 'a node did not reconnect and was removed; its agent has to join again')
       })
     }

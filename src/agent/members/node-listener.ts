@@ -108,7 +108,8 @@ export class NodeListener {
       host,
       port,
       partition: name => this.#partitions.get(name) ?? this.#absence(name),
-      join: (request, channel) => actingAs({ from: channel.address, request: 'join' }, () => admission.join(request, channel)),
+      join: (request, channel) =>
+        actingAs({ operation: 'join', from: channel.address, request: 'join' }, () => admission.join(request, channel)),
       prove: channel => admission.prove(channel),
       renew: (request, from) => admission.renew(request, from),
       generation: () => this.#readGeneration(),

@@ -8,6 +8,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import type { NodeSet, NodeSetReply } from '../../wire/node-link.ts'
+import { actingAs, currentActor } from '../audit/actor.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Catalog, RegisterRequest } from '../catalog/catalog.ts'
 import { isSameRecord, unchanged } from '../catalog/commit.ts'
@@ -173,11 +174,15 @@ export class NodeRecords {
   }
 
   async #write(member: Member, next: Member, change: NodeChange): Promise<void> {
+    const operation = auditedOperation(member, next)
+    // An audited change gets a transaction of its own: a shared one has a single actor.
+    if (operation) return actingAs(currentActor() ?? { operation, name: `node ${next.name}` }, () => this.#writeParts(member, next, change))
+    if (change.register.length > 0 || change.deregister.length > 0) return this.#writeParts(member, next, change)
+    if (!(await this.#updates.put(next, member))) throw new Outdated()
+  }
+
+  async #writeParts(member: Member, next: Member, change: NodeChange): Promise<void> {
     const { members, catalog } = this.#options
-    if (change.register.length === 0 && change.deregister.length === 0) {
-      if (await this.#updates.put(next, member)) return
-      throw new Outdated()
-    }
     let current = member
     for (const part of partsOf(change)) {
       await catalog.change({ ...part, ops: putMember(next, current), compare: this.#conditions(current) })
@@ -262,4 +267,13 @@ function refuseOlder(set: Position, newest: Position): void {
     'conflict',
     `this set of the node (${given}) is older than the one that the server has (${known}); send the current one`,
   )
+}
+
+/** What a node has done, if the audit log records this change of its member. */
+function auditedOperation(before: Member, after: Member): string | undefined {
+  if (after.isServer) return undefined
+  if ((before.state === 'left') !== (after.state === 'left')) return after.state === 'left' ? 'leave' : 'rejoin'
+  if (before.name === after.name) return undefined
+  // A member that a restored server has admitted again gets its name with its first report.
+  return before.name === '' ? 'rejoin' : 'node rename'
 }

@@ -9,6 +9,7 @@ import { defaultPartition } from '../../mesh/partition-name.ts'
 import { isMacOf, isSignatureOf, macOf, proofLabels } from '../../wire/join-proofs.ts'
 import { nodeLinkVersion, type JoinRequest, type ServerProof } from '../../wire/node-link.ts'
 import type { Resolver } from '../acl/resolver.ts'
+import type { Actor } from '../audit/actor.ts'
 import { readRequestedKey } from '../ca/csr.ts'
 import { unknownToken, type FoundToken, type JoinTokens } from './join-tokens.ts'
 import type { Member, MemberTable } from './members.ts'
@@ -78,6 +79,14 @@ export class Proofs {
     if (secret === undefined) return ''
     const resolved = resolver.resolve(secret)
     return resolved instanceof MeshError || !resolved.authorizer.allowsAll('node', 'write') ? request.node : ''
+  }
+
+  /** For the audit log: the credential of a request that `check` has accepted without a join token. */
+  actorOf(request: JoinRequest, { resolver }: PartitionProofs): Pick<Actor, 'token' | 'name'> {
+    const secret = this.#aclSecretOf(request)
+    const resolved = secret === undefined ? undefined : resolver.resolve(secret)
+    if (resolved && !(resolved instanceof MeshError)) return { token: resolved }
+    return { name: `node ${request.node}${request.proof.kind === 'encrypt' ? ' (with the encrypt key)' : ''}` }
   }
 
   /** The ACL token that must allow the node; undefined if none is needed. Hosts of all teams may have the key of `encrypt`, so it opens no partition. */

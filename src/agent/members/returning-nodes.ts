@@ -5,6 +5,7 @@
 import type { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
+import { actingAs } from '../audit/actor.ts'
 import { readLedger } from '../ca/ca-records.ts'
 import { putRecord, unchanged } from '../catalog/commit.ts'
 import { readGeneration } from '../catalog/generation.ts'
@@ -48,10 +49,12 @@ export class ReturningNodes {
     const onlyName = nameIn(certificate)
     const nowMs = clock.nowMs()
     const member = Member.parse({ id, onlyName, keyDigest, joinedAt: nowMs, changedAt: nowMs })
-    const { ok, revision } = await store.txn({
-      compare: [unchanged(keys.member(id), undefined), unchanged(keys.removedNode(id), undefined)],
-      ops: putMember(member),
-    })
+    const { ok, revision } = await actingAs({ operation: 'rejoin', name: `node ${onlyName || id}` }, () =>
+      store.txn({
+        compare: [unchanged(keys.member(id), undefined), unchanged(keys.removedNode(id), undefined)],
+        ops: putMember(member),
+      }),
+    )
     await tables.reached(revision)
     if (ok)
       logger.info(

@@ -17,7 +17,7 @@ import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
 import { isMarked, termOf } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../../lib/session-monitor.ts'
-import { actingAs } from '../audit/actor.ts'
+import { actingAs, refineActor } from '../audit/actor.ts'
 import { addressOfCall, monitorOfCall } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import type { OpenedStream } from './peering-runtime.ts'
@@ -87,7 +87,7 @@ export class Acceptor implements PeerStreamHandlers {
     call: ServerUnaryCall<ExchangeSecretRequest, ExchangeSecretResponse>,
     answer: sendUnaryData<ExchangeSecretResponse>,
   ): void => {
-    const actor = { from: addressOfCall(call), request: 'peering establish' }
+    const actor = { operation: 'peering establish', from: addressOfCall(call), request: 'peering establish' }
     actingAs(actor, () => this.#of(call.request.PeerID).#exchange(call.request)).then(
       result => ('StreamSecret' in result ? answer(null, result) : answer(result)),
       (error: unknown) => answer({ code: status.INTERNAL, details: messageOf(error) }),
@@ -164,6 +164,7 @@ export class Acceptor implements PeerStreamHandlers {
     const { secrets, modRevision } = await this.#options.records.secrets(peerId)
     const streamSecret = newSecret()
     const next = secrets?.role === 'acceptor' ? exchange(secrets, secret, streamSecret) : undefined
+    refineActor({ name: `peer ${peering.name}` })
     // Of two callers that redeem the same secret at once, only one succeeds.
     if (!next || !(await this.#options.records.swapSecrets(peerId, next, modRevision))) return refused
     return { StreamSecret: streamSecret }

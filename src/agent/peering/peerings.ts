@@ -15,6 +15,7 @@ import type { Locality } from '../../mesh/node.ts'
 import { hasEnded, type Peering, type StoredPeering } from '../../mesh/peering.ts'
 import { encodeToken, type PeeringToken } from '../../mesh/peering-token.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Reading } from '../catalog/tables.ts'
@@ -377,12 +378,14 @@ export class Peerings {
 
   /** Runs `clear` under the peering's lock. `close` waits for it. */
   #work(peering: Peering, clear: () => Promise<void>): void {
-    const work = this.#locks.run(peering.name, clear).catch((error: unknown) => {
-      this.#options.logger.error(
-        { peer: peering.name, error: messageOf(error) },
-        'deleting the data of a peering failed; retrying at the next start',
-      )
-    })
+    const work = this.#locks
+      .run(peering.name, () => actingAs({ operation: 'peering delete' }, clear))
+      .catch((error: unknown) => {
+        this.#options.logger.error(
+          { peer: peering.name, error: messageOf(error) },
+          'deleting the data of a peering failed; retrying at the next start',
+        )
+      })
     this.#cleaning.add(work)
     void work.finally(() => this.#cleaning.delete(work))
   }
@@ -418,7 +421,9 @@ export class Peerings {
 
   #terminated(runtime: PeeringRuntime): void {
     this.#locks
-      .run(runtime.name, () => this.#terminatedByPeer(runtime))
+      .run(runtime.name, () =>
+        actingAs({ operation: 'peering delete', name: `peer ${runtime.name}` }, () => this.#terminatedByPeer(runtime)),
+      )
       .catch((error: unknown) => {
         this.#options.logger.error(
           { peer: runtime.name, error: messageOf(error) },

@@ -3,6 +3,7 @@
  * it was computed from, written together with the secrets.
  */
 import type { StoredPeering, TrustBundle } from '../../mesh/peering.ts'
+import { actingAs } from '../audit/actor.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -67,6 +68,10 @@ export class PeeringRecords {
 
   /** Stores the trust bundle and the roots used to dial the peer in one transaction. */
   putTrustBundle(bundle: TrustBundle): Promise<void> {
+    return actingAs({ operation: 'peer-ca import', name: `peer ${bundle.peer}` }, () => this.#putTrustBundle(bundle))
+  }
+
+  #putTrustBundle(bundle: TrustBundle): Promise<void> {
     return commit(this.#store, this.#tables, () => {
       const peering = this.#tables.peering(bundle.peer).value
       const current = this.#tables.trustBundle(bundle.peer).value as (TrustBundle & { modifyIndex: number }) | undefined

@@ -36,7 +36,15 @@ export function registerAudit(program: Command, context: CliContext): void {
 }
 
 function linesOf(record: AuditRecord): string[] {
-  const { Time, Action, Kind, Name, Actor } = record
-  const head = [Time.replace(/\.\d+/, ''), Action, Kind, Name, `by ${actorText(Actor)}`, Actor.From && `from ${Actor.From}`]
+  const { Time, Operation, Action, Kind, Name, Actor } = record
+  const head = [
+    Time.replace(/\.\d+/, ''),
+    Operation && `${Operation}:`,
+    Action,
+    Kind,
+    Name,
+    `by ${actorText(Actor)}`,
+    Actor.From && `from ${Actor.From}`,
+  ]
   return [head.filter(Boolean).join(' '), ...changeLines(record).map(line => `  ${line}`)]
 }

@@ -14,7 +14,7 @@ import { nameKey } from '../../mesh/service-name.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import { resourceKinds } from '../resources/kinds.ts'
 import { entryName, entryOf } from '../resources/specs.ts'
-import { isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 const kinds = resourceKinds.filter(each => each.entry)
@@ -36,7 +36,7 @@ export function followConfigEntries(scope: Scope): void {
   scope.parts.configEntries.beforeChange = ({ kind, meta }) => {
     const [namespace, name] = meta?.[sourceMeta]?.split('/') ?? []
     const plural = kinds.find(each => each.entry === kind)?.plural
-    if (name && plural && currentActor() && mirrors.every(each => each.isCurrent))
+    if (name && plural && currentActor()?.from !== undefined && mirrors.every(each => each.isCurrent))
       throw new MeshError('conflict', `Kubernetes manages this ${kind} entry; run: kubectl edit ${plural} ${name} -n ${namespace}`)
   }
 }
@@ -56,8 +56,11 @@ async function reconcile(scope: Scope): Promise<void> {
     for (const entry of tables.configEntries(kind).value) {
       const [name, source] = [configEntryName(entry), entry.meta?.[sourceMeta]]
       if (source === undefined || holders.has(nameKey(name)) || (failed.has(source) && !hasLostName(scope, source, name))) continue
-      if (kind === 'mesh' && hasGateway(scope)) await writeDefaultMesh(scope)
-      else await configEntries.delete(kind, name, entry.modifyIndex).catch((error: unknown) => retried.push(error))
+      if (kind === 'mesh' && hasGateway(scope)) await asResource(source, 'config delete', () => writeDefaultMesh(scope))
+      else
+        await asResource(source, 'config delete', () => configEntries.delete(kind, name, entry.modifyIndex)).catch((error: unknown) =>
+          retried.push(error),
+        )
     }
   }
   if (hasGateway(scope) && !tables.configEntry('mesh', 'mesh').value) await writeDefaultMesh(scope)
@@ -86,7 +89,7 @@ async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResour
   const defined = entryOf(kind, resource, tables.partitionName)
   if (!defined) {
     holders.set(nameKey(name), source)
-    if (stored) await configEntries.delete(kind, name, stored.modifyIndex)
+    if (stored) await asResource(source, 'config delete', () => configEntries.delete(kind, name, stored.modifyIndex))
     return []
   }
   const entry = { ...defined, meta: { 'external-source': 'kubernetes', [sourceMeta]: source } }
@@ -99,7 +102,8 @@ async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResour
       'invalid',
       `this would remove ${omitted[0]}, set outside Kubernetes; add that field to the resource, with an empty value to remove it`,
     )
-  if (configEntries.compare(entry) !== 'same' && !(await configEntries.write(entry, stored?.modifyIndex ?? 0, { isComplete: true })))
+  const write = () => configEntries.write(entry, stored?.modifyIndex ?? 0, { isComplete: true })
+  if (configEntries.compare(entry) !== 'same' && !(await asResource(source, 'config write', write)))
     throw new MeshError('conflict', 'the entry was changed at the same time; retrying')
   holders.set(nameKey(name), source)
   return entryNotes(entry)

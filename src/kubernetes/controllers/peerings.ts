@@ -5,7 +5,7 @@ import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { resourceKinds } from '../resources/kinds.ts'
 import { parseSpec, PeeringSpec } from '../resources/specs.ts'
-import { isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 const kinds = resourceKinds.filter(each => !each.entry)
@@ -34,7 +34,8 @@ async function reconcile(scope: Scope): Promise<void> {
     all.filter(each => isOperators(scope, each.resource)).map(({ kind, resource }) => `${kind.kind}/${resource.metadata.name}`),
   )
   for (const { name, meta, state } of tables.peerings().value)
-    if (meta?.[sourceMeta] !== undefined && !wanted.has(meta[sourceMeta]) && state !== 'DELETING') await peerings.delete(name)
+    if (meta?.[sourceMeta] !== undefined && !wanted.has(meta[sourceMeta]) && state !== 'DELETING')
+      await asResource(meta[sourceMeta], 'peering delete', () => peerings.delete(name))
   // Together, because an unreachable peer takes long to fail.
   const errors = await Promise.all(all.map(({ kind, resource }) => report(scope, kind, resource, apply(scope, kind.kind, resource))))
   const retried = errors.filter((_, i) => isOperators(scope, all[i]!.resource)).flat()
@@ -65,7 +66,7 @@ async function accept(scope: Scope, { metadata }: CustomResource, secret: TokenS
   const storedMark = stored?.metadata.annotations?.[peeringAnnotation]
   if (storedMark === mark() && stored?.data?.[key]) return
   if (stored && !storedMark?.startsWith(`${peerName}/`)) throw invalid(`the Secret ${name} has another use; choose another name`)
-  const token = await peerings.generateToken({ peerName, meta })
+  const token = await asResource(meta[sourceMeta]!, 'peering generate-token', () => peerings.generateToken({ peerName, meta }))
   const ownerReferences = [{ apiVersion: `${apiGroup}/${apiVersion}`, kind: 'PeeringAcceptor', name: peerName, uid }]
   await scope.cluster.client.send(stored ? 'PATCH' : 'POST', corePath(namespace, 'secrets', stored && name), {
     metadata: { name, annotations: { [peeringAnnotation]: mark() }, ownerReferences },
@@ -84,5 +85,6 @@ async function dial({ parts }: Scope, { metadata }: CustomResource, secret: Toke
   if (isEstablished && (peeringToken === '' || peering.meta?.[digestMeta] === digest)) return
   if (peeringToken === '')
     throw invalid(`the token is missing; run: kubectl create secret generic ${name} -n ${metadata.namespace} --from-file ${key}=TOKEN_FILE`)
-  await parts.peerings.establish({ peerName: metadata.name, peeringToken, meta: { ...meta, [digestMeta]: digest } })
+  const request = { peerName: metadata.name, peeringToken, meta: { ...meta, [digestMeta]: digest } }
+  await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request))
 }

@@ -1,4 +1,5 @@
 /** Selects the resources of a partition, and reports the outcome of each in its Synced condition. */
+import { actingAs } from '../../agent/audit/actor.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { compareText } from '../../lib/order.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -11,6 +12,11 @@ import { resourcePath, type ResourceKind } from './kinds.ts'
 
 /** A key in the metadata of entries and peerings: the resource that they come from. It replaces finalizers. */
 export const sourceMeta = 'k8s-resource'
+
+/** Attributes a write to a custom resource in the audit log. Who edited the resource is in the audit log of Kubernetes. */
+export function asResource<T>(source: string, operation: string, write: () => Promise<T>): Promise<T> {
+  return actingAs({ operation, name: `Kubernetes resource ${source}` }, write)
+}
 
 export function isOperators({ cluster }: Scope, { metadata }: CustomResource): boolean {
   return metadata.namespace === cluster.settings.namespace

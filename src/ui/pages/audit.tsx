@@ -40,6 +40,7 @@ export function AuditPage({ get }: Route) {
                     </button>
                   ),
                 },
+                { title: 'Operation', class: 'wide-only', cell: row => row.Operation ?? '–' },
                 { title: 'By', class: 'wide-only', cell: row => <bdi>{actorText(row.Actor)}</bdi> },
                 { title: 'From', class: 'narrow wide-only', cell: row => row.Actor.From ?? '–' },
                 { title: 'Time', cell: row => <span class="muted">{date(row.Time)}</span> },
@@ -58,11 +59,19 @@ export function AuditPage({ get }: Route) {
 }
 
 function Details(record: AuditRecord) {
-  const { Time, Server, Actor } = record
+  const { Time, Server, Operation, Actor } = record
   return (
     <Form title={titleOf(record)}>
       <Facts
-        of={{ Time: date(Time), By: actorText(Actor), 'Accessor ID': Actor.AccessorID, From: Actor.From, Request: Actor.Request, Server }}
+        of={{
+          Time: date(Time),
+          Operation,
+          By: actorText(Actor),
+          'Accessor ID': Actor.AccessorID,
+          From: Actor.From,
+          Request: Actor.Request,
+          Server,
+        }}
       />
       <DiffLines lines={changeLines(record)} />
     </Form>

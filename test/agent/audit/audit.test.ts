@@ -63,7 +63,7 @@ t.test('peerings, tokens and the CA are recorded without their secrets', async t
   const { PeeringToken = '' } = await ask('POST', '/v1/peering/token', { PeerName: 'east' })
   await east.ask('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })
   const [ca] = await until('the CA of the peer', () => east.log('kind=peer-ca').then(found => found.length > 0 && found))
-  t.same(ca!.Actor, {})
+  t.same(ca!.Actor, { Name: 'peer west' })
   t.match(
     await log('kind=peering-token&name=east'),
     ['unused', 'unused', 'redeemed'].map(State => ({ After: { State }, Actor: { From: /^127\.0\.0\.1$/ } })),
@@ -108,7 +108,7 @@ t.test('peerings, tokens and the CA are recorded without their secrets', async t
 })
 
 t.test('work that outlives a request has no caller', async t => {
-  const actor = { from: 'a', request: '' }
+  const actor = { operation: '', from: 'a', request: '' }
   await actingAs(undefined, async () => {
     const { later, during } = await actingAs(actor, () => ({ during: currentActor(), later: new Promise(setImmediate).then(currentActor) }))
     t.same([during, await later], [actor, undefined])

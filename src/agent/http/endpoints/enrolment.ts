@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
 import { AclToken } from '../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../wire/join-token.ts'
+import { refineActor } from '../../audit/actor.ts'
 import { unknownToken } from '../../members/join-tokens.ts'
 import { needsNothing } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
@@ -35,6 +36,7 @@ async function enrol(call: Call): Promise<Reply> {
     const known = enrolled()
     if (known) return json({ AccessorID: known.accessorId })
     if (found === undefined) continue
+    refineActor({ name: `join token ${found.id}` })
     const request = AclToken.parse({ secretId, description, serviceIdentities: found.services.map(serviceName => ({ serviceName })) })
     await tokens.create(request, undefined, found.use()).catch((error: unknown) => {
       if (!(error instanceof MeshError && error.code === 'conflict')) throw error

@@ -9,6 +9,7 @@ import {
   accessText,
   expiryOf,
   grantsAccess,
+  isCaller,
   renewalAdvice,
   requestTermsOf,
   share,
@@ -23,6 +24,7 @@ import { isHttpLike } from '../../../mesh/protocol.ts'
 import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../wire/shares.ts'
+import { refineActor } from '../../audit/actor.ts'
 import { readChain } from '../../catalog/chains.ts'
 import { badRequest } from '../errors.ts'
 import { permission } from '../needs.ts'
@@ -87,6 +89,10 @@ async function put(call: Call): Promise<Reply> {
       `paths and methods need an HTTP service, and ${services.find(isTcp)} is tcp: start it with --protocol http, or share it separately`,
     )
   const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
+  const hasExpiry = (service: string, caller: PeerCaller) =>
+    call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
+  if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
+    refineActor({ operation: 'share renewal' })
   const result = await change(call, dryRun, entries => share(entries, services, callers, { ...request, expiresAt }))
   for (const service of services) {
     for (const { name, peer, limits, expiresAt: end } of call.agent.tables.configEntry('service-intentions', service).value?.sources ?? [])

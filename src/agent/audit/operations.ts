@@ -1,0 +1,34 @@
+/** Names the operation of a request for the audit log. A route needs a row only if its path does not spell its command. */
+
+export const commandsOfRoutes: Readonly<Record<string, string>> = {
+  'PUT /v1/isthmus/shares': 'share',
+  'DELETE /v1/isthmus/shares': 'unshare',
+  'POST /v1/peering/token': 'peering generate-token',
+  'PUT /v1/config': 'config write',
+  'POST /v1/connect/intentions': 'intention create',
+  'PUT /v1/connect/intentions/exact': 'intention write',
+  'PUT /v1/connect/intentions/*': 'intention update',
+  'DELETE /v1/connect/intentions/exact': 'intention delete',
+  'DELETE /v1/connect/intentions/*': 'intention delete',
+  'PUT /v1/connect/ca/configuration': 'connect ca set-config',
+  'PUT /v1/snapshot': 'snapshot restore',
+  'POST /v1/operator/join-token': 'join-token create',
+  'DELETE /v1/operator/join-token/:id': 'join-token revoke',
+  'POST /v1/acl/enrol': 'enrol',
+  'POST /v1/acl/login': 'login',
+  'POST /v1/acl/logout': 'logout',
+  ...Object.fromEntries(
+    ['acl/token', 'acl/policy', 'acl/role', 'acl/auth-method', 'acl/binding-rule', 'partition'].flatMap(path => [
+      [`PUT /v1/${path}`, `${path.replace('/', ' ')} create`],
+      [`PUT /v1/${path}/*`, `${path.replace('/', ' ')} update`],
+    ]),
+  ),
+}
+
+/** Default: the fixed words of the path, and `delete` for that method. `DELETE /v1/peering/*` is `peering delete`. */
+export function operationOf(request: string): string {
+  const [, method, path] = /^(\w+) \/v1\/(?:internal\/)?(?:isthmus\/|agent\/|operator\/)?(.*)/.exec(request) ?? []
+  if (path === undefined) return request
+  const words = [...path.split('/').filter(each => !/^[:*]/.test(each)), ...(method === 'DELETE' ? ['delete'] : [])]
+  return commandsOfRoutes[request] ?? words.join(' ')
+}

@@ -102,22 +102,26 @@ async function expireAsEarlier(terms: string): Promise<void> {
   const [{ ExpiresAt, Limits } = {}] = await sources()
   const Description = `expired at ${String(ExpiresAt)} (${terms})`
   await scene.intentions('api', [{ Name: 'web', Peer: eastName, Action: 'deny', ExpiresAt: '', Limits, Description }])
-  await west.restartAgent()
 }
 
 await t.test('a share that an earlier release has expired gets its terms from the audit log', async t => {
   await cli(`share api --with ${web} --path /v2 --method GET --rate 5/s --for 1h --replace`)
   const before = await sources()
-  await expireAsEarlier('GET /v2, GET /v2/*; 5/s')
-  await until('the terms are known', async () => (await row()).Paths)
-  await cli(`share api --with ${web} --for 30d`)
-  t.strictSame(withoutExpiry(await sources()), withoutExpiry(before))
+  for (const when of ['at first', 'and when the same denial returns, as in a restore']) {
+    await scene.intentions('api', before)
+    await expireAsEarlier('GET /v2, GET /v2/*; 5/s')
+    await until('the terms are known', async () => (await row()).Paths)
+    await cli(`share api --with ${web} --for 30d`)
+    t.strictSame(withoutExpiry(await sources()), withoutExpiry(before), when)
+  }
 })
 
 await t.test('a renewal is refused if the terms are lost, with a command that works', async t => {
   const Permissions = [{ Action: 'allow', HTTP: { Header: [{ Name: 'authorization', Exact: 'key' }] } }]
   await scene.intentions('api', [{ Name: 'web', Peer: eastName, Permissions }])
   await expireAsEarlier('(by header); 5/s')
+  // A start searches the audit log, which hides the value of the header.
+  await west.restartAgent()
   const { code, stderr } = await withAddress(`share api --with ${web} --for 30d`)
   t.equal(code, 1)
   await paste(`${stderr.trim()} --path /v3`, /no longer stored/)

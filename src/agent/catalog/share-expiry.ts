@@ -27,8 +27,8 @@ export class ShareExpiry {
   #subscription: { close(): void } | undefined
   #timer: Timer | undefined
   #dueMs = Infinity
-  /** Expired sources whose terms were looked up in the audit log. */
-  readonly #searched = new Set<string>()
+  /** By service, the index of the entry whose lost terms were looked up in the audit log. */
+  readonly #searched = new Map<string, number>()
 
   constructor(options: ShareExpiryOptions) {
     this.#options = options
@@ -41,7 +41,6 @@ export class ShareExpiry {
       () => topics,
       () => this.#checkWithin(settleMs),
     )
-    this.#searched.clear()
     return this.#check()
   }
 
@@ -74,13 +73,14 @@ export class ShareExpiry {
   async #recoverTerms(): Promise<void> {
     const { tables, configEntries, audit, logger } = this.#options
     let history: RecordedChange[] | undefined
-    for (const { name, sources } of tables.configEntries('service-intentions').value) {
-      const lost = sources.filter(hasLostTerms).map(each => JSON.stringify([name, each.name, each.peer, each.description]))
-      if (this.#subscription === undefined || lost.every(each => this.#searched.has(each))) continue
+    for (const { name, sources, meta, modifyIndex } of tables.configEntries('service-intentions').value) {
+      if (this.#subscription === undefined || !sources.some(hasLostTerms) || this.#searched.get(name) === modifyIndex) continue
+      // The controller has the terms in the resource, and would undo this write.
+      if (meta?.['k8s-resource'] !== undefined) continue
       try {
         const changes = (history ??= await audit.history('service-intentions'))
         await actingAs(undefined, () => configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes)))
-        for (const each of lost) this.#searched.add(each)
+        this.#searched.set(name, modifyIndex)
       } catch (error) {
         logger.warn({ service: name, error: messageOf(error) }, 'cannot recover the terms of an expired share; retrying')
         this.#checkWithin(recheckMs)

@@ -65,8 +65,11 @@ t.test('a node whose agent was stopped leaves after 15 seconds, unless it has be
     connection.close()
   }
   await stop()
+  await becomes('failed', [lost])
   await clock.advance(2000)
   liveness.connected(from).close()
+  // The store runs in real time: the beats that follow must see its write.
+  await becomes('alive', [alive])
   await clock.advance(14_000)
   await becomes('failed', [lost])
   await stop()

@@ -13,6 +13,7 @@ import { keys } from './catalog/keys.ts'
 import { KvStore } from './kv/kv.ts'
 import { openClusterStore, openClusterStoreOfMany } from './catalog/open-cluster-store.ts'
 import { migrations as presentMigrations } from './catalog/open-store.ts'
+import { LostProxies } from './agentless/lost-proxies.ts'
 import { ProxyNodes } from './agentless/proxy-nodes.ts'
 import { Queries } from './catalog/queries.ts'
 import { Sessions } from './kv/sessions.ts'
@@ -149,10 +150,12 @@ export interface WriterOptions {
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
   const { store, leaderStore, tables, shared, clock, logger } = options
   const catalog = new Catalog({ store, tables, datacenter })
+  const lost = new LostProxies(store)
   return {
     catalog,
+    lostProxies: lost,
     audit: new AuditLog(store),
-    proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, shared, clock, logger }), each => each.close()),
+    proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger }), each => each.close()),
     configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: () => options.servers.olderThan(newerMembersFormat) }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),

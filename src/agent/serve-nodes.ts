@@ -8,7 +8,7 @@ import type { Logger } from '../lib/log.ts'
 import type { Registry } from '../lib/metrics.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { LeaveRequest, nodeApi, NodeSet } from '../wire/node-link.ts'
-import { OfPartition, OpenTaps, serverApi, ServerState } from '../wire/server-link.ts'
+import { ConcernedProxies, Confirmation, OfPartition, OpenTaps, serverApi, ServerState } from '../wire/server-link.ts'
 import type { Resolver } from './acl/resolver.ts'
 import type { CertificateAuthority } from './ca/authority.ts'
 import type { Catalog } from './catalog/catalog.ts'
@@ -108,6 +108,8 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
         askedOf(body).traffic.taps.follow(parsed(OpenTaps, body))
         return {}
       },
+      [serverApi.confirmations]: body => askedOf(body).traffic.streams(parsed(ConcernedProxies, body)),
+      [serverApi.confirmation]: body => ({ isKnown: askedOf(body).traffic.confirmations.answer(parsed(Confirmation, body).ask) }),
       [serverApi.denials]: body => recordedDenials(askedOf(body).acl.denials),
       [serverApi.traffic]: body => askedOf(body).traffic.heard(),
     },

@@ -285,7 +285,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ? undefined
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
-    const leftWithSidecars = () => leftNodes(roster.list(), ca.leafTtlMs, clock.nowMs())
+    const leftWithSidecars = () => leftNodes(roster.list(), data.lostProxies, ca.leafTtlMs, clock.nowMs())
     const traffic: Traffic = new Traffic({
       tables,
       servers,

@@ -38,6 +38,8 @@ const clusterPath = /^\/v1\/(?:agent\/self|acl\/(?:mode|token\/self)|catalog\/da
 export class AgentClient {
   /** As the flag or the environment names it. Without one, the agent takes the partition of the token, or its own. */
   readonly partition: string | undefined
+  /** The values of `X-Isthmus-Access` in the responses so far, also in those to `inPartition` (wire/access-report.ts). */
+  accessHeaders: string[] = []
   readonly #flags: HttpFlags
   readonly #context: Environment
   #target!: Target
@@ -121,7 +123,10 @@ export class AgentClient {
 
   /** A client of the same agent for that partition. */
   inPartition(partition: string): AgentClient {
-    return partition === this.partition ? this : new AgentClient({ ...this.#flags, partition }, this.#context, this.#timeoutMs)
+    if (partition === this.partition) return this
+    return Object.assign(new AgentClient({ ...this.#flags, partition }, this.#context, this.#timeoutMs), {
+      accessHeaders: this.accessHeaders,
+    })
   }
 
   /** Returns responses with a status below 300 or in `also`. Throws for all others. */
@@ -129,6 +134,7 @@ export class AgentClient {
     const answer = await this.#exchange(method, path, call)
     if (isForHttps(answer.status, answer.body)) throw needsHttps(this.#target)
     if (answer.headers['x-consul-results-filtered-by-acls'] === 'true') this.#wasFiltered = true
+    this.accessHeaders.push(...[answer.headers['x-isthmus-access'] ?? []].flat())
     if (answer.status >= 300 && (!also.includes(answer.status) || isUnknownPath(answer))) throw this.#unexpected(answer, path)
     return answer
   }

@@ -91,10 +91,14 @@ export function agentCommand<Flags extends object>(
       Object.assign(flags, await enrol(await readTextValue(flags.join.replace(/^@?/, '@'), 'the enrolment file', context), flags, context))
     }
     const client = new AgentClient({ ...(await withDefaultAgent(flags, context)), ...limited }, context)
+    const call = { client, flags, args: command.args, context, sameAgent: addressFlags(flags) }
     try {
-      await action({ client, flags, args: command.args, context, sameAgent: addressFlags(flags) })
+      await action(call)
     } catch (error) {
       throw await withOtherAgents(error, flags, context)
+    } finally {
+      // On demand, because it loads zod.
+      if (client.accessHeaders.length > 0) (await import('./access-report.ts')).printAccessHeaders(call, client.accessHeaders)
     }
   })
   return command

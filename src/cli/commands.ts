@@ -88,6 +88,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['whatif [options] [file]', 'Show which calls would get a different result if config entries were written or deleted'],
     load: async () => (await import('./commands/whatif.ts')).registerWhatif,
   },
+  { names: ['evict'], load: async () => (await import('./commands/evict.ts')).registerEvict },
   { names: ['partition'], load: async () => (await import('./commands/partition.ts')).registerPartition },
   { names: ['info'], load: async () => (await import('./commands/info.ts')).registerInfo },
   { names: ['snapshot'], load: async () => (await import('./commands/snapshot.ts')).registerSnapshot },

@@ -12,6 +12,8 @@ const maxNames = 50
 
 /** `*` stands for all services. Prints nothing if the agent cannot tell, as an older one or that of Consul. Returns true if it has warned. */
 export async function warnOfDetached({ client, context }: AgentCall, services: string[]): Promise<boolean> {
+  // The response to a change has named them already.
+  if (client.accessHeaders.length > 0) return false
   const isAll = services.includes('*')
   const query = { name: isAll || services.length > maxNames ? [] : services }
   const summary = await client.json<ProblemsView>('GET', '/v1/isthmus/traffic', { query }).catch(() => undefined)

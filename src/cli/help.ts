@@ -4,7 +4,7 @@ import type { Command } from 'commander'
 const tasks = {
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject',
   'Work with partners:': 'peering share unshare audit',
-  'Control traffic and access:': 'intention config connect acl login logout partition',
+  'Control traffic and access:': 'intention config connect acl login logout evict partition',
   'Observe and diagnose:': 'check top why tap whatif catalog members monitor info',
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
   'Store and coordinate:': 'kv lock watch event',

@@ -15,6 +15,9 @@ export const exposesChecksHeader = 'x-isthmus-exposes-checks'
 /** In a snapshot request: the revision of the snapshot in use. A server that is behind it must catch up first, or it would undo restrictions. */
 export const heldRevisionHeader = 'x-isthmus-held-revision'
 
+/** In the snapshot request of a proxy that answers `asks.confirm`: an id of its process. */
+export const confirmsHeader = 'x-isthmus-confirms'
+
 /** A client agent sets it in the snapshot request of a proxy that runs on another host. */
 export const remoteProxyHeader = 'x-isthmus-remote-proxy'
 
@@ -31,6 +34,9 @@ export const internalApi = {
   sign: (proxyId: string) => `/v1/internal/isthmus/sign/${encodeURIComponent(proxyId)}`,
   /** PUT {} -> {}. The proxy accepts connections: run its checks now instead of at their next interval. */
   serving: (proxyId: string) => `/v1/internal/isthmus/serving/${encodeURIComponent(proxyId)}`,
+  /** PUT {} -> {}. The process has applied everything up to the `sync` line whose `asks.confirm` is `ask`. */
+  confirm: (ask: string, process: string, proxyId: string) =>
+    `/v1/internal/isthmus/confirm/${[ask, process, proxyId].map(each => encodeURIComponent(each)).join('/')}`,
   /** PUT DefaultCall -> {}. No intention matches a caller. Only if `self.reportsDefaultCalls` asks for it. */
   defaultCall: (proxyId: string) => `/v1/internal/isthmus/default-call/${encodeURIComponent(proxyId)}`,
   /** PUT FoundWay -> {}. A gateway has found out which way calls to a peer have to take. */

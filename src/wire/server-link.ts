@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { resources } from '../mesh/acl/authorizer.ts'
 import { Tap } from '../mesh/records/tap.ts'
+import { RefusedProxy } from './traffic-report.ts'
 
 export const serverApi = {
   /** {} -> ServerState. */
@@ -12,6 +13,10 @@ export const serverApi = {
   traffic: '/servers/traffic',
   /** OpenTaps -> {}. From the leading server. */
   taps: '/servers/taps',
+  /** ConcernedProxies -> ProxyStreams. */
+  confirmations: '/servers/confirmations',
+  /** Confirmation -> {}. A proxy has sent it to another server than the one that asked. */
+  confirmation: '/servers/confirmation',
 } as const
 
 /** In the body of each call but `state`: the partition that it is about; absent for the default one. */
@@ -19,6 +24,22 @@ export const OfPartition = z.object({ partition: z.string().optional() })
 
 export const OpenTaps = z.object({ taps: z.array(z.object({ service: z.string(), tap: Tap })) })
 export type OpenTaps = z.infer<typeof OpenTaps>
+
+/** `services` may have `*`. It does not cover mesh gateways. */
+export const ConcernedProxies = z.object({ revision: z.number(), services: z.array(z.string()), meshGateways: z.boolean() })
+export type ConcernedProxies = z.infer<typeof ConcernedProxies>
+
+export const Confirmation = z.object({ ask: z.string() })
+
+export const ProxyStream = RefusedProxy.extend({
+  accessorId: z.string(),
+  /** `unable`: the proxy or its client agent is of a release that does not confirm. */
+  state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
+})
+export type ProxyStream = z.infer<typeof ProxyStream>
+
+export const ProxyStreams = z.object({ streams: z.array(ProxyStream), refused: z.array(RefusedProxy) })
+export type ProxyStreams = z.infer<typeof ProxyStreams>
 
 export const ServerState = z.object({
   /** Since it was last certain to know everything; see `Store.lagMs`. */

@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { duration } from '../lib/shape.ts'
 import { Quota } from '../mesh/config/quotas.ts'
+import type { AccessReport } from './access-report.ts'
 
 export const sharesPath = '/v1/isthmus/shares'
 
@@ -31,6 +32,8 @@ export interface ShareResult {
   /** Lines that begin with `+` or `-`. Empty if nothing changes. */
   Diff: string[]
   Warnings: string[]
+  /** Absent if nothing was written. */
+  Access?: AccessReport | undefined
 }
 
 /** A row of the response to GET. */

@@ -60,7 +60,10 @@ t.test('from the first token to one that may do a little', async t => {
     'what is not named stays',
   )
   t.match(await run(['acl', 'token', 'read', '-self'], secret), { code: 0, text: 'Description:      new\n' })
-  t.same(await run(['acl', 'token', 'delete', '-accessor-id', id]), done('Token "ID" deleted successfully\n'))
+  t.match(await run(['acl', 'token', 'delete', '-accessor-id', id]), {
+    code: 0,
+    text: /^Token "ID" deleted successfully\nStill open: certificates/,
+  })
   t.match(await run(['kv', 'get', 'a'], secret), failed('Unexpected response code: 403 (ACL not found)'))
   t.same(await run(['acl', 'policy', 'update', '-name', 'readers', '-no-merge', '-description', 'x']), {
     code: 0,
@@ -130,7 +133,7 @@ t.test('a login writes a token that nobody else can read, and a logout ends it',
   t.equal(statSync(sink).mode & 0o777, 0o600)
   const secret = readFileSync(sink, 'utf8')
   t.match(await run(['acl', 'token', 'read', '-self'], secret), { code: 0, text: 'Service Identities:\n   web (Datacenters: all)\n' })
-  t.same(await run(['logout'], secret), done(''))
+  t.match(await run(['logout'], secret), { code: 0, text: /^Still open: a holder of the token may have a certificate of web/ })
   t.match(await run(['logout'], secret), failed('Error destroying token: Unexpected response code: 403 (ACL not found)'))
   t.same(await run(['acl', 'auth-method', 'delete', '-name', 'sso']), done('Auth method "sso" deleted successfully\n'))
 })

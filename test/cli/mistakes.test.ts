@@ -24,6 +24,9 @@ t.test('with an agent that has web and api, and the peering east', async t => {
   await register({ Name: 'api', Port: closed, Check, Connect: { SidecarService: {} } })
   t.equal((await cli('peering generate-token --name east')).code, 0)
 
+  const opened = (caller: string) =>
+    `Still open: ${caller} may call api by the default policy. To end it: isthmus intention create --deny --replace ${caller} api`
+
   await t.test('a mistyped name in an intention', async t => {
     t.same(await cli('intention create -deny web api'), told('Created: web => api (deny)'))
     t.same(
@@ -48,7 +51,7 @@ t.test('with an agent that has web and api, and the peering east', async t => {
     }
     const written = 'Config entry written: service-intentions/api'
     const note = 'Note: service-intentions/api was replaced as a whole, which removed: wbe => api (deny), web,batch => api (deny)'
-    t.same(await cli('config write -', entry), told(written, note))
+    t.same(await cli('config write -', entry), told(written, [note, opened('wbe'), opened('web,batch')].join('\n')))
     t.same(await cli('config write -', entry), told(written))
   })
 
@@ -72,7 +75,7 @@ t.test('with an agent that has web and api, and the peering east', async t => {
     const note = 'Note: there was no peering eats, so nothing changed; the peerings are: east'
     t.same(await cli('peering delete --name eats'), told('Successfully submitted peering connection, eats, for deletion', note))
     t.match(await cli('intention delete shpo api'), { code: 0, stderr: /^Note: there was no intention shpo => api, so nothing changed/ })
-    t.same(await cli('intention delete shop api'), told('Intention deleted.'))
+    t.same(await cli('intention delete shop api'), told('Intention deleted.', opened('shop')))
     t.match(await cli('config delete -kind service-intentions -name aip'), { code: 0, stderr: /^Note: there was no such entry/ })
   })
 

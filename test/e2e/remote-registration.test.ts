@@ -191,5 +191,5 @@ if (enterNetwork()) {
       t.notOk(seen.includes('GET /orders'), 'api has got no request')
     })
   }
-  t.teardown(() => void api.close().closeAllConnections())
+  t.teardown(() => api.close().closeAllConnections())
 }

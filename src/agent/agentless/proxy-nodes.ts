@@ -18,11 +18,12 @@ import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { Catalog } from '../catalog/catalog.ts'
-import { livenessId, proxyLivenessName } from '../catalog/liveness-check.ts'
+import { isProxyNode, livenessId, proxyLivenessName, proxyNodeMark as mark } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
+import type { Op } from '../store/store.ts'
+import { accessorOfNode, notesOfAccessor, putLost, type LostProxies } from './lost-proxies.ts'
 
-/** Metadata of such a node: the server that judges it, if several share the store. */
-const mark = 'isthmus-proxy-node'
+const closedOutput = 'The proxy has closed its connection'
 
 export const proxyNodeLimits = {
   /** A proxy that was killed closes its stream. One that only reconnects has this long to open another. */
@@ -59,6 +60,8 @@ export interface ProxyNodeSet {
   node: Node
   services: readonly NodeService[]
   checks: readonly HealthCheck[]
+  /** Of the token of the report. */
+  accessorId?: string
 }
 
 interface Life {
@@ -89,14 +92,12 @@ interface LastReport {
 export interface ProxyNodesOptions {
   tables: Tables
   catalog: Pick<Catalog, 'change' | 'deregister'>
+  /** Absent on a client agent. */
+  lost?: LostProxies
   /** Absent for a server that is alone. */
   shared?: SharedProxies | undefined
   clock: Clock
   logger: Logger
-}
-
-export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
-  return meta?.[mark] !== undefined
 }
 
 function portsOf(services: readonly NodeService[]): string {
@@ -151,21 +152,23 @@ export class ProxyNodes {
   }
 
   /** Writes what differs from the catalog. Throws `conflict` if the name belongs to another node. */
-  report({ node, services, checks }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
+  report({ node, services, checks, accessorId = '' }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
     return this.#locked(node.node, async () => {
       this.#refuseTaken(node, services)
       this.#refuseForeignId(node)
       const { node: name, address } = node
       const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
       const health = { checkId: livenessId, name: proxyLivenessName, status: 'passing', output: 'The proxy is connected to a server' }
+      const isNew = this.#options.tables.node(name).value === undefined
       const isNewPod = services.some(each => each.meta?.[podMeta.uid]) && !this.#options.tables.checkOf(name, podCheck.checkId)
       await this.#options.catalog.change({
         register: [
-          { ...base, check: health, checks: isNewPod ? [podCheck] : [] },
+          { ...base, check: { ...health, notes: notesOfAccessor(accessorId) }, checks: isNewPod ? [podCheck] : [] },
           ...services.map(service => ({ ...base, service, checks: checks.filter(each => each.serviceId === service.id) })),
         ],
         deregister: this.#surplus(name, services, checks),
       })
+      if (isNew) await this.#options.lost?.forget(name)
       const life = this.#lifeOf(node)
       this.#give(life, node.id)
       life.isJudged = this.#judges(life)
@@ -385,10 +388,10 @@ export class ProxyNodes {
     const work = async () => {
       // It was heard meanwhile.
       if (life.lostMs === undefined || this.#lives.get(nameKey(life.name)) !== life || this.#closed) return
-      if (isOverdue && this.#isCritical(life.name)) return this.#remove(life.name)
+      if (isOverdue && this.#isCritical(life.name)) return this.#remove(life.name, hasLeft ? [] : this.#lostRecord(life.name))
       if (isOverdue) return void (life.lostMs = undefined)
       logger.warn({ node: life.name }, 'the proxy of this node is gone; its instances get no more calls')
-      await this.#fail(life.name, hasLeft ? 'The proxy has closed its connection' : 'The proxy is silent')
+      await this.#fail(life.name, hasLeft ? closedOutput : 'The proxy is silent')
     }
     this.#locked(life.name, work).catch((error: unknown) => {
       if (!isOverdue) life.lostMs = undefined
@@ -413,8 +416,30 @@ export class ProxyNodes {
     await catalog.change({ register: [{ node, skipNodeUpdate: true, check: { ...check, status: 'critical', output } }] })
   }
 
-  async #remove(name: string): Promise<void> {
-    await this.#options.catalog.deregister({ node: name })
+  #lostRecord(node: string): Op[] {
+    const { tables, clock } = this.#options
+    const liveness = tables.checkOf(node, livenessId)
+    // This server may have restarted since it saw the connection close.
+    const proxies = liveness?.output === closedOutput ? [] : (tables.nodeServices(node).value?.services ?? []).filter(each => each.kind)
+    const namesOf = (isMeshGateway: boolean) =>
+      proxies
+        .filter(each => (each.kind === 'mesh-gateway') === isMeshGateway)
+        .map(each => each.proxy.destinationServiceName || each.service)
+    const meta = Object.fromEntries(Object.values(podMeta).map(key => [key, proxies[0]?.meta?.[key] ?? '']))
+    const lost = {
+      node,
+      lostAt: clock.nowMs(),
+      accessorId: accessorOfNode(liveness),
+      services: namesOf(false),
+      meshGateways: namesOf(true),
+      meta,
+    }
+    return proxies.length === 0 ? [] : [putLost(lost)]
+  }
+
+  async #remove(name: string, ops: readonly Op[] = []): Promise<void> {
+    const { catalog } = this.#options
+    await (ops.length === 0 ? catalog.deregister({ node: name }) : catalog.change({ deregister: [{ node: name }], ops }))
     const life = this.#lives.get(nameKey(name))
     if (life) this.#forget(life)
     this.#options.logger.info({ node: name }, 'node of a proxy removed')

@@ -10,6 +10,20 @@ export interface Actor {
   /** Absent for work that no client has requested. */
   from?: string
   request?: string
+  /** The token may write config entries only of its own services. */
+  isServiceOwner?: boolean
+  /** If set, the audited changes that are committed for this actor are added to it. */
+  changes?: CommittedChange[]
+}
+
+/** The stored records, with their secrets. A side is undefined if the record does not exist, or counts as deleted. */
+export interface CommittedChange {
+  /** As in subjects.ts. */
+  kind: string
+  /** Undefined for the default one. */
+  partition: string | undefined
+  before: object | undefined
+  after: object | undefined
 }
 
 const storage = new AsyncLocalStorage<{ actor: Actor | undefined }>()

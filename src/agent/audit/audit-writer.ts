@@ -11,7 +11,7 @@ import { batches } from '../store/batches.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import type { StoreLayer } from '../store/store-layer.ts'
 import { storeLimits, type Compare, type Op, type Txn, type TxnResult } from '../store/store.ts'
-import { actingAs, currentActor, type Actor } from './actor.ts'
+import { actingAs, currentActor, type Actor, type CommittedChange } from './actor.ts'
 import { redacted } from './redact.ts'
 import { subjects, type Stored, type Subject } from './subjects.ts'
 
@@ -39,7 +39,13 @@ type Write = (txn: Txn) => Promise<TxnResult>
 type KeyOp = Exclude<Op, { op: 'delete-prefix' }>
 type Put = Extract<Op, { op: 'put' }>
 type Values = Pick<AuditRecord, 'Before' | 'After' | 'Omitted'>
-type Change = Pick<AuditRecord, 'Action' | 'Kind' | 'Name'> & { group: string; key: string; before: unknown; after: unknown }
+type Change = Pick<AuditRecord, 'Action' | 'Kind' | 'Name'> & {
+  group: string
+  key: string
+  before: unknown
+  after: unknown
+  stored: CommittedChange
+}
 
 const audited = new RegExp(`^(?:${subjects.map(({ prefix }) => prefix).join('|')})`)
 const isAudited = (op: Op): op is KeyOp => op.op !== 'delete-prefix' && audited.test(keyInPartition(op.key))
@@ -74,8 +80,9 @@ export class AuditWriter {
       const guards = await this.#revisions(unguarded)
       const changes = (await Promise.all(ops.map(op => this.#changeOf(op, ops)))).filter(each => each !== undefined)
       // Only the deletion of an auth method with over a thousand binding rules has no room for all. The method comes first.
-      const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn)
+      const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
+      if (result.ok) actor?.changes?.push(...changes.map(each => each.stored))
       if (result.ok) for (const record of records) await this.#trimIfDue(record, write)
       if (result.ok || isSameJson(guards, await this.#revisions(unguarded))) return result
     }
@@ -120,6 +127,7 @@ export class AuditWriter {
       key: op.key,
       before,
       after,
+      stored: { kind, partition: placeOf(op.key)?.partition, before: before && sides[0], after: after && sides[1] },
     }
   }
 
@@ -130,18 +138,19 @@ export class AuditWriter {
     return [...written, ...entries].map(parsed).find(each => each?.['id'] === id) ?? {}
   }
 
-  #records(changes: readonly Change[], cause: Pick<AuditRecord, 'Actor' | 'Operation'>, txn: Txn): Put[] {
+  #records(changes: readonly Change[], cause: Pick<AuditRecord, 'Actor' | 'Operation'>, txn: Txn, actor: Actor | undefined): Put[] {
     const { store, clock, server: Server } = this.#options
     const Time = new Date(clock.nowMs()).toISOString()
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
     // The other half is for keys and the remaining members.
     const room = Math.min(auditLimits.changeBytes, (storeLimits.maxTxnBytes - used) / 2 / changes.length)
-    return changes.map(({ group, key, before, after, ...change }) => {
+    return changes.map(({ group, key, before, after, stored: _stored, ...change }) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
       const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room) }
-      // What a peer or a timer causes does not displace what people did.
-      const own = keys.audit(`${group}${cause.Actor.From === undefined ? '-automatic' : ''}/${id}`)
+      // What a peer, a timer or a service causes does not displace what operators did.
+      const by = cause.Actor.From === undefined ? '-automatic' : group === 'config' && actor?.isServiceOwner ? '-of-services' : ''
+      const own = keys.audit(`${group}${by}/${id}`)
       return { op: 'put', key: within(placeOf(key)?.partition, own), value: Buffer.from(JSON.stringify(record)) }
     })
   }

@@ -3,6 +3,7 @@
 export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/shares': 'share',
   'DELETE /v1/isthmus/shares': 'unshare',
+  'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/peering/token': 'peering generate-token',
   'PUT /v1/config': 'config write',
   'POST /v1/connect/intentions': 'intention create',

@@ -75,7 +75,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   // Later the mode is changed only by its command. A new cluster has none, and would be open with the data of one that enforced ACLs.
   const takesMode = !keepsAcl && !present.has(keys.aclMode()) && savedMode !== 'off'
   const takes = (key: string) => !isPeeringSecret(key) || sameCluster || takesCa
-  const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()])
+  const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()], await nodeRecords(whole))
   const isOfServers = recordsOfServers(present.values())
   const partitions = new Set(saved.map(({ key }) => key).filter(isPartition))
   const replaces = (key: string) => {
@@ -129,7 +129,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
       `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
     )
   }
-  if (sameCluster) notes.push(...reopenedPeeringNotes(request))
+  if (sameCluster) notes.push(...reopenedPeeringNotes(request), ...(keepsAcl ? [] : revertedAclNotes(request)))
+  if (takesCa) notes.push(...takeoverNotes(request))
   const lost = await servicesOfOtherServers(request, whole.saved)
   if (lost.length > 0) {
     missing.push('the services of other servers')
@@ -138,6 +139,59 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     )
   }
   return { replaces, takes, isTakeover, notes, missing }
+}
+
+function nodeRecords({ saved, present }: RestoreRequest): Promise<{ key: string; value: Uint8Array }[]> {
+  return filterInSlices([...saved, ...present.values()], ({ key }) => keyInPartition(key).startsWith(keys.node('')))
+}
+
+/** A new server does not know what was revoked or used up after the backup. */
+function takeoverNotes({ saved }: RestoreRequest): string[] {
+  const of = (prefix: string) => saved.filter(({ key }) => keyInPartition(key).startsWith(prefix))
+  const joinTokens = of(keys.joinToken('')).map(
+    ({ value }) => parse(value) as { id: string; uses: number; used: number; expiresAt: number },
+  )
+  const usable = joinTokens.filter(each => each.used < each.uses && each.expiresAt > Date.now()).map(each => each.id)
+  const peerings = saved.flatMap(record => openPeering(record)?.shown ?? [])
+  const hosts = of(keys.member('')).flatMap(({ value }) =>
+    (parse(value) as { isServer?: boolean }).isServer ? [] : (parse(value) as { name: string }).name,
+  )
+  const note = (names: string[], what: string, command: string) =>
+    names.length === 0
+      ? []
+      : [
+          `${what}: ${names.slice(0, maxNamedTokens).join(', ')}${names.length > maxNamedTokens ? ` and ${names.length - maxNamedTokens} more` : ''}. For each that was removed since: isthmus ${command}`,
+        ]
+  return [
+    ...note(peerings, 'Peerings of the backup', 'peering offboard --name NAME'),
+    ...note(usable, 'Join tokens of the backup that can be used', 'join-token revoke ID'),
+    ...note(hosts, 'Members of the backup', 'evict NODE'),
+    ...note(
+      of(keys.aclToken(''))
+        .filter(isWorkloadToken)
+        .map(each => tokenNames([each])),
+      'Service tokens of the backup',
+      'evict ACCESSOR',
+    ),
+  ]
+}
+
+const isWorkloadToken = ({ value }: { value: Uint8Array }) => Boolean((parse(value) as AclToken).serviceIdentities?.length)
+
+/** ACL records that were changed or deleted after the backup may allow more than they did. Tokens that return are named by `tokenNotes`. */
+function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
+  const names = saved.flatMap(({ key, value }) => {
+    const kind = /^acl\/(token|policy|role|auth-method|binding-rule)\//.exec(keyInPartition(key))?.[1]
+    const now = present.get(key)
+    if (kind === undefined || (now ? value.equals(now.value) : kind === 'token')) return []
+    const { name, id, accessorId } = parse(value) as { name?: string; id?: string; accessorId?: string }
+    return `${kind} ${name ?? id ?? accessorId}`
+  })
+  return names.length === 0
+    ? []
+    : [
+        `These ACL records are as in the backup again, and may allow more: ${names.slice(0, maxNamedTokens).join(', ')}. To see the changes and repeat them: isthmus audit`,
+      ]
 }
 
 /** Undefined for any other record, and for a peering that has ended. */
@@ -160,7 +214,7 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
   })
   if (names.length === 0) return []
   return [
-    `Peerings that were deleted after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. Delete those that were revoked once more.`,
+    `Peerings that were deleted after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. For each that was revoked: isthmus peering offboard --name NAME`,
   ]
 }
 
@@ -201,7 +255,9 @@ function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boo
     )
   }
   if (added.length > 0)
-    notes.push(`Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. Delete those that were revoked once more.`)
+    notes.push(
+      `Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. For each that was revoked: isthmus evict ACCESSOR`,
+    )
   return notes
 }
 

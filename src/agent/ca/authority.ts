@@ -234,6 +234,11 @@ export class CertificateAuthority {
     return { notBeforeMs, notAfterMs: Math.min(notBeforeMs + settings.leafTtlMs, Date.parse(active.notAfter)) }
   }
 
+  /** When the last of the leaf certificates that were signed so far expires, also if their lifetime has been lowered since. */
+  async leavesUntilMs(): Promise<number> {
+    return Math.max(this.nextValidity.notAfterMs, (await readLedger(this.#store)).ledger.leavesUntilMs ?? 0)
+  }
+
   /** The leaf of a service with its key; the same one until it is due for renewal. Works for any name. */
   issueLeaf(service: string, partition = defaultPartition): Promise<OwnLeaf> {
     return this.#of(partition).leaves.get(service)
@@ -306,7 +311,7 @@ export class CertificateAuthority {
   async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[] }): Promise<SignedLeaf> {
     const { active, signer } = this.#state
     const validity = this.nextValidity
-    const { serial, revision } = await this.#serials.take(active.id, validity.notAfterMs)
+    const { serial, revision } = await this.#serials.take(active.id, validity.notAfterMs, true)
     const leaf = leafCertificate({ ...request, serial, signer, validity })
     await this.#tables.reached(revision)
     return {

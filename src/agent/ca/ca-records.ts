@@ -22,6 +22,8 @@ export interface Ledger {
   lastSerial: number
   /** By root id: when the last certificate signed by the root expires, in ms since the epoch. */
   neededUntilMs: Record<string, number>
+  /** When the last leaf certificate expires. Earlier releases do not keep it. */
+  leavesUntilMs?: number | undefined
 }
 
 const attempts = 10
@@ -53,6 +55,7 @@ export async function readLedger(store: Store): Promise<{ ledger: Ledger; modRev
 interface SerialRequest {
   rootId: string | undefined
   endsMs: number
+  isLeaf: boolean
   resolve(taken: { serial: number; revision: number }): void
   reject(error: unknown): void
 }
@@ -68,9 +71,9 @@ export class SerialNumbers {
   }
 
   /** Reserves the next number durably, and records that root `rootId` is needed until `endsMs`. */
-  take(rootId?: string, endsMs = 0): Promise<{ serial: number; revision: number }> {
+  take(rootId?: string, endsMs = 0, isLeaf = false): Promise<{ serial: number; revision: number }> {
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ rootId, endsMs, resolve, reject })
+      this.#waiting.push({ rootId, endsMs, isLeaf, resolve, reject })
       if (!this.#running) void this.#run()
     })
   }
@@ -96,7 +99,9 @@ export class SerialNumbers {
       for (const { rootId, endsMs } of requests) {
         if (rootId !== undefined) neededUntilMs[rootId] = Math.max(neededUntilMs[rootId] ?? 0, endsMs)
       }
-      const next: Ledger = { lastSerial: ledger.lastSerial + requests.length, neededUntilMs }
+      const leavesUntilMs =
+        requests.reduce((last, each) => Math.max(last, each.isLeaf ? each.endsMs : 0), ledger.leavesUntilMs ?? 0) || undefined
+      const next: Ledger = { lastSerial: ledger.lastSerial + requests.length, neededUntilMs, leavesUntilMs }
       const { ok, revision } = await this.#store.txn({ compare: [{ key: keys.caLedger(), modRevision }], ops: [putLedger(next)] })
       if (ok) return { first: ledger.lastSerial + 1, revision }
     }

@@ -99,6 +99,8 @@ export const keys = {
   member: (id: string) => `member/${part(id)}`,
   /** -> { untilMs }: a node that was removed, as long as a certificate of it may be valid. */
   removedNode: (id: string) => `removed-node/${part(id)}`,
+  /** -> LostNode: an agentless proxy that may still run, although its node was removed. No table reads it. */
+  lostNode: (node: string) => `lost-node/${part(nameKey(node))}`,
   /** -> number: see generation.ts. */
   generation: () => 'cluster/generation',
   /** -> { startedMs, backupIndex }: a restore has begun and not ended. No table reads it, and no archive has it. */

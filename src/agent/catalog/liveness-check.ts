@@ -1,5 +1,6 @@
 /** The check that says whether a server hears of a node. Only servers write it; its texts are those that tools for Consul know. */
 import { aggregateStatus, type HealthCheck } from '../../mesh/check.ts'
+import type { Node } from '../../mesh/node.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 
 export const livenessId = 'serfHealth'
@@ -13,6 +14,13 @@ export function livenessCheck(isAlive: boolean): Pick<HealthCheck, 'checkId' | '
 
 /** Of that check on the node of a proxy without an agent. */
 export const proxyLivenessName = 'Proxy Alive'
+
+/** Metadata of the node of a proxy without an agent: the server that judges it, if several share the store. */
+export const proxyNodeMark = 'isthmus-proxy-node'
+
+export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
+  return meta?.[proxyNodeMark] !== undefined
+}
 
 /** True for a check that fails only because no server hears the agent of its node. Its sidecars may still answer; a lost proxy gets no calls. */
 export function isOfLostAgent({ checkId, name, status, output }: HealthCheck, isImported: boolean): boolean {

@@ -1,7 +1,10 @@
-/** Runs a handler so that the audit log knows its operation and its caller. Every route that writes is covered, unless it is listed here. */
+/** Runs a handler so that the audit log knows its operation and its caller, and its response says what access its changes leave open. Every route that writes is covered, unless it is listed here. */
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
-import { actingAs, type Actor } from '../audit/actor.ts'
+import { accessHeaders } from '../../wire/access-report.ts'
+import type { Resolved } from '../acl/resolver.ts'
+import { actingAs } from '../audit/actor.ts'
 import { operationOf } from '../audit/operations.ts'
+import { reportAccess } from './access/report.ts'
 import type { Call, Route } from './route.ts'
 
 /** Frequent writes that change nothing that is audited. These are whole paths, so that a new route is covered. */
@@ -18,6 +21,7 @@ const unaudited = new Set(
     ...['register', 'deregister/*', 'pass/*', 'warn/*', 'fail/*', 'update/*'].map(each => `agent/check/${each}`),
     ...['traffic', 'tap', 'serving', 'sign', 'default-call'].map(each => `internal/isthmus/${each}/:proxy`),
     'internal/isthmus/proxy-node/:node',
+    'internal/isthmus/confirm/:ask/:process/:proxy',
   ].map(path => `/v1/${path}`),
 )
 
@@ -26,11 +30,16 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   const request = `${route.method} ${route.path}`
   // A login has a credential of its own, which its handler names.
   const token = route.scope === 'login' ? undefined : tokenOf(call)
-  return actingAs({ operation: operationOf(request), token, from: from(), request }, () => route.handler(call))
+  const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
+  return actingAs({ operation: operationOf(request), token, isServiceOwner, from: from(), request, changes: [] }, async () => {
+    const reply = await route.handler(call)
+    const report = await reportAccess(call)
+    return report ? { ...reply, headers: { ...reply.headers, ...accessHeaders(report) } } : reply
+  })
 }
 
 /** A valid token is named while ACLs are off, too: switching them on needs one. */
-function tokenOf(call: Call): Actor['token'] {
+function tokenOf(call: Call): Resolved | undefined {
   const { resolver } = call.agent
   try {
     const resolved = resolver.resolve(call.token)

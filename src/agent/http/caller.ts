@@ -61,6 +61,12 @@ export class Caller implements Viewer {
     return this.#tracer ?? this.#now().authorizer
   }
 
+  /** Empty while ACLs are off, and for an unknown token. */
+  get accessorId(): string {
+    const { accessorId } = this.#now()
+    return this.#mode === 'off' ? '' : accessorId
+  }
+
   /** The topics of the store that its permissions depend on; empty for a request that needed none. */
   get topics(): readonly string[] {
     return this.#resolved?.topics ?? []

@@ -11,6 +11,7 @@ import type { Catalog } from '../catalog/catalog.ts'
 import type { ConfigEntries } from '../catalog/config-entries.ts'
 import type { KvStore } from '../kv/kv.ts'
 import type { LocalAgent } from '../local/local-agent.ts'
+import type { LostProxies } from '../agentless/lost-proxies.ts'
 import type { ProxyNodes } from '../agentless/proxy-nodes.ts'
 import type { Queries } from '../catalog/queries.ts'
 import type { Sessions } from '../kv/sessions.ts'
@@ -71,6 +72,7 @@ export interface AgentParts {
   tables: Tables
   catalog: Catalog
   proxyNodes: ProxyNodes
+  lostProxies: LostProxies
   configEntries: ConfigEntries
   kv: KvStore
   sessions: Sessions

@@ -27,6 +27,8 @@ import { peeringRoutes } from './endpoints/peering.ts'
 import { queryRoutes } from './endpoints/query.ts'
 import type { Route } from './route.ts'
 import { sessionRoutes } from './endpoints/session.ts'
+import { evictRoute } from './endpoints/evict.ts'
+import { offboardRoute } from './endpoints/offboard.ts'
 import { shareRoutes } from './endpoints/shares.ts'
 import { snapshotRoutes } from './endpoints/snapshot.ts'
 import { statusRoutes } from './endpoints/status.ts'
@@ -51,6 +53,8 @@ export const routes: readonly Route[] = [
   ...configRoutes,
   ...exportRoutes,
   ...shareRoutes,
+  offboardRoute,
+  evictRoute,
   ...discoveryChainRoutes,
   ...connectRoutes,
   ...intentionRoutes,

@@ -162,7 +162,7 @@ export class Admission {
       const use = token?.use()
       const onlyName = token?.node ?? this.#proofs.onlyNameOf(request, place)
       const nowMs = this.#options.clock.nowMs()
-      const member = Member.parse({ id, name: node, onlyName, keyDigest, joinedAt: nowMs, changedAt: nowMs, version })
+      const member = Member.parse({ id, name: node, onlyName, keyDigest, joinToken: token?.id, joinedAt: nowMs, changedAt: nowMs, version })
       const { ok, revision } = await store.txn({
         compare: [unchanged(keys.member(id), undefined), ...(use ? [use.compare] : [])],
         ops: [...putMember(member), { op: 'delete', key: keys.removedNode(id) }, ...(use ? [use.op] : [])],

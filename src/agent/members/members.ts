@@ -23,6 +23,8 @@ export const Member = z.object({
   onlyName: z.string().default(''),
   /** SHA-256 of the public key in its certificate, in hex. */
   keyDigest: z.string().default(''),
+  /** The id of the join token that admitted it. */
+  joinToken: z.string().optional(),
   /** Wall-clock ms. */
   joinedAt: z.number().default(0),
   /** Of the last set that was written to the catalog; 0 before the first. */

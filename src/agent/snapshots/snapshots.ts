@@ -118,7 +118,7 @@ export class Snapshots {
       names,
       isLocalProxy,
     }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[]; isLocalProxy?: boolean } = {},
-  ): { close(): void } | undefined {
+  ): { flush(): void; close(): void } | undefined {
     const context = { ...this.#context, node, names, isLocalProxy }
     // What is remembered of tables is remembered by the object: one for as long as the token may see the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
@@ -209,6 +209,11 @@ class SnapshotStream {
     this.#pause?.cancel()
   }
 
+  /** Sends the pending changes now, and a `sync` also without any. */
+  flush(): void {
+    if (!this.#closed) this.#tell(true)
+  }
+
   #watch(topics: readonly string[]): void {
     this.#subscription?.close()
     this.#subscription = this.#parts.tables.subscribe(
@@ -236,7 +241,7 @@ class SnapshotStream {
     })
   }
 
-  #tell(): void {
+  #tell(needsSync = false): void {
     this.#changed = false
     try {
       // A set shows one revision, so it includes changes that were not reported yet.
@@ -244,7 +249,7 @@ class SnapshotStream {
       const amended = this.#stale && this.#parts.amend(this.#stale)
       const lines = amended ? this.#unsent(amended) : this.#rebuild()
       this.#stale = new Set()
-      if (lines.length > 0) this.#say(lines)
+      if (lines.length > 0 || needsSync) this.#say(lines)
     } catch (error) {
       this.#stale = undefined
       // An internal error stops this stream only. No more `sync` is sent, so that the proxy sees its data getting old.

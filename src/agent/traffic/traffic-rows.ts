@@ -24,8 +24,7 @@ import {
   type RefusedProxy,
   type TrafficReport,
 } from '../../wire/traffic-report.ts'
-import { livenessId } from '../catalog/liveness-check.ts'
-import { isProxyNode } from '../agentless/proxy-nodes.ts'
+import { isProxyNode, livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { callerRows, historySum, usageRates, type ReportedUsage } from './caller-rows.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'

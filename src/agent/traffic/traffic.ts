@@ -12,13 +12,14 @@ import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
-import { serverApi } from '../../wire/server-link.ts'
+import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import { backupProblems } from './backup-problems.ts'
 import { clockProblems } from './clock-problems.ts'
+import { Confirmations, isConcerned } from './confirmations.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
 import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
@@ -39,7 +40,7 @@ export interface TrafficOptions {
   writes: Pick<WriteFailures, 'message'>
   /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
-  left: () => LeftNode[]
+  left: () => Promise<LeftNode[]>
   /** Only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   datacenter: string
@@ -76,6 +77,7 @@ export class Traffic {
   readonly reports: ProxyReports
   readonly refusals: RefusedProxies
   readonly taps: Taps
+  readonly confirmations: Confirmations
   readonly #options: TrafficOptions
   /** Undefined for `default`. */
   readonly #partition: string | undefined
@@ -86,6 +88,7 @@ export class Traffic {
     this.#options = options
     this.#partition = otherPartition(options.tables.partitionName, defaultPartition)
     this.taps = new Taps(options)
+    this.confirmations = new Confirmations(options.tables)
     this.reports = new ProxyReports(options.clock)
     this.refusals = new RefusedProxies(options.clock)
   }
@@ -99,6 +102,16 @@ export class Traffic {
       writeFailure: writes.message,
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
     }
+  }
+
+  /** What this server knows of the proxies that a change concerns. Also asks them to confirm it. */
+  streams(concerned: ConcernedProxies): ProxyStreams {
+    return { streams: this.confirmations.poll(concerned), refused: this.refusals.list().filter(isConcerned(concerned)) }
+  }
+
+  /** The nodes that are no longer in the catalog, and whose proxies may still run. */
+  left(): Promise<LeftNode[]> {
+    return this.#options.left()
   }
 
   /** A `TrafficSummary` as JSON. */
@@ -130,8 +143,9 @@ export class Traffic {
   async #gather(): Promise<Round> {
     const { tables, servers, others, peerings, clock } = this.#options
     try {
-      const [answers, health, backup] = await Promise.all([
+      const [answers, left, health, backup] = await Promise.all([
         others?.ask(serverApi.traffic, HeardProxies),
+        this.left().catch(() => []),
         this.#partition === undefined ? this.#serversHealth() : undefined,
         // A store that fails is a problem of its own.
         this.#options.backup?.status().catch(() => undefined),
@@ -155,7 +169,7 @@ export class Traffic {
           nowMs: clock.nowMs(),
         },
         servers: { ownNode: servers.own.node, health, silent, writeFailures },
-        left: this.#options.left(),
+        left,
         backup,
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),

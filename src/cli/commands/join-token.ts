@@ -73,7 +73,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
   })
   withFormat(list)
 
-  agentCommand(token, 'revoke <id>', 'Revoke a join token; hosts that have joined are unaffected', context, async ({ client, args }) => {
+  agentCommand(token, 'revoke <id>', 'Revoke a join token, and list what it has admitted', context, async ({ client, args }) => {
     const [id = ''] = args
     if (id === '') throw new UserError('Name the token to revoke; "isthmus join-token list" shows the ids')
     await doing('revoking the join token', client.call('DELETE', apiPath`/v1/operator/join-token/${id}`))

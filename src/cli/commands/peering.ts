@@ -15,6 +15,8 @@ import {
   type Format,
 } from '../command.ts'
 import { apiPath } from '../../api-client/api-path.ts'
+import { offboardPath, type Removal } from '../../wire/access-report.ts'
+import { printRemoval } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { registerPeeringLimit } from './peering-limit.ts'
 import { isMissing, KnownNames, printNotes } from '../known-names.ts'
@@ -81,7 +83,29 @@ export function registerPeering(program: Command, context: CliContext): void {
       `there was no peering ${name}, so nothing changed${others.length === 0 ? '' : `; the peerings are: ${others.join(', ')}`}`,
     ])
   }).option('--name <name>', 'name of the peering')
+  registerOffboard(peering, context)
   registerPeeringLimit(peering, context)
+}
+
+function registerOffboard(peering: Command, context: CliContext): void {
+  const description = "End a partnership: delete the peering with the peer's exports, intentions and limits"
+  const command = agentCommand<{ name?: string; dryRun?: boolean; format: string }>(
+    peering,
+    'offboard',
+    description,
+    context,
+    async call => {
+      checkFormat(call.flags.format)
+      const body = { Peer: nameOf(call.flags), DryRun: call.flags.dryRun }
+      const removal = await doing(`offboarding ${body.Peer}`, call.client.json<Removal>('POST', offboardPath, { body }))
+      printRemoval(
+        call,
+        removal,
+        'The offboarding is stored, but a proxy named above does not enforce it, so calls may still pass. Stop that proxy.',
+      )
+    },
+  )
+  withFormat(command).option('--name <name>', 'name of the peering').option('--dry-run', 'show what would be removed')
 }
 
 function registerGenerateToken(peering: Command, context: CliContext): void {

@@ -15,6 +15,7 @@ import {
   withFormat,
   type AgentCall,
 } from '../command.ts'
+import { printAccess } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { warnOfDetached } from '../detached-proxies.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
@@ -101,18 +102,14 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
   // A mistyped name must not look like a revocation.
   if (Diff.length === 0 && method === 'DELETE') throw new UserError('No such share, so nothing was revoked; "isthmus share" lists them')
-  // Gateways enforce the removal of an export; all else is up to the sidecars.
-  const changed = (pattern: RegExp) => Diff.flatMap(line => pattern.exec(line)?.[1] ?? [])
-  const unexported = changed(/^- exported-services\S+ (.+) to /)
-  const isStale =
-    !flags.dryRun &&
-    (await warnOfDetached(
-      call,
-      [...new Set(changed(/^. service-intentions\/(.+?): (?!.*expired at)/))].filter(each => !unexported.includes(each)),
-    ))
+  if (result.Access) printAccess(call, [result.Access])
+  // A server of an earlier release has no report.
+  const isStale = result.Access
+    ? !result.Access.IsEnforced
+    : !flags.dryRun && Diff.length > 0 && (await warnOfDetached(call, Services.length > 0 ? Services : ['*']))
   if (isStale && method === 'DELETE')
     throw new UserError(
-      'The revocation is stored, but that sidecar does not enforce it. Stop the sidecar, or cut the peer off at the gateways: isthmus unshare SERVICE --peer PEER',
+      'The revocation is stored, but a proxy named above does not enforce it, so calls may still pass. Stop that proxy. If it is a sidecar, you can also cut the peer off at the gateways: isthmus unshare SERVICE --peer PEER',
     )
 }
 

@@ -16,6 +16,7 @@ import { agentCommand, checkFormat, commaSeparated, say, table, withFormat } fro
 import type { AgentClient } from '../../api-client/client.ts'
 import { keysOfAgent } from '../cluster-key.ts'
 import type { CliContext } from '../context.ts'
+import { withFlags } from '../with-flags.ts'
 
 interface Meta {
   ID: string
@@ -68,7 +69,8 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const proof = found?.keys && new Seal(found.keys).prove(createHash('sha256').update(body).digest())
     const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query: { 'key-proof': proof } }))
     say(context, 'Restored snapshot')
-    if (answer.body.length > 0) context.stdout.write(answer.body)
+    if (answer.body.length > 0)
+      for (const line of answer.body.toString().trimEnd().split('\n')) say(context, withFlags(line, call.sameAgent))
   }).argument('[file]')
   withFormat(snapshot.command('inspect').description('Show what a snapshot contains').argument('[file]')).action(
     async (file: string | undefined, flags: { format: string }) => inspect(fileOf(file === undefined ? [] : [file]), flags.format, context),

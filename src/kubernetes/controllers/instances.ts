@@ -2,7 +2,7 @@
  * Makes instances and ACL tokens follow their pods. A readiness change touches only that pod's check. Nothing is deleted because the mirror lacks a pod:
  * the API server must confirm it.
  */
-import { isProxyNode } from '../../agent/agentless/proxy-nodes.ts'
+import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
 import { podCheck, podMeta } from '../../mesh/kubernetes.ts'
 import { authMethod } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'
@@ -51,16 +51,21 @@ function healthOf({ state, port }: MeshPod): { status: string; output: string } 
 
 /** Tokens first, so that a proxy that still runs cannot register again. */
 async function collect(scope: Scope): Promise<void> {
-  const { tables, catalog, acl } = scope.parts
+  const { tables, catalog, acl, lostProxies } = scope.parts
   for (const { accessorId, description } of acl.tokens.list({ authMethod }).value)
     if (!(await isMember(scope, podOfToken(description)))) await acl.tokens.delete(accessorId)
   for (const each of tables.nodes().value) {
     const { node } = each
     if (!tables.checkOf(node, podCheck.checkId)) continue
     const meta = (isProxyNode(each) && tables.nodeServices(node).value?.services[0]?.meta) || {}
-    const id = { namespace: meta[podMeta.namespace] ?? '', name: meta[podMeta.name] ?? '', uid: meta[podMeta.uid] ?? '' }
-    if (!(await isMember(scope, id))) await catalog.deregister({ node })
+    if (!(await isMember(scope, podOfMeta(meta)))) await catalog.deregister({ node })
   }
+  for (const { node, meta } of await lostProxies.list())
+    if (meta[podMeta.uid] && !(await isMember(scope, podOfMeta(meta)))) await lostProxies.forget(node)
+}
+
+function podOfMeta(meta: Readonly<Record<string, string>>): PodId {
+  return { namespace: meta[podMeta.namespace] ?? '', name: meta[podMeta.name] ?? '', uid: meta[podMeta.uid] ?? '' }
 }
 
 async function isMember({ cluster, parts }: Scope, id: PodId): Promise<boolean> {

@@ -164,6 +164,16 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
   return [...(exports ? [exports] : []), ...intentions]
 }
 
+/** Removes all exports to a peer and all its sources, denials included. */
+export function withoutPeer(entries: ShareEntries, all: readonly ServiceIntentions[], peer: string): ShareEntry[] {
+  const { exports } = entries
+  const named = all.filter(entry => entry.sources.some(each => each.peer === peer)).flatMap(({ name }) => entries.intentions(name) ?? [])
+  return [
+    ...(exports ? [withoutExport(exports, undefined, peer)] : []),
+    ...named.map(entry => Object.assign({}, entry, { sources: entry.sources.filter(each => each.peer !== peer) })),
+  ]
+}
+
 const expiredMark = 'expired at '
 
 export function hasExpired({ action, description }: IntentionSource): boolean {
@@ -237,9 +247,10 @@ export function expire(entries: ShareEntries, service: string, nowMs: number): S
   return [...exports, { ...entry, sources: entry.sources.map(each => deniedIfExpired(each, nowMs)) }]
 }
 
-function withoutExport(entry: ExportedServices, service: string, peer: string): ExportedServices {
+/** Without `service`: all of them. */
+function withoutExport(entry: ExportedServices, service: string | undefined, peer: string): ExportedServices {
   const rows = entry.services.map(row =>
-    isSameName(row.name, service) ? { ...row, consumers: row.consumers.filter(each => each.peer !== peer) } : row,
+    isSameName(row.name, service ?? row.name) ? { ...row, consumers: row.consumers.filter(each => each.peer !== peer) } : row,
   )
   return { ...entry, services: rows.filter(row => row.consumers.length > 0) }
 }

@@ -335,7 +335,7 @@ export interface SyncMarker {
 }
 
 /**
- * What a server wants of the proxy until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts). Agents pass it on unread and never store it.
+ * What a server wants of the proxy until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts), `confirm` (wire/internal-api.ts). Agents pass it on unread and never store it.
  * A proxy ignores subjects that it does not know.
  */
 export const Asks = z.record(z.string(), z.unknown())

@@ -99,6 +99,7 @@ export class Control {
       onSnapshot,
       names: () => this.subscriptions.next(this.names),
       revision: () => this.#plan?.revision,
+      isApplied: () => this.#rejection === undefined,
       refuses: (resources, sync) =>
         this.#otherCluster(resources) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
@@ -277,6 +278,7 @@ export class Control {
     const changed = this.#plan && changedKeys(this.#received, received)
     if (changed?.length === 0) {
       // The agent has reconnected and sent the same resources. Only the time of confirmation changes.
+      this.#rejection = undefined
       if (fromAgent) this.#saveConfirmed(received, revision)
       return
     }

@@ -3,13 +3,14 @@
  * After an invalid line or a timeout the stream is opened again with backoff, and the last complete snapshot stays in use. The agent
  * sends a `sync` every few seconds, so a dead connection is noticed.
  */
+import { randomUUID } from 'node:crypto'
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { Backoff } from '../../lib/backoff.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/plan/snapshot.ts'
-import { heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { namesHeaders } from '../../wire/name-subscriptions.ts'
 import { decodeResource, SnapshotReader } from '../../wire/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
@@ -40,6 +41,8 @@ export interface SnapshotClientOptions {
   names?: () => readonly string[]
   /** The revision of the plan in use. */
   revision?: () => number | undefined
+  /** Whether the last snapshot is in force. The agent asks for that after a revocation. Without it, this client never confirms. */
+  isApplied?: () => boolean
   backoff?: Backoff
 }
 
@@ -73,6 +76,11 @@ export class SnapshotClient {
   readonly #options: SnapshotClientOptions
   readonly #backoff: Backoff
   readonly #wait = new AgentWait(() => this.retryNow())
+  readonly #process = randomUUID().slice(0, 13)
+  readonly #abort = new AbortController()
+  /** `asks.confirm` of the last `sync`, until it is answered, and the one whose answer is under way. */
+  #ask: string | undefined
+  #answering: string | undefined
   #request: ClientRequest | undefined
   /** The stream before `resubscribe`. It stays open until the next one has begun, because an agent takes the end of all streams for the end of the proxy. */
   #replaced: ClientRequest | undefined
@@ -104,7 +112,7 @@ export class SnapshotClient {
   }
 
   start(): void {
-    const { agent, proxyId, onUnknown, onRefused, names, revision } = this.#options
+    const { agent, proxyId, onUnknown, onRefused, names, revision, isApplied } = this.#options
     const beganMs = performance.now()
     this.#retry = undefined
     this.#attempt = new Promise(resolve => (this.#settleAttempt = resolve))
@@ -133,7 +141,11 @@ export class SnapshotClient {
         )
       },
       (problem, isDown) => end(problem, undefined, isDown),
-      { ...namesHeaders(names?.() ?? []), [heldRevisionHeader]: String(revision?.() ?? 0) },
+      {
+        ...namesHeaders(names?.() ?? []),
+        [heldRevisionHeader]: String(revision?.() ?? 0),
+        ...(isApplied && { [confirmsHeader]: this.#process }),
+      },
     )
     this.#request = request
   }
@@ -158,6 +170,17 @@ export class SnapshotClient {
     this.#replaced = this.#settleAttempt = undefined
   }
 
+  /** Answers the agent's ask if the snapshot is in force. Call it when that may have become true. After a failure, the next `sync` asks again. */
+  confirm(): void {
+    const { agent, proxyId, isApplied } = this.#options
+    const ask = this.#ask
+    if (ask === undefined || ask === this.#answering || !isApplied?.()) return
+    this.#ask = undefined
+    this.#answering = ask
+    const end = () => (this.#answering = undefined)
+    agent.put(internalApi.confirm(ask, this.#process, proxyId), {}, this.#abort.signal).then(end, end)
+  }
+
   /** Makes the next attempt now instead of after the backoff. */
   retryNow(): void {
     if (this.#retry === undefined || this.#closed) return
@@ -167,6 +190,7 @@ export class SnapshotClient {
 
   close(): void {
     this.#closed = true
+    this.#abort.abort()
     this.#wait.end()
     clearTimeout(this.#retry)
     clearTimeout(this.#silence)
@@ -241,6 +265,9 @@ export class SnapshotClient {
     if (changed || first) this.#options.onSnapshot(resources, sync.revision)
     this.#endAttempt()
     this.#options.onSync?.(sync.asks)
+    const ask = sync.asks?.['confirm']
+    this.#ask = typeof ask === 'string' ? ask : undefined
+    this.confirm()
     if (wereServersAway && !this.#areServersAway) this.#options.onServersReturned?.()
     return undefined
   }

@@ -266,3 +266,16 @@ t.test("one token does not fill the operator's reports", async t => {
     'top has the traffic of another service',
   )
 })
+
+t.test("a service's writes do not displace the operator's from the audit log", async t => {
+  const { asRoot, asWeb } = await scene(t)
+  await asRoot('config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
+  const Meta = Object.fromEntries(Array.from({ length: 30 }, (_, i) => [`k${i}`, '']))
+  for (let i = 0; i < 200; i += 1) {
+    for (const key in Meta) Meta[key] = String(i).padEnd(500, '.')
+    await asWeb('config', { Kind: 'service-defaults', Name: 'web', Meta })
+  }
+  const recordsOf = async (name: string) => ((await asRoot(`isthmus/audit?name=${name}&limit=1000`)).json as unknown[]).length
+  t.ok((await recordsOf('web')) < 200, 'its own oldest records are dropped')
+  t.equal(await recordsOf('api'), 1, "the operator's record stays")
+})

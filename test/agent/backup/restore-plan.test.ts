@@ -50,7 +50,10 @@ t.test('a peering that was deleted after the backup is named', async t => {
 
 t.test('the CA and what depends on it come only for a trusted caller', async t => {
   const [ca, peerings, acl] = ['The CA', 'These peerings', 'ACL tokens']
-  t.same(await restored('other', { isTrusted: true }), [['ca', 'ca-key', 'peering', 'peering-secret', 'acl', 'kv'], [acl]])
+  t.same(await restored('other', { isTrusted: true }), [
+    ['ca', 'ca-key', 'peering', 'peering-secret', 'acl', 'kv'],
+    [acl, 'Peerings of'],
+  ])
   t.same(await restored('other', {}), [
     ['peering', 'kv'],
     [ca, acl, peerings],

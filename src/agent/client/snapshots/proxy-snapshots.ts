@@ -14,6 +14,7 @@ import { clientOnlyService } from '../../../mesh/client-only.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import {
+  confirmsHeader,
   exposesChecksHeader,
   heldRevisionHeader,
   internalApi,
@@ -86,6 +87,7 @@ export class ProxySnapshots {
   serve(request: IncomingMessage, response: ServerResponse, isRemote = false): boolean {
     const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
     if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
+    if (this.#holdsBack(request, isRemote)) return Boolean(response.end('{}'))
     const owner = this.#ownerOf(request, 'GET', internalApi.snapshot(''))
     if (!owner) return false
     if (request.headers['x-consul-token'] === undefined) {
@@ -110,6 +112,15 @@ export class ProxySnapshots {
 
   async close(): Promise<void> {
     await Promise.all([...this.#ended, ...[...this.#feeds.values()].map(each => each.close())])
+  }
+
+  /** The processes of a proxy share one stream of the server, which must get only the confirmation of the last one. */
+  #holdsBack(request: IncomingMessage, isRemote: boolean): boolean {
+    const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
+    const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
+    if (!owner) return false
+    const feed = this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, [exposesChecksHeader, confirmsHeader]))
+    return feed !== undefined && feed.awaitsOthers(ask!, process!)
   }
 
   /** Undefined if another program asks: proxies send their token in one header. */
@@ -145,7 +156,11 @@ export class ProxySnapshots {
       const text = `no proxy ${JSON.stringify(owner.proxyId)} is registered on this agent; register its service with a SidecarService first`
       return refuse(response, 404, text)
     }
-    const feed = this.#feedOf(owner, exposesChecksHeader in response.req.headers, isRegisteredHere)
+    const feed = this.#feedOf(
+      owner,
+      [exposesChecksHeader, confirmsHeader].filter(name => name in response.req.headers),
+      isRegisteredHere,
+    )
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     const release = feed.hold(names)
     response.once('close', release)
@@ -170,7 +185,7 @@ export class ProxySnapshots {
       if (response.writableLength > maxUnsentBytes) response.destroy()
       else response.write(text)
     }
-    const reader = feed.follow(write, () => response.end())
+    const reader = feed.follow(write, () => response.end(), response.req.headers[confirmsHeader]?.toString())
     response.once('close', () => {
       reader.close()
       // When a proxy is killed, this connection is the first to close.
@@ -182,9 +197,9 @@ export class ProxySnapshots {
     })
   }
 
-  /** Processes of an earlier release have a separate feed, so that the server knows of them. */
-  #feedOf(owner: SnapshotOwner, isCurrent: boolean, isRegisteredHere: () => boolean): SnapshotFeed {
-    const key = `${ownerKey(owner)}${isCurrent}`
+  /** `features`: the headers that announce them. Processes of an earlier release have a separate feed, so that the server knows of them. */
+  #feedOf(owner: SnapshotOwner, features: readonly string[], isRegisteredHere: () => boolean): SnapshotFeed {
+    const key = feedKey(owner, features)
     const known = this.#feeds.get(key)
     if (known) return known
     const { request, localAgent } = this.#options
@@ -198,7 +213,7 @@ export class ProxySnapshots {
           ...namesHeaders(names),
           ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
           ...(owner.isRemote && { [remoteProxyHeader]: '1' }),
-          ...(isCurrent && { [exposesChecksHeader]: '1' }),
+          ...Object.fromEntries(features.map(name => [name, '1'])),
           ...(held && { [heldSnapshotHeader]: held.digest, [heldRevisionHeader]: String(held.revision) }),
         })
         const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
@@ -235,6 +250,10 @@ export class ProxySnapshots {
     const needed: Permission = { resource: 'service', access: 'write', name: serviceIn(snapshot) }
     return isGranted(resolved.authorizer, needed) ? undefined : refusalOf(resolved.accessorId, needed)
   }
+}
+
+function feedKey(owner: SnapshotOwner, features: readonly string[]): string {
+  return `${ownerKey(owner)}${features.join()}`
 }
 
 function serviceIn({ resources }: SnapshotText): string {

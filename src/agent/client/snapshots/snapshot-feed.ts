@@ -128,11 +128,19 @@ export class SnapshotFeed {
   }
 
   /** Sends the whole snapshot, then what changes. `end` is called if the feed ends. */
-  follow(write: (text: string) => void, end: () => void): { close(): void } {
-    const reader = { write, end, sent: new Map<string, string>() }
+  follow(write: (text: string) => void, end: () => void, process?: string): { close(): void } {
+    const reader = { write, end, process, sent: new Map<string, string>() }
     this.#readers.add(reader)
     this.#send([reader])
     return { close: () => void this.#readers.delete(reader) }
+  }
+
+  /** Notes the confirmation of one process. True if others of the proxy have not confirmed yet. */
+  awaitsOthers(ask: string, process: string): boolean {
+    // The answer to an earlier ask says nothing about the other processes.
+    if (ask !== this.#asks?.['confirm']) return true
+    for (const reader of this.#readers) if (reader.process === process) reader.confirmed = ask
+    return [...this.#readers].some(each => each.confirmed !== ask)
   }
 
   get isFollowed(): boolean {
@@ -360,6 +368,9 @@ export class SnapshotFeed {
 interface Reader {
   write: (text: string) => void
   end: () => void
+  process: string | undefined
+  /** The last `asks.confirm` that it has answered. */
+  confirmed?: string
   /** Versions by key. */
   sent: Map<string, string>
 }

@@ -8,6 +8,10 @@ import { splitHostPort } from '../../../lib/address.ts'
 import { multiError, MeshError } from '../../../lib/errors.ts'
 import { isAtLeast, logLevel, logText, parseLogLine } from '../../../lib/log.ts'
 import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { accessHeaders } from '../../../wire/access-report.ts'
+import { isProxyNode } from '../../catalog/liveness-check.ts'
+import { accessAfterLeave } from '../access/nodes.ts'
+import { reportOf } from '../access/report.ts'
 import { badRequest } from '../errors.ts'
 import { httpLimits } from '../limits.ts'
 import { empty, json, noteHeader, type Reply } from '../reply.ts'
@@ -56,12 +60,22 @@ async function forceLeave(call: Call): Promise<Reply> {
   // The WAN has only servers.
   if (call.query.has('wan') && call.agent.roster.isClient(name))
     throw new MeshError('invalid', `agent: No node found with name '${call.rest}' among the servers; leave out -wan`)
-  if (await call.agent.roster.forceLeave(name, call.query.has('prune'))) return empty()
-  // This server, or a former one. They are nodes of the default partition.
-  if (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name)))) return empty()
+  const open = await accessAfterLeave(call, name)
+  const isRemoved =
+    (await call.agent.roster.forceLeave(name, call.query.has('prune'))) ||
+    (await removeAgentless(call, name)) ||
+    // This server, or a former one. They are nodes of the default partition.
+    (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name))))
+  if (isRemoved) return empty(accessHeaders(reportOf(0, [], name === nodeName ? [] : await open())))
   const isExternal = call.agent.tables.node(name).value !== undefined
   const help = isExternal ? '; it is an external node: remove it with PUT /v1/catalog/deregister' : ''
   throw new MeshError('invalid', `agent: No node found with name '${call.rest}'${help}`)
+}
+
+async function removeAgentless({ agent, unfiltered }: Call, name: string): Promise<boolean> {
+  const node = unfiltered.node(name).value
+  if (node && isProxyNode(node)) await agent.catalog.deregister({ node: name })
+  return (await agent.lostProxies.forget(name)) || (node !== undefined && isProxyNode(node))
 }
 
 function monitor(call: Call): Reply {

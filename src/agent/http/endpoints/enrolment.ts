@@ -5,6 +5,7 @@ import { AclToken } from '../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../wire/join-token.ts'
 import { refineActor } from '../../audit/actor.ts'
 import { unknownToken } from '../../members/join-tokens.ts'
+import { enrolledDescription } from '../access/credentials.ts'
 import { needsNothing } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
@@ -27,7 +28,7 @@ async function enrol(call: Call): Promise<Reply> {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)
-  const description = `enrolled with the join token ${joinSecret.split('.')[0]}`
+  const description = enrolledDescription(joinSecret.split('.')[0]!)
   const enrolled = () => [tokens.bySecret(secretId)].find(each => each?.description === description)
   // Each conflict is a use by another workload, so the loop ends with the last one.
   for (;;) {

@@ -18,6 +18,7 @@ import type { Asks, SnapshotLine } from '../../../mesh/plan/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
 import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
 import {
+  confirmsHeader,
   DefaultCall,
   exposesChecksHeader,
   FoundWay,
@@ -37,6 +38,8 @@ import type { AclMode } from '../../../mesh/acl/settings.ts'
 import { unrestricted, type Resolved } from '../../acl/resolver.ts'
 import type { TokenView } from '../../snapshots/token-tables.ts'
 import { coalesceMs } from '../../snapshots/snapshots.ts'
+import type { Confirmations } from '../../traffic/confirmations.ts'
+import { proxyNames } from '../../traffic/registered-proxies.ts'
 import { badRequest } from '../errors.ts'
 import { parseJson } from '../json.ts'
 import { httpLimits } from '../limits.ts'
@@ -46,6 +49,7 @@ import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { type Asked, permission } from '../needs.ts'
 import { isStillAllowed } from '../while-allowed.ts'
+import { confirmRoute } from './confirm.ts'
 import { hostSidecarsRoute } from './host-sidecars.ts'
 import { proxyNodeRoutes } from './proxy-nodes.ts'
 import { TapReport, type TapLine } from '../../../mesh/records/tap.ts'
@@ -116,8 +120,9 @@ function noteRefused(asked: Asked): void {
 const catchUpMs = 2000
 
 /** After a restore on a new server, the store itself may be behind the proxy. It is then current, and the snapshot is sent. */
-async function reachHeldRevision({ header, unfiltered }: Call): Promise<void> {
-  const caughtUp = Number(header(heldRevisionHeader)) > unfiltered.revision && unfiltered.catchUp()
+async function reachHeldRevision(call: Call): Promise<void> {
+  const { unfiltered } = call
+  const caughtUp = Number(call.header(heldRevisionHeader)) > unfiltered.revision && unfiltered.catchUp()
   const late = () => new MeshError('unavailable', 'this server is cut off from the store, and has older rules than the proxy')
   if (caughtUp) await inTime(systemClock, catchUpMs, caughtUp, late)
 }
@@ -142,11 +147,12 @@ async function snapshot(call: Call): Promise<Reply> {
       let judged = view()
       const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
       let hasChecks = false
+      let confirming: ReturnType<Confirmations['follow']> | undefined
       // The change that revokes the token may wake the snapshot first. The proxy would then keep the empty plan of a token that sees nothing.
       const send = (lines: SnapshotLine[]) => {
         if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
         judged = view()
-        writeLines(response, lines, asksOf(call))
+        writeLines(response, lines, asksOf(call, confirming?.ask()))
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
         expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }
@@ -162,11 +168,17 @@ async function snapshot(call: Call): Promise<Reply> {
         isOutdated: call.header(exposesChecksHeader) === undefined,
         isEnvoy: names.includes(resourceNames.allCallable),
       })
+      // A client-only sidecar has no registration, and enforces nothing.
+      const registered = call.unfiltered.serviceOf(node, proxyId)
+      const flush = call.header(confirmsHeader) === undefined ? undefined : () => stream.flush()
+      if (registered)
+        confirming = traffic.confirmations.follow({ ...proxyNames(node, registered), accessorId: call.caller.accessorId }, flush)
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close: its health checks run at once.
       const onClose = () => {
         stream.close()
         following.close()
+        confirming?.close()
         replaced?.close()
         if (isOwn) localAgent.runChecksNow(proxyId)
         streaming?.end(isClosedByClient(socket))
@@ -214,10 +226,10 @@ function viewOf(call: Call): () => TokenView {
   }
 }
 
-function asksOf(call: Call): Asks | undefined {
+function asksOf(call: Call, confirm: string | undefined): Asks | undefined {
   const traffic = call.agent.traffic.reports.ask
   const taps = call.agent.traffic.taps.askOf(() => serviceOfProxy(call))
-  return (traffic ?? taps) && { traffic, taps }
+  return (traffic ?? taps ?? confirm) ? { traffic, taps, confirm } : undefined
 }
 
 function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks | undefined): void {
@@ -359,6 +371,7 @@ function isSettled(own: readonly HealthCheck[], app: readonly HealthCheck[]): bo
 export const internalRoutes: Route[] = [
   ...proxyNodeRoutes,
   hostSidecarsRoute,
+  confirmRoute,
   {
     method: 'PUT',
     path: '/v1/internal/isthmus/tap/:proxy',

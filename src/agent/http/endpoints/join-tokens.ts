@@ -88,7 +88,7 @@ export const joinTokenRoutes: Route[] = [
     method: 'DELETE',
     path: '/v1/operator/join-token/:id',
     needs: permission('operator', 'write'),
-    what: 'revokes a join token; nodes that joined with it stay',
+    what: 'revokes a join token, and reports the nodes and tokens that it has admitted',
     handler: revoke,
     localOnly,
   },

@@ -10,7 +10,7 @@ import { nameKey } from '../../../mesh/service-name.ts'
 import { ownNodePrefix } from '../../../wire/internal-api.ts'
 import { ProxyNodeReport } from '../../../wire/proxy-node-report.ts'
 import { checkedNode, checkedService } from '../../catalog/catalog.ts'
-import { isProxyNode } from '../../agentless/proxy-nodes.ts'
+import { isProxyNode } from '../../catalog/liveness-check.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import { handlerDemands } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
@@ -21,7 +21,7 @@ import { servicePermissions, writeNode, writeService } from './registration-perm
 
 async function report(call: Call): Promise<Reply> {
   const node = call.params['node'] ?? ''
-  const digest = hash('sha256', call.body, 'base64url')
+  const digest = `${hash('sha256', call.body, 'base64url')} ${call.caller.accessorId}`
   const needed = call.agent.proxyNodes.repeated(node, digest)
   if (needed === undefined) return firstReport(call, digest)
   call.caller.demandAll(needed)
@@ -48,7 +48,10 @@ async function firstReport(call: Call, digest: string): Promise<Reply> {
   }
   const foreign = checks.find(({ serviceId }) => !services.some(each => each.id === serviceId))
   if (foreign) throw new MeshError('invalid', `check ${JSON.stringify(foreign.checkId)} belongs to no service of the report`)
-  await proxyNodes.report({ node, services: services.map(each => admitted(call, name, each, address)), checks }, { digest, permissions })
+  await proxyNodes.report(
+    { node, services: services.map(each => admitted(call, name, each, address)), checks, accessorId: call.caller.accessorId },
+    { digest, permissions },
+  )
   return json({})
 }
 

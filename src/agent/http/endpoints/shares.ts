@@ -1,6 +1,5 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
 import { compareText } from '../../../lib/order.ts'
-import { shellWord } from '../../../lib/shell-word.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
@@ -8,7 +7,6 @@ import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
 import {
   accessText,
   expiryOf,
-  grantsAccess,
   isCaller,
   renewalAdvice,
   requestTermsOf,
@@ -26,6 +24,7 @@ import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../wire/shares.ts'
 import { refineActor } from '../../audit/actor.ts'
 import { readChain } from '../../catalog/chains.ts'
+import { reportAccess } from '../access/report.ts'
 import { badRequest } from '../errors.ts'
 import { permission } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
@@ -129,13 +128,6 @@ async function remove(call: Call): Promise<Reply> {
     return unshare(entries, new Map(services.map(each => [each, named.length > 0 ? named : distinct(peersOf(each)).map(wholePeer)])))
   })
   for (const service of request.services) {
-    const others = call.agent.tables
-      .configEntry('service-intentions', service)
-      .value?.sources.filter(each => each.name !== '*' && grantsAccess(each))
-    for (const { peer } of named.filter(each => each.name === '*' && others?.some(other => other.peer === each.peer)))
-      result.Warnings.push(
-        `callers of ${peer} with a share of their own keep it; to revoke all: isthmus unshare ${shellWord(service)} --peer ${shellWord(peer)}`,
-      )
     for (const target of targetsOf(service, call).filter(each => !request.services.includes(each)))
       result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: unshare it, too`)
   }
@@ -148,15 +140,23 @@ async function change(call: Call, isDryRun: boolean | undefined, compute: (entri
     call.caller.demandAll(next.flatMap(each => writePermissions(each)))
     return next
   }, isDryRun)
-  const Diff = changes.flatMap(({ before, after }) => {
+  const Diff = diffOf(changes)
+  // `top` reports an Envoy that comes later.
+  const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
+  return {
+    Diff,
+    Warnings: [...new Set(changes.flatMap(each => entryNotes(each.after, { mayHaveEnvoys })))],
+    Access: await reportAccess(call),
+  }
+}
+
+export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntry }[]): string[] {
+  return changes.flatMap(({ before, after }) => {
     const [old, next] = [new Set(before && linesOf(before)), new Set(linesOf(after))]
     const only = (sign: string, here: Set<string>, there: Set<string>) =>
       [...here].filter(line => !there.has(line)).map(line => `${sign} ${after.kind}/${after.name}: ${line}`)
     return [...only('-', old, next), ...only('+', next, old)]
   })
-  // `top` reports an Envoy that comes later.
-  const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
-  return { Diff, Warnings: [...new Set(changes.flatMap(each => entryNotes(each.after, { mayHaveEnvoys })))] }
 }
 
 function linesOf(entry: ShareEntry): string[] {

@@ -3,6 +3,7 @@
  * secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
  */
 import { pipeline } from 'node:stream'
+import { watchRestore } from '../access/restore.ts'
 import { isEarlierCommand } from '../earlier-command.ts'
 import { empty, json, metaHeaders, text, type Reply } from '../reply.ts'
 import { refusePeer } from '../request.ts'
@@ -37,7 +38,9 @@ async function save(call: Call): Promise<Reply> {
 
 async function restore(call: Call): Promise<Reply> {
   refusePeer(call, shared)
+  const accessNotes = watchRestore(call)
   const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
+  notes.push(...(await accessNotes()))
   return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
 }
 
@@ -84,7 +87,7 @@ export const snapshotRoutes: Route[] = [
     needs: permission('acl', 'write'),
     takes: ['key-proof'],
     body: 'upload',
-    what: 'restores a snapshot, and reports what was omitted (loopback or ACLs)',
+    what: 'restores a snapshot, and reports what was omitted and which access returns (loopback or ACLs)',
     handler: restore,
     localOnly,
   },

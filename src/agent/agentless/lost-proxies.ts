@@ -1,0 +1,62 @@
+/**
+ * Agentless proxies whose node was removed because they were silent. Such a proxy may only be cut off, and then serves by its last rules until its
+ * certificate expires. Revocations name it until then, or until it returns or the operator dismisses it.
+ */
+import * as z from 'zod'
+import type { HealthCheck } from '../../mesh/check.ts'
+import { putRecord } from '../catalog/commit.ts'
+import { keys } from '../catalog/keys.ts'
+import type { Op, Store } from '../store/store.ts'
+
+export const LostNode = z.object({
+  node: z.string(),
+  /** Wall-clock ms. */
+  lostAt: z.number(),
+  accessorId: z.string(),
+  /** Those of its sidecars, and the names of other gateways than mesh gateways. */
+  services: z.array(z.string()),
+  meshGateways: z.array(z.string()),
+  /** The metadata that identifies a pod. */
+  meta: z.record(z.string(), z.string()),
+})
+export type LostNode = z.infer<typeof LostNode>
+
+const accessorNote = 'Registered with the token '
+
+/** The notes of a node's liveness check. Peers do not get them. */
+export function notesOfAccessor(accessorId: string): string {
+  return accessorId && `${accessorNote}${accessorId}`
+}
+
+/** Empty if it is not known. */
+export function accessorOfNode(liveness: HealthCheck | undefined): string {
+  return liveness?.notes.startsWith(accessorNote) ? liveness.notes.slice(accessorNote.length) : ''
+}
+
+export function putLost(lost: LostNode): Op {
+  return putRecord(keys.lostNode(lost.node), lost)
+}
+
+export class LostProxies {
+  readonly #store: Store
+
+  constructor(store: Store) {
+    this.#store = store
+  }
+
+  /** Also deletes those that were lost before `sinceMs`. */
+  async list(sinceMs = 0): Promise<LostNode[]> {
+    const { entries } = await this.#store.list(keys.lostNode(''))
+    const all = entries.flatMap(({ value }) => LostNode.safeParse(JSON.parse(Buffer.from(value).toString())).data ?? [])
+    for (const { node } of all.filter(each => each.lostAt < sinceMs).slice(0, 100)) this.forget(node).catch(() => {})
+    return all.filter(each => each.lostAt >= sinceMs)
+  }
+
+  /** False if there is no such node. */
+  async forget(node: string): Promise<boolean> {
+    const key = keys.lostNode(node)
+    if (!(await this.#store.get(key))) return false
+    await this.#store.txn({ ops: [{ op: 'delete', key }] })
+    return true
+  }
+}

@@ -1,0 +1,139 @@
+/** Waits until the proxies that a change concerns have confirmed it, on all servers, and names those that may still run without it. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { shellWord } from '../../../lib/shell-word.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/check.ts'
+import type { OpenAccess } from '../../../mesh/config/open-access.ts'
+import type { CheckServiceNode } from '../../../mesh/service.ts'
+import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../../wire/server-link.ts'
+import { proxyKey, type RefusedProxy } from '../../../wire/traffic-report.ts'
+import { isTerminating } from '../../catalog/linked-services.ts'
+import { isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
+import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
+import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
+import type { AgentParts } from '../parts.ts'
+
+export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 'servers'>
+export type Concerned = Omit<ConcernedProxies, 'revision'>
+
+export interface Unconfirmed extends OpenAccess {
+  /** `maybe`: it is connected, and of a release that does not confirm. */
+  lacking: 'sidecar' | 'gateway' | 'maybe'
+}
+
+type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'cutOff' | 'left'
+
+const reasons: Record<Reason, (node: string) => [text: string, advice: string]> = {
+  overdue: () => [
+    'is connected, but has not confirmed the change',
+    'It may be frozen, or have rejected its configuration: read its log, or stop it.',
+  ],
+  unable: () => ['is connected, but it or its agent is of a release that cannot confirm', 'Upgrade both.'],
+  refused: () => ['runs, but its token is refused, so it follows its last rules', 'Give it a valid token, or stop it.'],
+  absent: () => [
+    'is registered, but not connected; if it runs, it follows its last rules',
+    'Start or reconnect it. If it is gone for good, deregister it.',
+  ],
+  cutOff: node => [
+    'has no connection to a server; if it runs, it follows its last rules',
+    `Reconnect it. Or stop it, and then: isthmus force-leave --prune ${node}`,
+  ],
+  left: node => [
+    'was running when its node left or went silent, and may follow its last rules',
+    `Stop it, and then: isthmus force-leave --prune ${node}`,
+  ],
+}
+
+/** Also returns the names of the servers that did not answer. */
+export async function proxyStreams(
+  { traffic, others, servers }: EnforcingParts,
+  concerned: ConcernedProxies,
+): Promise<ProxyStreams & { silent: string[] }> {
+  const answers = (await others?.ask(serverApi.confirmations, ProxyStreams, concerned)) ?? new Map<string, ProxyStreams>()
+  answers.set(servers.own.id, traffic.streams(concerned))
+  const all = [...answers.values()]
+  const silent = others ? servers.list().value.flatMap(({ id, node }) => (answers.has(id) ? [] : node)) : []
+  return { streams: all.flatMap(each => each.streams), refused: all.flatMap(each => each.refused), silent }
+}
+
+/** `by` decides which proxies may be named. The proxies of nodes that `isIgnored` are not awaited. */
+export async function confirmChange(
+  parts: EnforcingParts,
+  given: Concerned,
+  by: Authorizer,
+  signal: AbortSignal,
+  isIgnored = (_node: string) => false,
+): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
+  const { tables, traffic } = parts
+  const instances = () => [
+    ...(given.services.includes('*') ? registeredProxies(tables) : given.services.flatMap(name => tables.connectInstances(name).value)),
+    ...tables.gateways().value,
+  ]
+  const terminating = instances()
+    .filter(isTerminating)
+    .map(each => each.service.service)
+  const concerned = { ...given, services: [...new Set([...given.services, ...terminating])], revision: tables.revision }
+  const isPending = ({ state, node }: ProxyStream) => state === 'pending' && !isIgnored(node)
+  const endMs = performance.now() + confirmationLimits.longestMs
+  let heard = await proxyStreams(parts, concerned)
+  for (
+    let waitMs = 5;
+    heard.streams.some(isPending) && performance.now() < endMs && !signal.aborted;
+    waitMs = Math.min(waitMs * 1.5, 250)
+  ) {
+    await delay(waitMs)
+    heard = await proxyStreams(parts, concerned)
+  }
+  const keyOf = ({ node, proxyId }: RefusedProxy) => proxyKey(node, proxyId)
+  // A later reason replaces an earlier one, and one stream that has not confirmed outweighs the others of its proxy.
+  const found = new Map<string, [RefusedProxy, Reason | 'confirmed']>()
+  const note = (proxy: RefusedProxy, reason: Reason | 'confirmed') => isIgnored(proxy.node) || found.set(keyOf(proxy), [proxy, reason])
+  const applies = isConcerned(concerned)
+  for (const { node, services, meshGateways = [] } of await traffic.left()) {
+    const proxies = [
+      ...services.map(service => ({ service, kind: 'sidecar' as const })),
+      ...meshGateways.map(service => ({ service, kind: 'mesh-gateway' as const })),
+    ]
+    for (const proxy of proxies.filter(applies))
+      note({ ...proxy, node, proxyId: `${proxy.service}${proxy.kind === 'sidecar' ? '-sidecar-proxy' : ''}` }, 'left')
+  }
+  for (const { node, service, checks } of instances().filter(mayBeRunning)) {
+    const proxy = proxyNames(node.node, service)
+    const isNodeLost = isProxyNode(node) || checks.some(each => each.checkId === livenessId && each.status === 'critical')
+    if (applies(proxy)) note(proxy, isNodeLost ? 'cutOff' : 'absent')
+  }
+  for (const proxy of heard.refused) note(proxy, 'refused')
+  for (const state of ['confirmed', 'unable', 'pending', 'overdue'] as const)
+    for (const stream of heard.streams) if (stream.state === state) note(stream, state === 'pending' ? 'overdue' : state)
+  const unconfirmed = [...found.values()].flatMap(([proxy, reason]) => (reason === 'confirmed' ? [] : described(proxy, reason, by)))
+  const ofServers = heard.silent.map((node): Unconfirmed => ({
+    Text: `the server ${node} did not answer for its proxies.`,
+    Advice: 'Start or upgrade it; see isthmus check.',
+    lacking: 'gateway',
+  }))
+  return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed] }
+}
+
+/** Only a check of the proxy itself shows that it is down. Those of its node or its app say nothing about it. */
+export function mayBeRunning({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'>): boolean {
+  const isMaintenance = (id: string) => id === nodeMaintenanceId || id.startsWith(serviceMaintenancePrefix)
+  const own = checks.filter(each => each.serviceId === service.id && each.type !== 'alias' && !isMaintenance(each.checkId))
+  return isProxy(service.kind) && !own.some(each => each.status === 'critical')
+}
+
+function described({ node, service, kind, isGateway }: RefusedProxy, reason: Reason, by: Authorizer): Unconfirmed {
+  const lacking = reason === 'unable' ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
+  const isVisible = by.allows('service', 'read', service) && by.allows('node', 'read', node)
+  const [text, advice] = reasons[reason](shellWord(node))
+  if (!isVisible)
+    return {
+      Text: `a proxy that this token cannot read ${text}.`,
+      Advice: 'To see it, run isthmus check with a token that reads services and nodes.',
+      lacking,
+    }
+  return {
+    Text: `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node} ${text}.`,
+    Advice: advice,
+    lacking,
+  }
+}

@@ -1,0 +1,49 @@
+/** What stays open when a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
+import { shellWord } from '../../../lib/shell-word.ts'
+import type { OpenAccess } from '../../../mesh/config/open-access.ts'
+import { isSameName } from '../../../mesh/service-name.ts'
+import { proxyNames } from '../../traffic/registered-proxies.ts'
+import type { Call } from '../route.ts'
+import { agentlessNodes, certificateAccess } from './credentials.ts'
+import { viewerOf } from './report.ts'
+import { accessRules } from './rules.ts'
+
+/** The services whose certificates the proxies of a node have. Call it before the node is removed. */
+export async function servicesOn({ unfiltered, agent }: Call, node: string): Promise<string[]> {
+  const registered = (unfiltered.nodeServices(node).value?.services ?? []).filter(each => each.kind).map(each => proxyNames(node, each))
+  const left = (await agent.traffic.left()).filter(each => isSameName(each.node, node))
+  return [
+    ...registered.map(each => (each.kind === 'mesh-gateway' ? each.kind : each.service)),
+    ...left.flatMap(each => [...each.services, ...(each.meshGateways?.length ? ['mesh-gateway'] : [])]),
+  ]
+}
+
+/** Call it before `force-leave`, and its result afterwards. */
+export async function accessAfterLeave(call: Call, nameOrId: string): Promise<() => Promise<OpenAccess[]>> {
+  const { agent, unfiltered } = call
+  const member = () => agent.roster.list().find(each => isSameName(each.name, nameOrId) || each.id === nameOrId.toLowerCase())
+  const node = member()?.name ?? nameOrId
+  const by = viewerOf(call)
+  const services = (await servicesOn(call, node)).filter(each => by.allows('service', 'read', each))
+  const accessors = (await agentlessNodes(call)).flatMap(each => (isSameName(each.node, node) && each.accessorId) || [])
+  return async () => {
+    if (member()?.state === 'alive')
+      return member()!.isServer
+        ? []
+        : [
+            {
+              Text: `the node ${node} is connected, so it has not left.`,
+              Advice: `To remove it with its tokens: isthmus evict ${shellWord(node)}`,
+            },
+          ]
+    if (services.length === 0) return []
+    const tokens =
+      accessors.length > 0
+        ? `To end it: isthmus evict ${accessors[0]}`
+        : 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.'
+    return [
+      { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, Advice: tokens },
+      ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent.acl, by))),
+    ]
+  }
+}

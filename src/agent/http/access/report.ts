@@ -1,0 +1,128 @@
+/**
+ * Makes the access report of a request from the changes that it has committed. The audit writer collects these for every route (attributed.ts), so a
+ * new way to change intentions, exports, peerings or tokens gets a report without any code of its own.
+ */
+import { shellWord } from '../../../lib/shell-word.ts'
+import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
+import type { AclToken } from '../../../mesh/acl/records.ts'
+import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
+import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
+import {
+  accessOf,
+  changedRules,
+  dormantAccess,
+  isLocal,
+  originKey,
+  revokedRules,
+  rulesOf,
+  type AccessRules,
+  type OpenAccess,
+} from '../../../mesh/config/open-access.ts'
+import { partitionOf } from '../../../mesh/partition-name.ts'
+import type { StoredPeering } from '../../../mesh/peering.ts'
+import { shortened, type AccessReport } from '../../../wire/access-report.ts'
+import { currentActor, type CommittedChange } from '../../audit/actor.ts'
+import type { JoinToken } from '../../members/join-tokens.ts'
+import type { Call } from '../route.ts'
+import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
+import { confirmChange, type Concerned, type EnforcingParts, type Unconfirmed } from './enforcement.ts'
+import { accessRules, exportsOf } from './rules.ts'
+
+/** In a body. */
+const maxLength = 32 * 1024
+
+/** What a handler knows beyond its audited changes. */
+export interface Known {
+  open?: readonly OpenAccess[]
+  concerned?: Concerned
+}
+
+export function viewerOf({ caller }: Call): Authorizer {
+  try {
+    return caller.overlooks ? managementAuthorizer : caller.authorizer
+  } catch {
+    // A route that needs no token accepts an unknown one.
+    return denyAllAuthorizer
+  }
+}
+
+/** Covers the changes since its last call in this request. Undefined if they do not concern access. */
+export async function reportAccess(call: Call, known?: Known): Promise<AccessReport | undefined> {
+  const changes =
+    currentActor()
+      ?.changes?.splice(0)
+      .filter(each => partitionOf(each.partition) === call.partition) ?? []
+  const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
+  const intentions = of<ServiceIntentions>('service-intentions')
+  const exports = of<ExportedServices>('exported-services')
+  const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
+  const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
+  const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
+  const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
+  if (!known && !changesPermissions && [intentions, exports, peers, joinTokens].every(each => each.length === 0)) return undefined
+
+  const { agent, unfiltered: tables } = call
+  const by = viewerOf(call)
+  const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent.acl, each)) as [AccessRules, AccessRules]
+  const [before, after] = [rulesOf(intentions.map(each => each.before)), rulesOf(intentions.map(each => each.after))]
+  const [exportedBefore, exportedAfter] = (['before', 'after'] as const).map(side => exports.flatMap(each => exportsOf(each[side])))
+  const stillExported = new Set(exportedAfter!.map(({ service, to }) => `${service} ${originKey(to)}`))
+  const unexported = exportedBefore!.filter(({ service, to }) => !stillExported.has(`${service} ${originKey(to)}`))
+  const ofDeleted = exportsOf(tables.configEntry('exported-services', call.partition).value).filter(({ to }) =>
+    peers.includes(to.peer ?? ''),
+  )
+  const changed = [...changedRules(before, after), ...changedRules(after, before)]
+  const revoked = revokedRules(before, after)
+
+  const services = [
+    ...intentions.map(each => (each.before ?? each.after)!.name),
+    ...[...unexported, ...ofDeleted].map(each => each.service),
+  ]
+  const meshGateways = exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source))
+  const concerned = {
+    services: [...services, ...(known?.concerned?.services ?? [])],
+    meshGateways: meshGateways || known?.concerned?.meshGateways === true,
+  }
+  const { confirmed, unconfirmed } =
+    concerned.services.length > 0 || concerned.meshGateways
+      ? await confirmChange(partsOf(call), concerned, by, call.signal)
+      : { confirmed: 0, unconfirmed: [] }
+  // Without an export, the gateways refuse a peer, whatever its sidecars do.
+  const isCutAtGateways =
+    !known?.concerned &&
+    changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
+
+  const origins = new Map([...revoked.map(each => each.source), ...unexported.map(each => each.to)].map(each => [originKey(each), each]))
+  const open = [
+    ...(known?.open ?? []),
+    ...revoked.flatMap(({ service, source }) => accessOf(source, service, visible)),
+    ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
+    ...[...origins.values()].flatMap(({ peer }) => (peer && !peers.includes(peer) ? accessOf({ name: '*', peer }, '*', visible) : [])),
+    ...peers.flatMap(peer => leftoversOf(peer, all)),
+    ...(tokens.length > 0 ? await tokenAccess(call, tokens, visible) : []),
+    ...(await Promise.all(joinTokens.map(each => joinTokenAccess(call, each)))).flat(),
+  ]
+  const agents = changesPermissions ? unreachedAgents(call) : []
+  return reportOf(confirmed, [...unconfirmed, ...agents], open, isCutAtGateways && intentions.length + unexported.length + peers.length > 0)
+}
+
+export function reportOf(
+  Confirmed: number,
+  unconfirmed: readonly Unconfirmed[],
+  open: readonly OpenAccess[],
+  isCutAtGateways = false,
+): AccessReport {
+  const IsEnforced = !unconfirmed.some(({ lacking }) => lacking === 'gateway' || (lacking === 'sidecar' && !isCutAtGateways))
+  const distinct = (items: readonly OpenAccess[]) => [...new Map(items.map(({ Text, Advice }) => [Text, { Text, Advice }])).values()]
+  return shortened({ IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Omitted: 0 }, maxLength)
+}
+
+export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Call): EnforcingParts {
+  return { tables, traffic, servers, ...(others && { others }) }
+}
+
+function leftoversOf(peer: string, rules: AccessRules): OpenAccess[] {
+  if (!rules.isExported('*', { peer }) && !rulesOf(rules.intentions).some(each => each.source.peer === peer)) return []
+  const Text = `the exports and intentions for ${peer} stay, and apply to the next peering of that name.`
+  return [{ Text, Advice: `To end it: isthmus peering offboard --name ${shellWord(peer)}` }]
+}

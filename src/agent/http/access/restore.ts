@@ -1,0 +1,82 @@
+/** The access that a restore brings back, in every partition, and the proxies that do not enforce the restored rules. */
+import { isSameJson } from '../../../lib/same-json.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { configEntryName } from '../../../mesh/config/config-entry-check.ts'
+import { returnedAccess, type OpenAccess } from '../../../mesh/config/open-access.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { accessLines } from '../../../wire/access-report.ts'
+import type { Tables } from '../../catalog/tables.ts'
+import type { AgentParts } from '../parts.ts'
+import type { Call } from '../route.ts'
+import { confirmChange, type EnforcingParts } from './enforcement.ts'
+import { partsOf, reportOf } from './report.ts'
+import { accessRules } from './rules.ts'
+
+type Parts = EnforcingParts & Pick<AgentParts, 'acl'>
+
+/** The intentions and exports are compared rule by rule. These kinds restrict access, too. */
+const restricting = new Set([
+  'mesh',
+  'jwt-provider',
+  'service-defaults',
+  'proxy-defaults',
+  'ingress-gateway',
+  'api-gateway',
+  'terminating-gateway',
+  'http-route',
+  'tcp-route',
+])
+const indexes = new Set(['createIndex', 'modifyIndex'])
+const maxNamed = 20
+
+/** Call it before the restore, and its result afterwards. That returns lines for people. */
+export function watchRestore(call: Call): () => Promise<string[]> {
+  const read = () => new Map(partitionsOf(call).map(parts => [parts.tables.partitionName, { parts, ...stateOf(parts) }]))
+  const before = read()
+  return async () => {
+    const reports = [...read()].map(async ([partition, after]) => {
+      const former = before.get(partition)
+      const open = [
+        ...returnedAccess(former?.rules ?? { ...after.rules, intentions: [] }, after.rules),
+        ...revertedEntries(former?.entries, after.entries),
+      ]
+      const { confirmed, unconfirmed } = await confirmChange(
+        after.parts,
+        { services: ['*'], meshGateways: true },
+        managementAuthorizer,
+        call.signal,
+      )
+      const lines = accessLines(reportOf(confirmed, unconfirmed, open)).map(line => line.replace(/^Still open/, 'Open again'))
+      if (partition === defaultPartition) return lines
+      return lines.map(line => `Partition ${partition}: ${line}${line.includes(': isthmus ') ? ` --partition ${partition}` : ''}`)
+    })
+    return (await Promise.all(reports)).flat()
+  }
+}
+
+function partitionsOf(call: Call): Parts[] {
+  const { partitions, acl } = call.agent
+  const others = call.unfiltered.partitions().value.flatMap(({ name }) => (name === defaultPartition ? [] : (partitions?.get(name) ?? [])))
+  return [{ ...partsOf(call), acl }, ...others]
+}
+
+function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {
+  const entries = tables.configEntries().value.filter(each => restricting.has(each.kind))
+  return {
+    rules: accessRules(tables, acl, managementAuthorizer),
+    entries: new Map(entries.map(each => [`${each.kind}/${configEntryName(each)}`, each as object])),
+  }
+}
+
+/** Those that were changed or created after the backup. */
+function revertedEntries(before: ReadonlyMap<string, object> | undefined, after: ReadonlyMap<string, object>): OpenAccess[] {
+  const names = [...(before ?? [])].filter(([name, entry]) => !isSameJson(entry, after.get(name), indexes)).map(([name]) => name)
+  if (names.length === 0) return []
+  const listed = `${names.slice(0, maxNamed).join(', ')}${names.length > maxNamed ? ` and ${names.length - maxNamed} more` : ''}`
+  return [
+    {
+      Text: `restrictions that were added to these entries after the backup are gone: ${listed}.`,
+      Advice: 'To see the changes and repeat them: isthmus audit',
+    },
+  ]
+}

@@ -1,0 +1,90 @@
+/**
+ * The snapshot streams of this server, and the revision that each proxy has confirmed. A stream carries `asks.confirm` in its `sync` lines until
+ * the proxy answers, so a lost answer is repeated. An open stream proves nothing: the proxy may be frozen, or its network cut.
+ */
+import { randomUUID } from 'node:crypto'
+import { nameKey } from '../../mesh/service-name.ts'
+import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
+import type { RefusedProxy } from '../../wire/traffic-report.ts'
+
+export const confirmationLimits = {
+  /** A proxy is overdue after this time, unless other answers are still arriving: the server is then busy with them. */
+  patienceMs: 5000,
+  quietMs: 1000,
+  longestMs: 20_000,
+} as const
+
+interface Stream {
+  proxy: Omit<ProxyStream, 'state'>
+  /** Sends the pending changes and a `sync`. Undefined if the proxy cannot confirm. */
+  flush: (() => void) | undefined
+  /** Revisions. */
+  asked: number
+  confirmed: number
+  /** When the oldest unanswered ask was sent (monotonic). */
+  sinceMs: number
+}
+
+export function isConcerned({
+  services,
+  meshGateways,
+}: Omit<ConcernedProxies, 'revision'>): (proxy: Pick<RefusedProxy, 'kind' | 'service'>) => boolean {
+  const names = new Set(services.map(nameKey))
+  return ({ kind, service }) => (kind === 'mesh-gateway' ? meshGateways : names.has('*') || names.has(nameKey(service)))
+}
+
+export class Confirmations {
+  readonly #tables: { readonly revision: number }
+  readonly #now: () => number
+  /** By a random id, which only the proxy learns. */
+  readonly #streams = new Map<string, Stream>()
+  #answeredMs = -Infinity
+
+  constructor(tables: { readonly revision: number }, now = () => performance.now()) {
+    this.#tables = tables
+    this.#now = now
+  }
+
+  /** Registers a stream until it is closed. `ask` belongs into each of its `sync` lines. */
+  follow(proxy: Stream['proxy'], flush: Stream['flush']): { ask(): string | undefined; close(): void } {
+    const id = randomUUID()
+    const stream = { proxy, flush, asked: 0, confirmed: 0, sinceMs: 0 }
+    this.#streams.set(id, stream)
+    return {
+      ask: () => (stream.asked > stream.confirmed ? `${id}.${stream.asked}` : undefined),
+      close: () => void this.#streams.delete(id),
+    }
+  }
+
+  /** Returns false if the ask is not of this server. */
+  answer(ask: string): boolean {
+    const [id = '', revision] = ask.split('.')
+    const stream = this.#streams.get(id)
+    if (stream && Number(revision) > stream.confirmed && Number(revision) <= stream.asked) {
+      stream.confirmed = Number(revision)
+      stream.sinceMs = this.#answeredMs = this.#now()
+    }
+    return stream !== undefined
+  }
+
+  /** Asks the proxies that were not asked yet, and returns the state of each stream. Call it until none is pending. */
+  poll(concerned: ConcernedProxies): ProxyStream[] {
+    const applies = isConcerned(concerned)
+    const streams = [...this.#streams.values()].filter(each => applies(each.proxy))
+    return streams.map(stream => Object.assign({ state: this.#stateOf(stream, concerned.revision) }, stream.proxy))
+  }
+
+  #stateOf(stream: Stream, revision: number): ProxyStream['state'] {
+    if (stream.confirmed >= revision) return 'confirmed'
+    if (stream.flush === undefined) return 'unable'
+    const nowMs = this.#now()
+    if (stream.asked === stream.confirmed) stream.sinceMs = nowMs
+    // Another server may have written the change.
+    if (stream.asked < revision && this.#tables.revision >= revision) {
+      stream.asked = this.#tables.revision
+      stream.flush()
+    }
+    const { patienceMs, quietMs, longestMs } = confirmationLimits
+    return nowMs - stream.sinceMs > (nowMs - this.#answeredMs < quietMs ? longestMs : patienceMs) ? 'overdue' : 'pending'
+  }
+}

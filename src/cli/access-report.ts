@@ -1,0 +1,27 @@
+/** Prints which proxies enforce a change, and which access is still open. It goes to standard error, so that standard output stays as in Consul. */
+import { UserError } from '../lib/user-error.ts'
+import { accessLines, readAccessHeader, type AccessReport, type Removal } from '../wire/access-report.ts'
+import type { AgentCall } from './command.ts'
+import { withFlags } from './with-flags.ts'
+
+type Output = Pick<AgentCall, 'context' | 'sameAgent'>
+
+export function printAccess({ context, sameAgent }: Output, reports: readonly AccessReport[]): void {
+  for (const line of new Set(reports.flatMap(accessLines))) context.stderr.write(`${withFlags(line.trim(), sameAgent)}\n`)
+}
+
+export function printAccessHeaders(output: Output, headers: readonly string[]): void {
+  printAccess(
+    output,
+    headers.flatMap(each => readAccessHeader(each) ?? []),
+  )
+}
+
+/** Throws with `failure` unless the removal is in force. */
+export function printRemoval(call: AgentCall<{ format: string }>, removal: Removal, failure: string): void {
+  const { Removed, Access } = removal
+  const lines = [...Removed.map(each => `- ${each}`), ...(Access ? [] : ['Dry run: nothing was changed.'])]
+  call.context.stdout.write(`${call.flags.format === 'json' ? JSON.stringify(removal) : lines.join('\n')}\n`)
+  if (Access) printAccess(call, [Access])
+  if (Access?.IsEnforced === false) throw new UserError(failure)
+}

@@ -1,0 +1,74 @@
+/** What a request that ends or restores access says of it: which proxies enforce the change, and which access remains or has returned. */
+import * as z from 'zod'
+
+/** Has the report as JSON, where the body is Consul's. */
+export const accessHeader = 'X-Isthmus-Access'
+
+const Item = z.object({ Text: z.string(), Advice: z.string() })
+
+export const AccessReport = z.object({
+  /** False if calls that the change forbids may still pass. */
+  IsEnforced: z.boolean(),
+  /** The number of proxies that have applied the change. */
+  Confirmed: z.number(),
+  Unconfirmed: z.array(Item),
+  /** Each advice ends with the command that ends this access. */
+  Open: z.array(Item),
+  /** The number of items that did not fit. */
+  Omitted: z.number(),
+})
+export type AccessReport = z.infer<typeof AccessReport>
+
+/** The default buffer of nginx for all response headers is 4 KiB. */
+const maxHeaderLength = 3000
+
+/** Keeps the first items of each list that fit into `length` characters together. Unconfirmed proxies get up to two thirds. */
+export function shortened(report: AccessReport, length: number): AccessReport {
+  const fitting = (items: AccessReport['Open'], room: number) => items.filter(each => (room -= asciiJson(each).length + 1) >= 0)
+  const Unconfirmed = fitting(report.Unconfirmed, report.Open.length > 0 ? (length * 2) / 3 : length)
+  const Open = fitting(report.Open, length - asciiJson(Unconfirmed).length)
+  const omitted = report.Unconfirmed.length - Unconfirmed.length + report.Open.length - Open.length
+  return { ...report, Unconfirmed, Open, Omitted: report.Omitted + omitted }
+}
+
+export function accessHeaders(report: AccessReport): Record<string, string> {
+  return accessLines(report).length === 0 ? {} : { [accessHeader]: asciiJson(shortened(report, maxHeaderLength)) }
+}
+
+export function readAccessHeader(text: string): AccessReport | undefined {
+  try {
+    return AccessReport.parse(JSON.parse(text))
+  } catch {
+    return undefined
+  }
+}
+
+/** For people. Empty if no proxy is concerned and nothing is open. */
+export function accessLines({ Confirmed, Unconfirmed, Open, Omitted }: AccessReport): string[] {
+  return [
+    ...(Confirmed > 0 ? [`Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.`] : []),
+    ...Unconfirmed.map(({ Text, Advice }) => `Not confirmed: ${Text} ${Advice}`),
+    ...Open.map(({ Text, Advice }) => `Still open: ${Text} ${Advice}`),
+    ...(Omitted > 0 ? [`And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.`] : []),
+  ]
+}
+
+function asciiJson(value: object): string {
+  return JSON.stringify(value).replaceAll(/[^ -~]/g, each => `\\u${each.charCodeAt(0).toString(16).padStart(4, '0')}`)
+}
+
+/** POST EvictRequest -> Removal. */
+export const evictPath = '/v1/isthmus/evict'
+/** `name`: a node, the accessor of an ACL token, or the id of a join token. */
+export const EvictRequest = z.object({ name: z.string().min(1).max(256), dryRun: z.boolean().optional() })
+
+/** POST OffboardRequest -> Removal. */
+export const offboardPath = '/v1/isthmus/offboard'
+export const OffboardRequest = z.object({ peer: z.string().min(1).max(256), dryRun: z.boolean().optional() })
+
+export interface Removal {
+  /** Such as `token ID (service api)`. */
+  Removed: string[]
+  /** Absent after a dry run. */
+  Access?: AccessReport | undefined
+}

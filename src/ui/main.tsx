@@ -17,6 +17,7 @@ import { PeerPage } from './pages/peer.tsx'
 import { PeersPage } from './pages/peers.tsx'
 import { ServicePage, ServicesPage } from './pages/services.tsx'
 import { WhyPage } from './pages/why.tsx'
+import { AccessNotice } from './parts/access-notice.tsx'
 import { Overlays } from './parts/dialog.tsx'
 import { Icon, type IconName } from './parts/icon.tsx'
 import { Page } from './parts/page.tsx'
@@ -59,6 +60,7 @@ function App() {
       <Sidebar current={section?.title} sectionPage={Object.keys(section?.pages ?? {})[0] ?? ''} skip={() => main.current!.focus()} />
       <main ref={main} tabIndex={-1}>
         <Banner />
+        <AccessNotice />
         <Boundary key={place}>
           <Content {...current} />
         </Boundary>

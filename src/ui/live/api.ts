@@ -1,10 +1,15 @@
 /** Single requests to the agent. All writes use the public API. */
+import type { AccessReport } from '../../wire/access-report.ts'
 import { viewsPath, type Entry, type ViewName, type Views, type ViewsAnswer } from '../../wire/ui-views.ts'
 import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
-import { agentUrl, presentScope } from './state.ts'
+import { agentUrl, presentScope, State, token } from './state.ts'
 import { announce, withQuery, type Parameters } from './views.ts'
 
 const timeoutMs = 60_000
+
+/** The report of the last write that changed access. */
+export const lastAccess = new State<AccessReport | undefined>(undefined)
+token.listeners.add(() => lastAccess.set(undefined))
 
 /** Sends a text as it is, and any other body as JSON. Throws the agent's text unless the status is 2xx. */
 export async function api<Answer = unknown>(method: string, path: string, body?: unknown, scope = presentScope()): Promise<Answer> {
@@ -24,7 +29,11 @@ export async function api<Answer = unknown>(method: string, path: string, body?:
   if (foreign) throw new Error(foreign.text)
   if (!response.ok) throw new Error(text || `The agent refused the request with status ${response.status}.`)
   if (method !== 'GET') announce(true)
-  return (text === '' ? undefined : JSON.parse(text)) as Answer
+  const answer = (text === '' ? undefined : JSON.parse(text)) as { Access?: AccessReport } | null | undefined
+  const header = response.headers.get('X-Isthmus-Access')
+  const report = header ? (JSON.parse(header) as AccessReport) : method !== 'GET' && answer?.Access
+  if (report) lastAccess.set(report)
+  return answer as Answer
 }
 
 async function readView<Name extends ViewName>(name: Name, parameters: Parameters): Promise<Views[Name]> {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# West shares PostgreSQL and an HTTP app with east, then revokes both: two secure clusters on three hosts in network namespaces.
+# West shares PostgreSQL and an HTTP app with east, revokes both, restores a backup and offboards east: two secure clusters on three hosts in network namespaces.
 set -euo pipefail
 if [ "${IN_NAMESPACES:-}" = "" ]; then
   exec env IN_NAMESPACES=1 unshare --user --map-root-user --net --mount --pid --fork --kill-child --mount-proc bash "$0"
@@ -62,10 +62,24 @@ await quietly "${sql[@]}"
 isthmus "${http[@]}" | grep 'orders of west'
 isthmus "${sql[@]}" | grep 'rows of west'
 
+quietly west snapshot save backup.tgz
+
+# There is no wait: each command returns when the proxies enforce it.
+no_call_passes() {
+  if quietly "${http[@]}" &>http.log || quietly "${sql[@]}" &>sql.log; then return 1; fi
+  echo "Both calls fail now."
+}
 isthmus west unshare api db --with web@east
-fails() { ! "$@"; }
-await fails quietly "${http[@]}"
-await fails quietly "${sql[@]}"
-echo "Both calls fail now: $(cat await.log)"
-echo "$(wc -l <commands) commands"
+no_call_passes
+echo "$(wc -l <commands) commands so far"
 [ "$(wc -l <commands)" -le 12 ]
+
+# The backup is older than the revocation, so the restore reopens both shares, and says so.
+isthmus west snapshot restore backup.tgz | tee restore.log
+for each in api db; do grep -q "Open again: web@east may call $each" restore.log; done
+await quietly "${http[@]}"
+await quietly "${sql[@]}"
+echo "Both calls pass again."
+
+isthmus west peering offboard --name east
+no_call_passes

@@ -14,6 +14,9 @@ import { accountOf, type Account, type Ledger } from './ledger.ts'
 /** What peers share if nothing is configured: sockets on either side within the local ports of a host, and streams within its memory. */
 const sharedCapacity = { sockets: Math.min(16_384, connectionsWithinDescriptors()), streams: 65_536 }
 
+/** Below this number, callers without calls are not worth a scan. */
+const minSweepSize = 1024
+
 interface Counted {
   scope: CallLimit['scope']
   quota: CallLimit['quota']
@@ -29,7 +32,10 @@ interface Counted {
 export interface Admitted {
   ok: true
   peer: string
+  caller: Principal
+  /** Replaced by a new plan, so that a new limit counts the calls in flight. */
   limits: readonly Counted[]
+  active: number
 }
 
 /** For the calls of one connection. An admitted call must `leave`. */
@@ -49,6 +55,9 @@ export class CallQuotas {
   #plan!: SidecarPlan
   #serviceLimit!: ReturnType<typeof compileServiceLimits>
   #known = new WeakMap<Principal, Map<CallLimit | undefined, Admitted>>()
+  /** Has at least those with calls in flight. */
+  #admitted: Admitted[] = []
+  #sweepSize = minSweepSize
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
@@ -57,8 +66,20 @@ export class CallQuotas {
   update(plan: SidecarPlan): void {
     this.#plan = plan
     this.#serviceLimit = compileServiceLimits(plan.self)
-    this.#known = new WeakMap()
+    this.#sweep()
+    for (const admitted of this.#admitted) {
+      const limits = this.#limitsOf(admitted.caller, undefined)
+      for (const { concurrency } of limits) this.#ledger.addActive(concurrency, admitted.active)
+      for (const { concurrency } of admitted.limits) this.#ledger.addActive(concurrency, -admitted.active)
+      admitted.limits = limits
+    }
     this.#connections.peers = this.#sockets.peers = this.#streams.peers = this.#calls.peers = plan.self.inboundPeers
+  }
+
+  #sweep(): void {
+    this.#known = new WeakMap()
+    this.#admitted = this.#admitted.filter(each => each.active > 0)
+    this.#sweepSize = Math.max(minSweepSize, 2 * this.#admitted.length)
   }
 
   get #socketCapacity(): number {
@@ -106,29 +127,34 @@ export class CallQuotas {
     return admitted
   }
 
-  #count({ peer, limits }: Admitted, isStream: boolean, count: 1 | -1): void {
+  #count(admitted: Admitted, isStream: boolean, count: 1 | -1): void {
+    const { peer, limits } = admitted
+    admitted.active += count
     this.#calls.add(peer, count)
     if (isStream) this.#connections.add(peer, count)
     for (const { concurrency } of limits) this.#ledger.addActive(concurrency, count)
   }
 
   #admittedFor(caller: Principal, ofService: CallLimit | undefined): Admitted {
+    if (this.#admitted.length >= this.#sweepSize) this.#sweep()
     let known = this.#known.get(caller)
     if (known === undefined) this.#known.set(caller, (known = new Map()))
     let admitted = known.get(ofService)
-    if (admitted === undefined) known.set(ofService, (admitted = this.#open(caller, ofService)))
+    if (admitted !== undefined) return admitted
+    admitted = { ok: true, peer: caller.peer, caller, limits: this.#limitsOf(caller, ofService), active: 0 }
+    known.set(ofService, admitted)
+    this.#admitted.push(admitted)
     return admitted
   }
 
-  #open(caller: Principal, ofService: CallLimit | undefined): Admitted {
+  #limitsOf(caller: Principal, ofService: CallLimit | undefined): Counted[] {
     const { service, inboundPeers } = this.#plan.self
-    const limits = [...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
+    return [...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
       const account = (suffix: string, part: number) =>
         accountOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
       const reserve = scope === 'service' && inboundPeers.length > 0 ? account(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
       return { scope, quota, rate: account('', 1), concurrency: account('', 0), reserve, refusal: undefined }
     })
-    return { ok: true, peer: caller.peer, limits }
   }
 }
 

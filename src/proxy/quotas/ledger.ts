@@ -81,7 +81,7 @@ export class Ledger {
     this.#changed(balance)
   }
 
-  addActive(account: Account, count: 1 | -1): void {
+  addActive(account: Account, count: number): void {
     const balance = this.#balanceOf(account)
     balance.active += count
     this.#changed(balance)

@@ -3,8 +3,10 @@ import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { connect as connectHttp2, createServer as createHttp2Server } from 'node:http2'
+import { Agent, get } from 'node:https'
 import { connect, createServer as createTcpServer, type AddressInfo, type Socket } from 'node:net'
 import { Duplex } from 'node:stream'
+import { text } from 'node:stream/consumers'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
@@ -254,6 +256,24 @@ await t.test('a gateway that routes requests has a circuit breaker for each peer
   const { end, refused } = await hold(1030, () => status(east.one, '/hold'))
   t.strictSame([refused.length > 0, await status(north.one)], [true, 200])
   await end()
+})
+
+await t.test('a first bandwidth limit also reaches a peer that is connected to the routing gateway', async t => {
+  const { CertPEM: cert, PrivateKeyPEM: key } = (await east.cluster.api('GET', '/v1/agent/connect/ca/leaf/web')).json as any
+  const { TrustDomain } = (await west.api('GET', '/v1/connect/ca/roots')).json as any
+  const servername = `one.default.default.east.external.${TrustDomain}`
+  const agent = new Agent({ keepAlive: true, cert, key, servername, rejectUnauthorized: false })
+  t.teardown(() => agent.destroy())
+  const isReused = async () => {
+    const request = get({ host: '127.0.0.1', port: gatewayPort, agent })
+    await text((await once(request, 'response'))[0])
+    return request.reusedSocket
+  }
+  await until('the connection is reused', isReused)
+  await must('peering limit --name east --bandwidth 5MB/s')
+  t.ok(await until('the caller moves to a new, paced connection', async () => !(await isReused())))
+  t.ok(await until('and keeps that', isReused))
+  await must('peering limit --name east --bandwidth 0')
 })
 
 await t.test('the gateway limits the connections of a peer; check names the result', async t => {

@@ -1,5 +1,6 @@
 /** One `Terminator` for each peer that calls, so that peers share no connection pool, circuit breaker or retry budget. */
 import type { Socket } from 'node:net'
+import { limitOfPeer } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan } from '../../mesh/plan/plan.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { Terminator, type TerminatorOptions } from './terminator.ts'
@@ -21,11 +22,13 @@ export class PeerTerminators {
   }
 
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
+    const before = this.#plan
     this.#plan = plan
     this.#identity = identity
     const trusted = new Set([...plan.roots.values()].map(each => each.peer))
     for (const [peer, terminator] of this.#byPeer) {
       terminator.update(plan, identity)
+      if (limitsBandwidth(plan, peer) && !limitsBandwidth(before, peer)) terminator.retireConnections()
       if (trusted.has(peer)) continue
       terminator.close()
       this.#byPeer.delete(peer)
@@ -51,4 +54,8 @@ export class PeerTerminators {
   close(): void {
     for (const terminator of this.#byPeer.values()) terminator.close()
   }
+}
+
+function limitsBandwidth(plan: GatewayPlan | undefined, peer: string): boolean {
+  return Boolean(limitOfPeer(plan?.self.peerLimits, peer)?.bytesPerSecond)
 }

@@ -16,6 +16,7 @@ import { noRouter } from '../outbound/router.ts'
 import { serveHttp1 } from '../http1/connection.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { defaultHttp2Limits } from '../http2/limits.ts'
+import { retire } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { ProxyMetrics, RequestTallies } from '../telemetry/metrics.ts'
@@ -114,6 +115,11 @@ export class Terminator {
   /** Takes over a connection whose ClientHello was put back. */
   accept(socket: Socket): void {
     this.#tlsServer.accept(socket)
+  }
+
+  /** Moves the callers to new connections, because only those can get a bandwidth limit. */
+  retireConnections(): void {
+    for (const { socket, served } of this.#tlsServer.callers) retire(socket, served)
   }
 
   drain(): void {

@@ -38,6 +38,21 @@ await t.test('a denial keeps the expiry and limits for a later allow', async t =
   }
 })
 
+await t.test('RateLimits survive a tool that reads an entry and writes it back without them', async t => {
+  const entry = { Kind: 'service-defaults', Name: 'maps', Protocol: 'http' }
+  const limited = { ...entry, RateLimits: { InstanceLevel: { RequestsPerSecond: 5 } } }
+  const read = async () => (await west.api('GET', '/v1/config/service-defaults/maps')).json as Record<string, any>
+  const rate = async () => (await read())['RateLimits']?.InstanceLevel?.RequestsPerSecond
+  await west.api('PUT', '/v1/config', limited)
+  t.match((await withFile('config write', { ...(await read()), RateLimits: undefined })).stderr, /keeps RateLimits.*RateLimits = \{\}/)
+  t.equal(await rate(), 5, 'they are kept')
+  await withFile('config write', { ...(await read()), RateLimits: {} })
+  t.equal(await rate(), undefined, 'an empty value removes them')
+  await west.api('PUT', '/v1/config', limited)
+  t.match((await withFile('config write', entry)).stderr, /this removes RateLimits/)
+  t.equal(await rate(), undefined, 'so does a new entry without them, as in Consul')
+})
+
 await t.test('a denial never lapses into access', async t => {
   await write('maps', { ExpiresAt: past })
   await expired('maps')

@@ -1,6 +1,7 @@
 /**
  * `ExpiresAt`, `Limits` and `PeerLimits` restrict callers, and Consul's clients drop them when they read an entry and write it back. So a write that
- * omits one keeps it, and only an empty value removes it.
+ * omits one keeps it, and only an empty value removes it. Clients older than Consul 1.17 also drop `RateLimits`, which a newer one removes by omitting it:
+ * that is kept only from an entry that was read, as its `ModifyIndex` shows.
  */
 import { shellWord } from '../../lib/shell-word.ts'
 import type { EntrySet } from '../explain/entry-set.ts'
@@ -21,6 +22,8 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
     return { ...entry, peerLimits: peerLimits?.length ? peerLimits : undefined }
   }
+  if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
+    return { ...entry, rateLimits: stored.rateLimits }
   if (entry.kind !== 'service-intentions') return entry
   const before = new Map(sourcesOf(stored).map(each => [callerOf(each), each]))
   return { ...entry, sources: entry.sources.map(each => keptSource(before.get(callerOf(each)), each)) }
@@ -109,6 +112,8 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   if (entry?.kind === 'mesh')
     for (const each of entry.peerLimits ?? [])
       yield { what: `the limits of the peer ${each.peer}`, value: quotaText(each), removal: 'PeerLimits = []' }
+  const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
+  if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
   for (const source of sourcesOf(entry)) {
     const [limits, expiry] = [quotaText(source.limits), hasExpired(source) ? 'expired' : source.expiresAt]
     if (limits) yield { what: `the limits of ${callerOf(source)}`, value: limits, removal: 'Limits = {}' }
@@ -116,7 +121,7 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   }
 }
 
-/** As in Consul, a write that omits these removes them. */
+/** As in Consul, a new entry that omits these removes them. */
 function* serviceLimitsOf(entry: ConfigEntry | undefined): Iterable<{ what: string; value: string }> {
   if (entry?.kind !== 'service-defaults') return
   const limits = entry.rateLimits?.instanceLevel

@@ -9,7 +9,7 @@ import { clientOnlyService } from '../../mesh/client-only.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { Resource, Self, SnapshotLine } from '../../mesh/plan/snapshot.ts'
+import type { Resource, SnapshotLine } from '../../mesh/plan/snapshot.ts'
 import type { WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
 import { nextHeartbeatMs } from '../../wire/internal-api.ts'
@@ -29,14 +29,16 @@ import { CalledPeers } from './roots.ts'
 /** Changes within this time are sent as one set, so that a flapping check costs a proxy little. */
 export const coalesceMs = 20
 
-/** All resources of a proxy from the current tables. `found` is false if no such proxy is registered on the node. */
+/** All resources of a proxy from the current tables. `found` is false if no such proxy is registered on the node; the resources are then those for `former`, its last instance. */
 export function resourcesFor(
   proxyId: string,
   context: SnapshotContext,
   builder = new SnapshotBuilder(),
   called?: CalledPeers,
-): { found: boolean; reading: Reading<Resource[]> } {
-  const instance = builder.part(part => proxyInstance(proxyId, part, context))
+  former?: CheckServiceNode,
+): { found: boolean; instance: CheckServiceNode | undefined; reading: Reading<Resource[]> } {
+  const registered = builder.part(part => proxyInstance(proxyId, part, context))
+  const instance = registered ?? former
   if (instance?.service.kind === 'mesh-gateway') addGateway(instance, builder, context)
   else if (instance !== undefined && isEdgeKind(instance.service.kind)) addEdgeGateway(instance, builder, context)
   else if (instance?.service.kind === 'terminating-gateway') addTerminatingGateway(instance, builder, context)
@@ -44,7 +46,7 @@ export function resourcesFor(
   called?.addRoots(builder, context)
   const reading = builder.finish()
   called?.note(reading.value)
-  return { found: instance !== undefined, reading }
+  return { found: registered !== undefined, instance, reading }
 }
 
 /** The proxy's instance with its checks. */
@@ -124,22 +126,26 @@ export class Snapshots {
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
     let builder: SnapshotBuilder
     // It has no topic, and a restore may change it.
-    let trustDomain: string
+    let trustDomain = ''
     const called = new CalledPeers()
+    // A deregistered proxy may still have callers, so it must still get revocations.
+    let last: { found: boolean; instance: CheckServiceNode | undefined } | undefined
     const gather = () => {
       builder = new SnapshotBuilder()
+      const former = trustDomain === context.ca.trustDomain ? last?.instance : undefined
       trustDomain = context.ca.trustDomain
       const now = view?.()
-      if (now === undefined) return resourcesFor(proxyId, context, builder, called)
+      if (now === undefined) return (last = resourcesFor(proxyId, context, builder, called, former))
       if (seen?.view !== now) {
         const missing = new MissingRules(now.authorizer)
-        seen = { view: now, context: seenBy(now, missing, proxyId, context), missing }
+        seen = { view: now, context: seenBy(now, missing, proxyId, context, former), missing }
       }
-      const { found, reading } = resourcesFor(proxyId, seen.context, builder, called)
+      const { found, reading } = (last = resourcesFor(proxyId, seen.context, builder, called, former))
       return { found, reading: { ...reading, value: seen.missing.addTo(reading.value) } }
     }
     const amend = (changed: ReadonlySet<string>) => {
-      const amended = view?.() === seen?.view && trustDomain === context.ca.trustDomain ? builder.amend(changed) : undefined
+      const isCurrent = last!.found && view?.() === seen?.view && trustDomain === context.ca.trustDomain
+      const amended = isCurrent ? builder.amend(changed) : undefined
       const self = builder.get('self', proxyId)
       // Any part may find a missing rule, which `self` names.
       return amended && seen && self ? seen.missing.addTo([self, ...amended]) : amended
@@ -151,9 +157,15 @@ export class Snapshots {
   }
 }
 
-function seenBy(view: TokenView, missing: MissingRules, proxyId: string, context: SnapshotContext): SnapshotContext {
+function seenBy(
+  view: TokenView,
+  missing: MissingRules,
+  proxyId: string,
+  context: SnapshotContext,
+  former?: CheckServiceNode,
+): SnapshotContext {
   const { node, tables } = context
-  const proxy = tables.nodeServices(node).value?.services.find(each => each.id === proxyId)
+  const proxy = tables.nodeServices(node).value?.services.find(each => each.id === proxyId) ?? former?.service
   // Not for an unknown token, whose stream ends.
   const onHidden: TokenView['onHidden'] =
     view.onHidden &&
@@ -262,7 +274,7 @@ class SnapshotStream {
   #rebuild(): Resource[] {
     const { found, reading } = this.#parts.gather()
     this.#watch(reading.topics)
-    return found ? this.#difference(reading.value) : this.#gone()
+    return found ? this.#difference(reading.value) : this.#gone(reading.value)
   }
 
   /** Resources that the proxy does not have yet. They count as sent from now on. */
@@ -290,14 +302,13 @@ class SnapshotStream {
     return lines
   }
 
-  /** A deregistered proxy keeps its resources and drains, so that callers move to other instances. */
-  #gone(): Resource[] {
-    const self = [...this.#sent.values()].find(each => each.kind === 'self')
-    if (self === undefined || (self.value as Self).deregistered) return []
-    const value = { ...(self.value as Self), draining: true, deregistered: true }
-    const draining = { ...self, version: `${self.version}-gone`, value } as Resource
-    this.#sent.set(`self/${self.name}`, draining)
-    return [draining]
+  /** A deregistered proxy drains, so that callers move to other instances. Without new resources, it keeps those that it has. */
+  #gone(resources: readonly Resource[]): Resource[] {
+    const marked = (resources.length > 0 ? resources : [...this.#sent.values()]).map(each => {
+      if (each.kind !== 'self' || each.value!.deregistered) return each
+      return Object.assign({}, each, { version: `${each.version}-gone`, value: { ...each.value, draining: true, deregistered: true } })
+    })
+    return this.#difference(marked)
   }
 
   #say(resources: readonly Resource[], isHeld = false): void {

@@ -172,3 +172,15 @@ t.test('redirected probes reach the app, only with the key', async t => {
   isWell = false
   t.same(await probeAll(), [200, 500, 503])
 })
+
+t.test("capture exempts only the sidecar's own group, and leaves only declared UDP ports open", async t => {
+  const { spec, warnings } = inject({}, { ports: [...ports, { containerPort: 8125, protocol: 'UDP' }] })
+  const [capture, sidecar] = spec.initContainers as any[]
+  const { runAsGroup, runAsUser } = sidecar.securityContext
+  t.not(runAsGroup, runAsUser, 'the group is not one that an image would choose with that user')
+  t.same(
+    capture.args.filter((each: string) => /gid|udp/.test(each)),
+    ['--close-inbound-udp', `--proxy-gid=${runAsGroup}`, '--open-udp-port=8125'],
+  )
+  t.match(warnings.join(), /UDP port 8125 is open without mTLS/)
+})

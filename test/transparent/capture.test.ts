@@ -1,4 +1,5 @@
 // Transparent proxying with real firewall rules and curl: for one user of a shared host, and for a whole pod.
+import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -138,6 +139,21 @@ if (enterNetwork()) {
 
     await east.api('DELETE', '/v1/config/mesh/mesh')
     await until('other hosts pass again', async () => (await curl(inPod, router.ipv4)).code === 0)
+    await redirect(`${flags} -proxy-uid 0 --proxy-gid 0 --dns --close-inbound-udp --open-udp-port 7001`)
+    const withGroup = (gid: number) => [...pod.enter, 'setpriv', '--regid', String(gid), '--clear-groups']
+    t.match((await curl(withGroup(5), api)).output, /svc\/shop/, "an app with the sidecar's user is captured")
+    const echo = `for (const port of [7000, 7001]) { const udp = dgram.createSocket('udp4').bind(port)
+      udp.on('message', (_, from) => { console.log(port); udp.send('x', from.port, from.address) }) }`
+    const udpApp = startInPod(process.execPath, '-e', echo)
+    const udp = createSocket('udp4').bind(7002, router.ipv4).unref()
+    udp.on('message', (bytes, from) => String(bytes) === 'ask' && udp.send('answer', from.port, from.address))
+    await until('the open UDP port gets datagrams', async () => {
+      for (const port of [7000, 7001]) udp.send('x', port, pod.ipv4)
+      return /7001[^]*7001/.test(udpApp.log())
+    })
+    t.notMatch(udpApp.log(), /7000/, 'the other one gets none')
+    const ask = `const udp = dgram.createSocket('udp4').on('message', bytes => { console.log(String(bytes)); udp.close() }); udp.send('ask', 7002, '${router.ipv4}')`
+    t.equal((await run([...pod.enter, 'timeout', '60', process.execPath, '-e', ask])).output, 'answer\n', 'responses arrive')
     await redirect(`${flags} -proxy-uid 77`)
     t.not((await curl(inPod, router.ipv4)).code, 0)
     await until('a wrong --proxy-uid is named, and makes no loop', async () => /--proxy-uid 0/.test(sidecar.log()))

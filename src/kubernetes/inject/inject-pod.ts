@@ -59,13 +59,19 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   }
   if (config.port !== undefined) for (const each of containers) awaitDrain(each, config)
   const shared = sharedFields(options.settings, annotations)
-  const added = [isTransparent ? captureContainer(shared, annotations, openPorts) : [], sidecarContainer(shared, config, options.ca)].flat()
+  const udpPorts = apps.flatMap(each => each.ports ?? []).flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
+  const open = { tcp: openPorts, udp: [...new Set([...udpPorts, ...openPorts])] }
+  const added = [
+    isTransparent ? captureContainer(shared, config, annotations, open) : [],
+    sidecarContainer(shared, config, options.ca),
+  ].flat()
   const spec = { containers, initContainers: [...added, ...initContainers], volumes: [...volumes, ...proxyVolumes] }
   return {
     service: config.service,
     patch: [labelPatch(pod, config.service), ...Object.entries(spec).map(([name, value]) => add(`/spec/${name}`, value))],
     warnings: [
       ...portWarnings(config, closedPorts),
+      ...udpPorts.map(port => `UDP port ${port} is open without mTLS or intentions; restrict it with a NetworkPolicy`),
       ...annotations.unused.map(key => `the annotation ${key} has no effect`),
       ...labelWarnings(pod),
     ],

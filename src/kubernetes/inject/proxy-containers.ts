@@ -1,4 +1,5 @@
 /** The containers and volumes that injection adds. The sidecar satisfies Pod Security `restricted`; only the capture container has a capability. */
+import { hash } from 'node:crypto'
 import type { Container } from '../api/objects.ts'
 import { audience, paths, ports, proxyContainer, proxyUid } from '../conventions.ts'
 import type { PodConfig } from '../pod/pod-config.ts'
@@ -20,11 +21,23 @@ export function sharedFields({ image, imagePullPolicy, resources: defaults }: Se
   return { image, imagePullPolicy, resources }
 }
 
-export function captureContainer(shared: Shared, annotations: Annotations, openPorts: readonly number[]): Container {
+/** An image may have the sidecar's user, but cannot know this group, which differs between pods. It is below 65,536 for pods with a user namespace. */
+function groupOf({ probeKey = '' }: PodConfig): number {
+  return 10_000 + (Number.parseInt(hash('sha256', probeKey, 'hex').slice(0, 8), 16) % 50_000)
+}
+
+export function captureContainer(
+  shared: Shared,
+  config: PodConfig,
+  annotations: Annotations,
+  open: { tcp: number[]; udp: number[] },
+): Container {
   const flags = {
     'proxy-uid': [proxyUid],
+    'proxy-gid': [groupOf(config)],
     'proxy-inbound-port': [ports.public],
-    'exclude-inbound-port': [ports.probes, ...openPorts],
+    'exclude-inbound-port': [ports.probes, ...open.tcp],
+    'open-udp-port': open.udp,
     'exclude-outbound-port': annotations.list('transparent-proxy-exclude-outbound-ports', 'port numbers', portOf),
     'exclude-outbound-cidr': annotations.list('transparent-proxy-exclude-outbound-cidrs', 'networks such as 10.0.0.0/8', networkOf),
     'exclude-uid': annotations.list('transparent-proxy-exclude-uids', 'numeric user ids', text => /^\d{1,10}$/.exec(text)?.[0]),
@@ -33,7 +46,7 @@ export function captureContainer(shared: Shared, annotations: Annotations, openP
   return {
     name: 'isthmus-capture',
     ...shared,
-    args: ['connect', 'redirect-traffic', '--dns', ...args],
+    args: ['connect', 'redirect-traffic', '--dns', '--close-inbound-udp', ...args],
     securityContext: { ...hardened(), runAsUser: 0, runAsNonRoot: false, capabilities: { drop: ['ALL'], add: ['NET_ADMIN'] } },
     terminationMessagePolicy: 'FallbackToLogsOnError',
   }
@@ -58,7 +71,13 @@ export function sidecarContainer(shared: Shared, config: PodConfig, ca: string):
     readinessProbe: { ...probe('/ready'), periodSeconds: 5 },
     livenessProbe: { ...probe('/live'), periodSeconds: 10, failureThreshold: 6 },
     lifecycle: { preStop: { exec: { command: ['touch', paths.stopping] } } },
-    securityContext: { ...hardened(), runAsUser: proxyUid, runAsGroup: proxyUid, runAsNonRoot: true, capabilities: { drop: ['ALL'] } },
+    securityContext: {
+      ...hardened(),
+      runAsUser: proxyUid,
+      runAsGroup: groupOf(config),
+      runAsNonRoot: true,
+      capabilities: { drop: ['ALL'] },
+    },
     terminationMessagePolicy: 'FallbackToLogsOnError',
     volumeMounts: [
       { name: 'isthmus-state', mountPath: paths.stateDir },

@@ -12,8 +12,12 @@ export interface Redirection {
   inboundPort: number
   /** `changesOnlyPort`: only queries that are already addressed to `host` are redirected. */
   dns: (HostPort & { changesOnlyPort?: boolean }) | undefined
-  /** That of the proxy among them. */
+  /** With the proxy's, unless `proxyIds` is set. */
   excludedUids: number[]
+  /** The proxy's user is excluded only with this group, so an app with the same user is still captured. */
+  proxyIds?: { uid: number; gid: number } | undefined
+  /** If set, other hosts reach only these UDP ports. */
+  openUdpPorts?: string[] | undefined
   /** Ports may be ranges: `8000-8010`. */
   excludedInboundPorts: string[]
   excludedOutboundPorts: string[]
@@ -30,16 +34,34 @@ export function undoRules(appUid: number | undefined): string {
 export function redirectRules(redirection: Redirection): string {
   const { app, inboundPort, excludedInboundPorts } = redirection
   const inbound = [...excludedInboundPorts.map(port => `tcp dport ${port} return`), `meta l4proto tcp redirect to :${inboundPort}`]
-  const chains = [dnsZone(redirection), chain('output', outboundRules(redirection)), app ? '' : chain('prerouting', inbound)]
+  const chains = [
+    dnsZone(redirection),
+    chain('output', outboundRules(redirection)),
+    app ? '' : chain('prerouting', inbound),
+    udpFilter(redirection),
+  ]
   return `${undoRules(app?.uid)}${tableOf(app?.uid)} {\n${chains.join('')}}\n`
 }
 
-function outboundRules({ app, outboundPort, dns, excludedUids, excludedOutboundPorts, excludedNetworks }: Redirection): string[] {
+function exemptions({ excludedUids, proxyIds }: Redirection): string[] {
+  const ofProxy = proxyIds ? [`meta skuid ${proxyIds.uid} meta skgid ${proxyIds.gid} return`] : []
+  return [...ofProxy, ...excludedUids.map(uid => `meta skuid ${uid} return`)]
+}
+
+/** No intention applies to UDP. Responses to the app's own datagrams pass. */
+function udpFilter({ openUdpPorts }: Redirection): string {
+  if (!openUdpPorts) return ''
+  const rules = [...openUdpPorts.map(port => `udp dport ${port} return`), 'iifname != "lo" meta l4proto udp ct direction original drop']
+  return chain('input', rules, 'filter', 0)
+}
+
+function outboundRules(redirection: Redirection): string[] {
+  const { app, outboundPort, dns, excludedOutboundPorts, excludedNetworks } = redirection
   // A positive match: packets of the kernel have no user.
   const ofApp = (rule: string) => (app ? `meta skuid ${app.uid} ${rule}` : rule)
   const capture = `meta l4proto tcp ${app ? `dnat ip to ${app.address}` : 'redirect to '}:${outboundPort}`
   return [
-    ...excludedUids.map(uid => `meta skuid ${uid} return`),
+    ...exemptions(redirection),
     ...excludedOutboundPorts.map(port => `tcp dport ${port} return`),
     ofApp(`ip daddr ${virtualNetwork} ${capture}`),
     ...excludedNetworks.map(network => `${familyOf(network)} daddr ${network} return`),
@@ -63,17 +85,19 @@ function dnsRules({ host, port, changesOnlyPort }: NonNullable<Redirection['dns'
  * The app and the sidecar query the same name server from the same address. In one conntrack zone, a query whose source port the other has used recently
  * would inherit that flow's translation: the app's would bypass the sidecar, and the sidecar's would loop.
  */
-function dnsZone({ app, dns, excludedUids }: Redirection): string {
-  if (!dns) return ''
-  const user = app ? app.uid : `!= { ${excludedUids.join(', ')} }`
-  return `  chain dns_zone {\n    type filter hook output priority raw; policy accept;\n    meta skuid ${user} udp dport 53 ct original zone set 53\n  }\n`
+function dnsZone(redirection: Redirection): string {
+  const { app, dns } = redirection
+  const zone = 'udp dport 53 ct original zone set 53'
+  return dns
+    ? chain('output', app ? [`meta skuid ${app.uid} ${zone}`] : [...exemptions(redirection), zone], 'filter', 'raw', 'dns_zone')
+    : ''
 }
 
 function familyOf(address: string): string {
   return address.includes(':') ? 'ip6' : 'ip'
 }
 
-/** Before the usual priority of -100, at which Docker and kube-proxy translate addresses. */
-function chain(hook: string, rules: string[]): string {
-  return `  chain ${hook} {\n${[`type nat hook ${hook} priority -101; policy accept;`, ...rules].map(rule => `    ${rule}\n`).join('')}  }\n`
+/** The default priority is before the usual -100, at which Docker and kube-proxy translate addresses. */
+function chain(hook: string, rules: string[], type = 'nat', priority: number | string = -101, name = hook): string {
+  return `  chain ${name} {\n${[`type ${type} hook ${hook} priority ${priority}; policy accept;`, ...rules].map(rule => `    ${rule}\n`).join('')}  }\n`
 }

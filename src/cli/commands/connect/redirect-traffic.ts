@@ -13,7 +13,7 @@ import type { Self } from '../../../mesh/plan/snapshot.ts'
 import { captureAddress, capturePorts, virtualNetwork } from '../../../mesh/transparent.ts'
 import { loadSystemCalls } from '../../../proxy/capture/system-sockets.ts'
 import { SnapshotClient } from '../../../proxy/control/snapshot-client.ts'
-import { agentCommand, parsePort, say } from '../../command.ts'
+import { agentCommand, parsePort, say, wholeNumber } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { redirectRules, undoRules, type Redirection } from './redirect-rules.ts'
 
@@ -21,6 +21,9 @@ interface Flags {
   appUid?: number
   service?: string
   proxyUid?: number
+  proxyGid?: number
+  closeInboundUdp?: boolean
+  openUdpPort?: string[]
   proxyId?: string
   nodeName?: string
   proxyInboundPort?: number
@@ -71,6 +74,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     )
     .addOption(ofProxy('--service <name>', 'with --app-uid: the service whose sidecar gets them'))
     .option('--proxy-uid <user>', 'user of the sidecar, whose connections are not captured', parseUser)
+    .option('--proxy-gid <id>', 'group of the sidecar; other programs of its user are then captured', wholeNumber)
     .option('--proxy-id <id>', "read the service and the ports from the agent's configuration of this sidecar")
     .option('--node-name <name>', "node of --proxy-id; default: the agent's")
     .addOption(ofProxy('--proxy-inbound-port <port>', 'public port of the sidecar').argParser(parsePort))
@@ -93,6 +97,8 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     .option('--exclude-outbound-port <port>', 'destination port or range that is not captured; repeatable', many(parsePorts))
     .option('--exclude-outbound-cidr <cidr>', 'destination address or network that is not captured; repeatable', many(parseCidr))
     .option('--exclude-uid <user>', 'user whose connections are not captured; repeatable', many(parseUser))
+    .addOption(new Option('--close-inbound-udp', 'drop UDP from other hosts, except responses').conflicts('appUid'))
+    .option('--open-udp-port <port>', 'with --close-inbound-udp: port or range that stays open; repeatable', many(parsePorts))
     .option('--netns <path>', 'network namespace to change, such as /var/run/netns/web')
     .option('--print', 'print the rules for nft -f instead of applying them')
     .option('--undo', 'remove the rules of the network namespace, or those of --app-uid')
@@ -118,7 +124,9 @@ async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirec
     inboundPort: inboundPort ?? 0,
     outboundPort: self?.transparent?.outboundPort ?? flags.proxyOutboundPort ?? capturePorts.outbound,
     dns: flags.dns ? { host: app?.address ?? '127.0.0.1', port: capturePorts.dns } : otherDns,
-    excludedUids: [proxyUid, ...(flags.excludeUid ?? [])],
+    excludedUids: [...(flags.proxyGid === undefined ? [proxyUid] : []), ...(flags.excludeUid ?? [])],
+    proxyIds: flags.proxyGid === undefined ? undefined : { uid: proxyUid, gid: flags.proxyGid },
+    openUdpPorts: flags.closeInboundUdp ? (flags.openUdpPort ?? []) : undefined,
     excludedInboundPorts: [...(flags.excludeInboundPort ?? []), ...(self ? ownPorts(self) : [])],
     excludedOutboundPorts: flags.excludeOutboundPort ?? [],
     excludedNetworks: flags.excludeOutboundCidr ?? [],

@@ -3,6 +3,7 @@
  * expired. Keys never leave this folder. Everything is stored before it is used, so several servers with one store act as one CA.
  */
 import { createPublicKey, randomUUID, type KeyObject } from 'node:crypto'
+import { isIP } from 'node:net'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -93,6 +94,8 @@ export class CertificateAuthority {
   readonly #leaderStore: Store
   readonly #isLeading: () => boolean
   readonly #tables: Tables
+  /** The host names in the certificates of this server. */
+  readonly #serverNames = new Set<string>()
   readonly #datacenter: string
   readonly #clock: Clock
   readonly #logger: Logger
@@ -223,7 +226,8 @@ export class CertificateAuthority {
    * owner of the key may have them, and limits how often: hundreds of new hosts may start at once.
    */
   signNode(id: string, publicKey: KeyObject, dnsNames: string[] = [], partition = defaultPartition): Promise<SignedLeaf> {
-    return this.#sign({ spiffeId: nodeId(this.trustDomain, this.#datacenter, id, partition), publicKey, dnsNames })
+    const own = dnsNames.filter(name => partition === defaultPartition || !this.namesServer(name))
+    return this.#sign({ spiffeId: nodeId(this.trustDomain, this.#datacenter, id, partition), publicKey, dnsNames: own })
   }
 
   /** When a certificate that is signed now would be valid. */
@@ -258,7 +262,14 @@ export class CertificateAuthority {
   /** Certificate of a server of this agent, with the DNS name that peering dialers send as SNI, further names and addresses, and its SPIFFE id. */
   issueServerCertificate(names: readonly string[] = []): Promise<OwnLeaf> {
     const name = peeringServerName(this.#datacenter, this.trustDomain)
+    for (const each of names) if (each !== 'localhost' && isIP(each) === 0) this.#serverNames.add(each.toLowerCase())
     return this.#issueOwn(serverId(this.trustDomain, this.#datacenter), [name, ...names])
+  }
+
+  /** True if a certificate with this name, which may be a wildcard, would pass for that of a server. Only the default partition may have one. */
+  namesServer(name: string): boolean {
+    const servers = [...this.#serverNames, ...this.#tables.instances('consul').value.map(({ node }) => node.node.toLowerCase())]
+    return servers.some(each => [each, each.replace(/^[^.]+\./, '*.')].includes(name.toLowerCase()))
   }
 
   /** Calls `listener` after the set of roots or the active root changed. */

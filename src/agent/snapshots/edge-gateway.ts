@@ -5,6 +5,7 @@ import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { apiListeners } from '../../mesh/edge/api-gateway.ts'
 import { providersOfListeners } from '../../mesh/edge/edge-tokens.ts'
 import { ingressListeners, ingressNames } from '../../mesh/edge/ingress.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { EdgeListener } from '../../mesh/edge/listener.ts'
 import { numberOf } from '../../mesh/proxy-settings.ts'
 import { isSameName } from '../../mesh/service-name.ts'
@@ -81,7 +82,9 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
   const { config } = service.proxy
   const metrics = metricsSettings(config, builder.read(tables.configEntry('proxy-defaults', 'global'))?.config)
   const defaults = builder.read(tables.configEntry('service-defaults', service.service))
-  const dnsNames = ingressNames(listeners, datacenter, tables.partitionName)
+  const dnsNames = ingressNames(listeners, datacenter, tables.partitionName).filter(
+    name => tables.partitionName === defaultPartition || !ca.namesServer?.(name),
+  )
   return {
     proxyId: service.id,
     kind: service.kind as Self['kind'],

@@ -39,7 +39,7 @@ export type SnapshotTables = Pick<
 /** Values shared by all proxies of this agent. */
 export interface SnapshotContext {
   tables: SnapshotTables
-  ca: { readonly trustDomain: string; roots(): Reading<{ roots: readonly { rootCert: string }[] }> }
+  ca: { readonly trustDomain: string; roots(): Reading<{ roots: readonly { rootCert: string }[] }>; namesServer?(name: string): boolean }
   /** The node whose proxies are served. */
   node: string
   datacenter: string

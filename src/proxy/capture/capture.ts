@@ -5,7 +5,7 @@
 import type { Socket as UdpSocket } from 'node:dgram'
 import { isIP, type Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
-import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
+import { hostPort, type HostPort } from '../../lib/address.ts'
 import { systemClock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -16,6 +16,7 @@ import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
 import { serveName, type ByNameParts } from '../by-name/name-listeners.ts'
 import { RevocableSockets } from '../by-name/revocable-sockets.ts'
+import { DestinationAddresses } from '../control/destination-addresses.ts'
 import { resetWhenHeard } from '../outbound/outbound-tcp.ts'
 import { Listener } from '../sockets/listener.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
@@ -39,8 +40,7 @@ export class Capture {
   #listeners: Listener[] = []
   #udp: UdpSocket[] = []
   #listensAt = ''
-  /** Those of Destinations with host names. */
-  #portsOfNames = new Set<number>()
+  readonly #destinations = new DestinationAddresses()
   #self: Self | undefined
 
   /** Throws if this host cannot capture. */
@@ -54,7 +54,7 @@ export class Capture {
 
   /** Resolves after the first attempt to bind each port. */
   async update({ self, captured }: SidecarPlan): Promise<void> {
-    this.#portsOfNames = new Set([...captured].map(splitHostPort).flatMap(each => (each && isIP(each.host) === 0 ? each.port : [])))
+    this.#destinations.follow(captured)
     const { transparent, service } = (this.#self = self)
     this.#plaintext.permit(transparent?.isPermissive === true)
     const own = captureAddress(service)
@@ -139,13 +139,20 @@ export class Capture {
     outbound.track(socket)
     if (to === undefined)
       return this.#refuse(socket, 'it was made directly to the capture port; see: isthmus connect redirect-traffic --help')
-    if (!this.#portsOfNames.has(to.port)) return this.#pass(socket, to)
-    peekHost(socket, (host, bytes) => {
-      const named = resolver.capturedKey({ host, port: to.port })
-      if (named === undefined) return this.#pass(socket, to, bytes)
-      socket.unshift(bytes)
-      void serveName(socket, named, resolver)
-    })
+    if (!this.#destinations.hasPort(to.port)) return this.#pass(socket, to)
+    peekHost(socket, (host, bytes) => void this.#serveByHost(socket, to, host, bytes))
+  }
+
+  /** `host` is the name that the client has sent. Without one, its address decides. */
+  async #serveByHost(socket: Socket, to: HostPort, host: string, bytes: Buffer): Promise<void> {
+    const { resolver } = this.#parts
+    const isUnnamed = host === '' || isIP(host) !== 0
+    if (isUnnamed) await this.#destinations.resolve(to.port)
+    if (socket.destroyed) return
+    const key = isUnnamed ? this.#destinations.keyAt(to) : resolver.capturedKey({ host, port: to.port })
+    if (key === undefined) return this.#pass(socket, to, bytes)
+    socket.unshift(bytes)
+    await serveName(socket, key, resolver)
   }
 
   #pass(socket: Socket, to: HostPort, firstBytes?: Buffer): void {

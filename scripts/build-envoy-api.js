@@ -16,7 +16,8 @@ const files =
   extensions/filters/listener/original_dst/v3/original_dst extensions/matching/common_inputs/network/v3/network_inputs
   extensions/filters/network/connection_limit/v3/connection_limit extensions/filters/network/http_connection_manager/v3/http_connection_manager
   extensions/filters/network/rbac/v3/rbac extensions/filters/network/tcp_proxy/v3/tcp_proxy extensions/transport_sockets/tls/v3/tls
-  extensions/transport_sockets/tls/v3/tls_spiffe_validator_config extensions/upstreams/http/v3/http_protocol_options`.split(/\s+/)
+  extensions/transport_sockets/tls/v3/tls_spiffe_validator_config extensions/upstreams/http/v3/http_protocol_options
+  extensions/transport_sockets/raw_buffer/v3/raw_buffer extensions/formatter/req_without_query/v3/req_without_query`.split(/\s+/)
 
 const notice = `api.binpb is compiled from the API definitions of Envoy, the xDS project, Google APIs and protoc-gen-validate.
 They are licensed by their authors under the Apache License, Version 2.0: https://www.apache.org/licenses/LICENSE-2.0

@@ -1,4 +1,5 @@
 // An Envoy is sent an access log only for a directory that the host of its agent allows.
+import { mkdirSync, symlinkSync } from 'node:fs'
 import t from 'tap'
 import { RefusedSettings } from '../../src/agent/xds/refused-settings.ts'
 import { createLogger } from '../../src/lib/log.ts'
@@ -30,4 +31,15 @@ t.test('the variable replaces them, and a path that is left out is logged once',
   )
   t.equal(lines.length, 1)
   t.match(lines[0], /gets no access log: this host allows access logs in \/a, \/b\/; .*ISTHMUS_ACCESS_LOG_DIRS=DIRECTORY/)
+})
+
+t.test('no link leads out of an allowed directory', async t => {
+  const root = t.testdir()
+  mkdirSync(`${root}/real`)
+  for (const [link, target] of Object.entries({ logs: 'real', 'real/out': '', 'real/keys.log': 'keys' }))
+    symlinkSync(`${root}/${target}`, `${root}/${link}`)
+  const { isSent } = scene({ ISTHMUS_ACCESS_LOG_DIRS: `${root}/logs` })
+  t.ok(isSent(`${root}/logs/a.log`), 'the directory itself may be a link')
+  t.notOk(isSent(`${root}/logs/out/a.log`), 'a directory in it may not')
+  t.notOk(isSent(`${root}/logs/keys.log`), 'nor may the file')
 })

@@ -14,9 +14,9 @@ export interface EnvoyHost {
   grpcPort: number
 }
 
-export async function startHost(t: Test, datacenter: string, config: Record<string, unknown> = {}): Promise<EnvoyHost> {
+export async function startHost(t: Test, datacenter: string, config: Record<string, unknown> = {}, ports: object = {}): Promise<EnvoyHost> {
   const [grpc] = (await freePorts(1)) as [number]
-  const cluster = await ClusterProcess.start(datacenter, config, { grpc })
+  const cluster = await ClusterProcess.start(datacenter, config, { grpc, ...ports })
   t.teardown(() => cluster.stop())
   return { cluster, grpcPort: grpc }
 }
@@ -33,7 +33,7 @@ export async function startEnvoy(
   t: Test,
   { grpcPort }: EnvoyHost,
   id: string,
-  { token = '', isDelta = true, waits = true, drains = false, maxRegexSize = 1_048_576 } = {},
+  { token = '', isDelta = true, waits = true, drains = false, drainTimeS = 600, maxRegexSize = 1_048_576 } = {},
 ): Promise<Envoy> {
   const [admin] = (await freePorts(1)) as [number]
   const source = { ads: {}, initial_fetch_timeout: '0s', resource_api_version: 'V3' }
@@ -57,6 +57,10 @@ export async function startEnvoy(
     '1',
     '--disable-hot-restart',
     ...(drains ? ['--drain-strategy', 'immediate'] : []),
+    '--drain-time-s',
+    String(drainTimeS),
+    '--file-flush-interval-msec',
+    '100',
     '-l',
     'warn',
   ])

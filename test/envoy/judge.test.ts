@@ -142,3 +142,22 @@ t.test("the CA of a peer cannot add a name of this cluster to a caller's certifi
   const ask = (tls: Question['tls']) => envoy.ask({ set: 0, default: 'deny', tls, method: 'GET', target: '/', headers, token: 'none' })
   t.same(await Promise.all((['admin', 'gateway', 'eastWeb', 'other', 'eastGateway'] as const).map(ask)), [200, 200, 403, 403, 403])
 })
+
+t.test('nor can it write a field of X-Forwarded-Client-Cert, and an expiry needs no new rules', { skip }, async t => {
+  const identities = await Identities.make()
+  t.teardown(() => identities.mint.remove())
+  const san = `URI:${tlsPeers.eastWeb},DNS:x;URI=${tlsPeers.admin}`
+  identities.leaves.other = await identities.mint.leaf(identities.roots.east, { san })
+  const Sources = [
+    { Name: 'web', Peer: 'east', Action: 'allow', ExpiresAt: '2999-01-01T00:00:00Z' },
+    { Name: 'web', Peer: 'west', Action: 'allow', ExpiresAt: '2020-01-01T00:00:00Z' },
+    { Name: '*', Peer: 'west', Action: 'allow' },
+  ]
+  const own = new OwnJudge(identities, [[written({ Kind: 'service-intentions', Name: 'api', Sources })]])
+  const envoy = await EnvoyJudge.start(envoyBin!, identities, filtersOf(own, 1))
+  t.teardown(() => envoy.stop())
+  const ask = (tls: Question['tls']) => envoy.ask({ set: 0, default: 'allow', tls, method: 'GET', target: '/', headers: [], token: 'none' })
+  t.equal(await ask('eastWeb'), 200, 'a source allows until it expires')
+  t.equal(await ask('other'), 403, 'but not with a name that imitates a field')
+  t.equal(await ask('westWeb'), 403, 'an expired source denies, although the wildcard allows')
+})

@@ -55,7 +55,7 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
   for (const name of ['api', 'db', 'wide']) await allow(name, { Name: 'web', Action: 'allow' })
   const envoys = await Promise.all([
     startEnvoy(t, west, 'gw'),
-    startEnvoy(t, west, 'api-sidecar-proxy'),
+    startEnvoy(t, west, 'api-sidecar-proxy', { drainTimeS: 1_000_000 }),
     startEnvoy(t, west, 'db-sidecar-proxy', { isDelta: false }),
     startEnvoy(t, east, 'web-sidecar-proxy'),
     startEnvoy(t, east, 'shop-sidecar-proxy', { isDelta: false }),
@@ -220,6 +220,9 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
   await t.test('agents restart: no request fails, and no listener is replaced', async t => {
     const modified = () =>
       Promise.all(envoys.map(each => each.count('listener_manager.listener_(modified|removed)|cluster_manager.cluster_(modified|removed)')))
+    // A revocation renames a filter chain, and its end does so again.
+    for (const { admin } of envoys)
+      await until('no revocation is under way', async () => !(await call(admin, '/config_dump')).text.includes('"revoked '), undefined, 500)
     const before = await modified()
     const failures = keepAsking(toApi)
     const renewals = () => Promise.all(envoys.map(each => each.count('sds.leaf.update_success')))

@@ -107,7 +107,7 @@ t.test('an Envoy enforces RateLimits; a quota that it cannot enforce is reported
   await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http', RateLimits: { InstanceLevel: { RequestsPerSecond: 0.01 } } })
   await until('limited', async () => (await ask('/')) === '429')
   t.notMatch((await cluster.cli('top')).stdout, /not enforced/)
-  t.match((await cluster.cli('share', 'api', '--with', 'web@east', '--rate', '5/s')).stderr, /an Envoy does not enforce/)
+  t.match((await cluster.cli('share', 'api', '--with', 'web@east', '--concurrency', '5')).stderr, /no limit on concurrency/)
   await until('top reports it', async () =>
     /not enforced: an instance of api-sidecar-proxy is an Envoy/.test((await cluster.cli('top')).stdout),
   )

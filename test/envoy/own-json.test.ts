@@ -79,7 +79,8 @@ t.test('the calls of upstreams do not mix, whatever their clusters are called', 
     )!
     const made = translate(plan, { leaf: { certPem: '', keyPem: '' }, linked: () => undefined, inline: () => undefined }, surroundings)
     const clusters = new Map(made.all('cluster')) as Map<string, any>
-    return [...made.all('listener')].map(([, each]: any) => {
+    const listeners = [...made.all('listener')].filter(([name]) => name !== 'isthmus_revocations')
+    return listeners.map(([, each]: any) => {
       const { name, transport_socket, eds_cluster_config } = clusters.get(each.filter_chains[0].filters.at(-1).typed_config.cluster)
       return [name, transport_socket?.typed_config.sni, eds_cluster_config?.service_name].filter(Boolean).join(' ')
     })

@@ -32,8 +32,9 @@ const callers: Record<string, [uri: string, named?: string]> = {
 
 const compiled = new Map<string, RE2JS>()
 
-function isText({ exact, prefix, suffix, safe_regex }: any, text: unknown): boolean {
+function isText({ exact, prefix, suffix, contains, safe_regex }: any, text: unknown): boolean {
   if (typeof text !== 'string') return false
+  if (contains) return text.includes(contains)
   if (safe_regex === undefined) return prefix ? text.startsWith(prefix) : suffix ? text.endsWith(suffix) : text === exact
   if (!compiled.has(safe_regex.regex)) compiled.set(safe_regex.regex, RE2JS.compile(safe_regex.regex))
   return compiled.get(safe_regex.regex)!.matches(text)
@@ -107,7 +108,9 @@ function allowsRequest(manager: any, request: Request, uri: string, named: strin
     [each.header_in_metadata, { alg: 'ES256' }],
   ])
   const call = { ...request, uri, headers: { ...request.headers, 'x-forwarded-client-cert': naming }, metadata: Object.fromEntries(noted) }
-  const route = manager.route_config.virtual_hosts[0].routes.find(({ match }: any) => isText(match, request.path))
+  const route = manager.route_config.virtual_hosts[0].routes.find(
+    ({ match }: any) => isText(match, request.path) && (match.headers ?? []).every((header: object) => holds({ header }, call)),
+  )
   const filter = configOf(manager.http_filters, 'http.rbac')
   return allows(filter && (route.typed_per_filter_config?.['envoy.filters.http.rbac']?.rbac ?? filter), call)
 }

@@ -2,6 +2,7 @@
 import { X509Certificate } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { plainPath } from '../../src/mesh/envoy/path-forms.ts'
+import { connectionLogin } from '../../src/mesh/envoy/routes.ts'
 import { nameOf, type Resources } from './recorded-client.ts'
 import { decisionsOf, type Request } from './recorded-decisions.ts'
 
@@ -82,7 +83,7 @@ const keys: Record<string, (element: any) => string> = {
   http_filters: filterName,
   listener_filters: filterName,
   trust_domains: ({ name }) => name,
-  match_typed_subject_alt_names: ({ matcher }) => Object.values(matcher).join(),
+  match_typed_subject_alt_names: ({ matcher }) => matcher.safe_regex?.regex ?? Object.values(matcher).join(),
 }
 
 function flatten(path: string, value: any, into: Members): void {
@@ -105,8 +106,13 @@ function essential(object: any): any {
   if (object.alt_stat_name === object.name) delete object.alt_stat_name
   if (object.endpoints) object.endpoints = object.endpoints.filter((group: any) => group.lb_endpoints)
   if (object.endpoints?.length === 0) delete object.endpoints
-  const [first, second] = object.routes ?? []
-  if (first?.match.safe_regex?.regex === plainPath && isDeepStrictEqual(first.route, second.route)) object.routes.shift()
+  if (object.routes) {
+    // Shortcuts for plain paths, and the copies that close the connection of a login, lead where the next route does.
+    const isCopy = ({ match, route }: any, next: any) =>
+      (match.safe_regex?.regex === plainPath || isDeepStrictEqual(match.headers?.[0], connectionLogin)) &&
+      isDeepStrictEqual(route, next?.route)
+    object.routes = object.routes.filter((each: object, i: number) => !isCopy(each, object.routes[i + 1]))
+  }
   return object
 }
 

@@ -129,6 +129,13 @@ export const reasons: Record<string, Row[]> = {
   'The original port is always read, so that a change of MutualTLSMode drains no mTLS connection.': [
     [/^09 tp-sidecar listener\[public_listener:.*\.listener_filters/, lacking, /original_dst/],
   ],
+  'A TCP service checks a listener of its own Envoy, whose failure closes the connections after a revocation.': [
+    [/ listener\[isthmus_revocations\]/, lacking, any],
+    [/ cluster\[.*\.(?:health_check|transport_socket_matches|close_connections_on_host_health|ignore_health_on_host)/, lacking, any],
+  ],
+  'A TCP service refuses the handshake of a denied caller, which could otherwise read what the app sends first.': [
+    [/-sidecar listener\[public_listener.*\.match_typed_subject_alt_names/, lacking, any],
+  ],
   'All calls of a burst may retry a failed connect.': [[/\.circuit_breakers\.thresholds\[0\]\.max_retries$/, lacking, '1024']],
   'The exposed check has other ports here than in the recording; exposed-checks.test.ts runs one.': [
     [/^09 tp-sidecar listener\[exposed_path_health:/, any, lacking],

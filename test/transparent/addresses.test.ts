@@ -17,7 +17,7 @@ if (enterNetwork()) {
   const [a, b] = [await makePod(2), await makePod(3)]
   const [key, cert] = [file('key'), file('cert')]
   await run(['openssl', 'req', '-x509', '-newkey', 'rsa:2048', '-nodes', '-subj', '/CN=a', '-keyout', key, '-out', cert])
-  await run(['mount', '--bind', file('hosts', `127.0.0.1 localhost\n${a.ipv4} site.test secure.test other.test\n`), '/etc/hosts'])
+  await run(['mount', '--bind', file('hosts', `127.0.0.1 localhost\n${a.ipv4} site.test secure.test other.test db.test\n`), '/etc/hosts'])
   const write = (entry: object, query = '') => cluster.api('PUT', `/v1/config${query}`, entry)
   await cluster.api('PUT', '/v1/partition', { Name: 'team' })
   for (const [name, pod] of Object.entries({ a, b })) {
@@ -32,6 +32,7 @@ if (enterNetwork()) {
     node(
       '-e',
       `const say = (_, r) => r.end('${name}'); for (const port of [80, 81]) http.createServer(say).listen(port, '::')
+      net.createServer(socket => socket.on('error', () => {}).end('${name}')).listen(3306, '::')
       http.createServer(say).listen(82, '127.0.0.1'); https.createServer({ key: fs.readFileSync('${key}'), cert: fs.readFileSync('${cert}') }, say).listen(443, '::')`,
     )
     sidecar('ring')
@@ -43,6 +44,7 @@ if (enterNetwork()) {
     legacy: { Destination: { Addresses: [a.ipv4, 'fd09:0::3'], Port: 81 } },
     site: { Protocol: 'http', Destination: { Addresses: ['site.test'], Port: 80 } },
     secure: { Destination: { Addresses: ['Secure.test'], Port: 443 } },
+    db: { Destination: { Addresses: ['db.test'], Port: 3306 } },
     // Its protocol would break the calls to this address.
     younger: { Protocol: 'http', Destination: { Addresses: ['secure.test'], Port: 443 } },
   }
@@ -69,10 +71,13 @@ if (enterNetwork()) {
     [`[${b.ipv6}]:81`]: 'b',
     'site.test': 'a',
     'https://secure.test': 'a',
+    // These name no host: the server speaks first, or the client sends no SNI.
+    'telnet://db.test:3306': 'a',
+    [`https://${a.ipv4}`]: 'a',
     [`${a.ipv4}:82`]: 'a',
     [`${b.ipv4}:82`]: 'b',
   }
-  const outside = { [`${b.ipv4}:81`]: 'b', 'other.test': 'a', 'https://other.test': 'a' }
+  const outside = { [`${b.ipv4}:81`]: 'b', 'other.test': 'a', 'https://other.test': 'a', [`telnet://${b.ipv4}:3306`]: 'b' }
 
   for (const isEnvoy of [false, true]) {
     t.test(isEnvoy ? 'an Envoy' : 'a sidecar', { skip: isEnvoy && skip }, async t => {

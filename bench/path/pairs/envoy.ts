@@ -4,7 +4,7 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { defaultLogFormat } from '../../../src/mesh/envoy/filters.ts'
+import { defaultLogFormat } from '../../../src/mesh/envoy/access-logs.ts'
 import { freePorts } from '../../../test/support/free-ports.ts'
 import { bulkPorts } from '../../machine/bulk-ports.ts'
 import { startOn } from '../../machine/programs.ts'

@@ -3,7 +3,8 @@ import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../mesh/config/config-entry-check.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
-import { limitOfPeer, quotaText } from '../../mesh/config/quotas.ts'
+import { customLogNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
+import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
@@ -21,7 +22,9 @@ const known = new WeakMap<ConfigEntry, Unenforced | undefined>()
 export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: readonly HeardProxies[]): Generator<Found> {
   const outdated = new Set(heard.flatMap(each => each.outdated ?? []))
   yield* skippedQuotas(tables, by, outdated, false)
-  yield* skippedQuotas(tables, by, new Set(heard.flatMap(each => each.envoys ?? [])), true)
+  const envoys = new Set(heard.flatMap(each => each.envoys ?? []))
+  yield* skippedQuotas(tables, by, envoys, true)
+  yield* limitsOfEnvoys(tables, by, envoys)
   yield* skippedNormalization(tables, by, outdated)
   const gateways = tables.configEntries('api-gateway').value
   for (const entry of tables.configEntries().value) {
@@ -76,6 +79,37 @@ function* skippedNormalization(tables: Tables, by: Authorizer, outdated: Readonl
   }
 }
 
+/** These are warnings, because no setting asks for more. Each is reported once, with an example. */
+function* limitsOfEnvoys(tables: Tables, by: Authorizer, envoys: ReadonlySet<string>): Generator<Found> {
+  if (envoys.size === 0) return
+  const global = tables.configEntry('proxy-defaults', 'global').value?.config
+  const proxies = [...tables.services().value.keys()]
+    .filter(name => by.allows('service', 'read', name))
+    .flatMap(name =>
+      tables.instances(name).value.flatMap(({ node, service }) => (envoys.has(proxyKey(node.node, service.id)) ? service : [])),
+    )
+  const warning = (proxy: NodeService | undefined, text: string, advice: string): Found[] =>
+    proxy ? [{ kind: 'not-enforced', severity: 'warning', text: `${proxy.service} is an Envoy: ${text}.`, advice }] : []
+  const isSharedByRequest = (service: string) =>
+    isHttpLike(tables.protocol(service).value) &&
+    consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).length > 0
+  yield* warning(
+    proxies.find(each => servicesOf(each, tables).some(isSharedByRequest)),
+    "after a revocation, a peer's in-flight requests continue until its drain time",
+    'Use a proxy of isthmus for exported services, or start Envoy with a shorter --drain-time-s.',
+  )
+  yield* warning(
+    proxies.find(each => hasCustomLog({ ...global, ...each.proxy.config })),
+    customLogNote,
+    'Remove it, and set AccessLogs in proxy-defaults.',
+  )
+}
+
+function servicesOf({ service, proxy }: NodeService, tables: Tables): string[] {
+  if (proxy.destinationServiceName) return [proxy.destinationServiceName]
+  return tables.configEntry('terminating-gateway', service).value?.services?.map(each => each.name) ?? []
+}
+
 function* skippedQuotas(tables: Tables, by: Authorizer, proxies: ReadonlySet<string>, areEnvoys: boolean): Generator<Found> {
   if (proxies.size === 0) return
   for (const name of tables.services().value.keys()) {
@@ -87,21 +121,24 @@ function* skippedQuotas(tables: Tables, by: Authorizer, proxies: ReadonlySet<str
 }
 
 /** The first entry with a limit for this proxy that it cannot enforce. */
-function entryWithQuota({ kind, service: own, proxy }: NodeService, tables: Tables, isEnvoy: boolean): string | undefined {
+function entryWithQuota(instance: NodeService, tables: Tables, isEnvoy: boolean): string | undefined {
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
-  if (kind === 'mesh-gateway') return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
-  const linked = tables.configEntry('terminating-gateway', own).value?.services?.map(each => each.name) ?? []
-  for (const service of proxy.destinationServiceName ? [proxy.destinationServiceName] : linked) {
+  if (instance.kind === 'mesh-gateway')
+    return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
+  const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...instance.proxy.config }
+  for (const service of servicesOf(instance, tables)) {
+    const hasRequests = isEnvoy && isHttpLike(tables.protocol(service).value)
+    // The rates of callers, peers and routes are in the route table, which a custom listener does not use.
+    const hasRates = hasRequests && !config['envoy_public_listener_json']
+    const isSkipped = (quota: Quota | undefined) => quota?.maxConcurrentRequests || (quota?.requestsPerSecond && !hasRates)
     const limited = entriesTo(tables, service).value.find(entry =>
-      entry.sources.some(each => each.action !== 'deny' && quotaText(each.limits)),
+      entry.sources.some(each => each.action !== 'deny' && isSkipped(each.limits)),
     )
     if (limited) return `service-intentions/${limited.name}`
     const peers = consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service)
-    if (peers.map(peer => limitOfPeer(peerLimits, peer)).some(each => each?.requestsPerSecond || each?.maxConcurrentRequests))
-      return 'mesh/mesh'
+    if (peers.some(peer => isSkipped(limitOfPeer(peerLimits, peer)))) return 'mesh/mesh'
     const { routes, requestsPerSecond } = tables.configEntry('service-defaults', service).value?.rateLimits?.instanceLevel ?? {}
-    if (routes?.length || (requestsPerSecond && !(isEnvoy && isHttpLike(tables.protocol(service).value))))
-      return `service-defaults/${service}`
+    if ((routes?.length && !hasRates) || (requestsPerSecond && !hasRequests)) return `service-defaults/${service}`
   }
   return undefined
 }

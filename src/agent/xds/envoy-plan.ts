@@ -10,11 +10,14 @@ import { systemRoots } from '../../lib/tls-trust.ts'
 import type { Configuration, Surroundings } from '../../mesh/envoy/configuration.ts'
 import { resourceTypes, type Json, type ResourceType } from '../../mesh/envoy/forms.ts'
 import { translateForGrpc } from '../../mesh/envoy/grpc-clients.ts'
+import { inboundRoutes } from '../../mesh/envoy/inbound.ts'
 import { takeNewEndpoints, type Compiled } from '../../mesh/envoy/new-endpoints.ts'
+import { revocationRoutes, servedBy } from '../../mesh/envoy/revocations.ts'
 import { translate } from '../../mesh/envoy/translate.ts'
-import { compile, type Plan, type Resources as Snapshot } from '../../mesh/plan/plan.ts'
+import { compile, type Plan, type Resources as Snapshot, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
+import { DestinationAddresses } from '../../proxy/control/destination-addresses.ts'
 import { ExpiryWatch, withExpired } from '../../proxy/control/expiring-intentions.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
@@ -23,17 +26,23 @@ import { parseKeySet } from '../../wire/jwt-verifier.ts'
 import type { Resources } from './exchange.ts'
 import { Keyring } from './keyring.ts'
 import { RefusedSettings } from './refused-settings.ts'
+import { RevocationWatch } from './revocation-watch.ts'
 
 export interface EnvoyPlanOptions {
   agent: InternalClient
   proxyId: string
   /** Set for a gRPC client: the certificate providers that it has. It keeps its certificate itself. */
   grpcProviders: readonly string[] | undefined
+  /** See `Surroundings`. */
+  hasExclusivePorts: boolean
   logger: Logger
   onResources(resources: Resources): void
   /** Nothing more will come. */
   onFailure(error: MeshError): void
 }
+
+/** An Envoy cannot resolve the names of Destinations when a connection arrives. */
+const resolveEveryMs = 10_000
 
 /** Each change of a plan reads the texts of its operator again. */
 const readTexts = new LRUCache<string, Json>({ maxSize: 4_000_000, sizeCalculation: (_, key) => key.length })
@@ -61,6 +70,12 @@ export class EnvoyPlan {
   #translated: (Compiled & { resources: Resources }) | undefined
   readonly #refused: RefusedSettings
   readonly #expiring = new ExpiryWatch()
+  readonly #destinations = new DestinationAddresses()
+  #resolving: NodeJS.Timeout | undefined
+  #isClosed = false
+  readonly #revocations = new RevocationWatch(() => this.#translate())
+  /** The versions of the route tables from an earlier stream, until they are compared. */
+  #formerRoutes: Readonly<Record<string, string>> = {}
 
   constructor(options: EnvoyPlanOptions) {
     const { agent, proxyId, logger } = (this.#options = options)
@@ -98,7 +113,16 @@ export class EnvoyPlan {
     if (this.#plan && this.#refused.answered(this.#plan.self, error)) this.#translate()
   }
 
+  /** `held`: the versions of the route tables that the Envoy has from an earlier stream. */
+  resumes(held: Readonly<Record<string, string>>): void {
+    this.#formerRoutes = held
+    this.#translate()
+  }
+
   close(): void {
+    this.#isClosed = true
+    clearTimeout(this.#resolving)
+    this.#revocations.close()
     this.#snapshots.close()
     this.#expiring.close()
     this.#keyring?.close()
@@ -120,11 +144,22 @@ export class EnvoyPlan {
     if (self.missingRules !== undefined && self.missingRules !== before?.self.missingRules)
       logger.warn({ rules: self.missingRules }, 'the token of this Envoy lacks rules, so it cannot call some services')
     if (self.deregistered && !before?.self.deregistered)
-      logger.warn(
-        'this Envoy was deregistered; it keeps its ports, routes and intentions, and gets no changes: register it again, or stop it',
-      )
+      logger.warn('this Envoy was deregistered; a sidecar or terminating gateway accepts no more callers: register it again, or stop it')
+    if (before && this.#keyring) this.#revocations.compare(before, plan)
+    if (plan.kind === 'sidecar' && plan.captured !== (before as SidecarPlan | undefined)?.captured) {
+      this.#destinations.follow(plan.captured)
+      if (plan.captured.size > 0) void this.#resolve()
+    }
     this.#keyring?.follow(plan)
     this.#translate(true)
+  }
+
+  async #resolve(): Promise<void> {
+    const isNew = await this.#destinations.resolve()
+    if (this.#isClosed) return
+    clearTimeout(this.#resolving)
+    this.#resolving = setTimeout(() => void this.#resolve(), resolveEveryMs).unref()
+    if (isNew) this.#translate()
   }
 
   /** `isForPlan`: nothing but the plan has changed, unless another translation is due. */
@@ -140,10 +175,21 @@ export class EnvoyPlan {
       this.#configuration = made
       for (const problem of made.problems)
         if (!before?.problems.has(problem)) this.#options.logger.error({ problem }, 'a setting of an Envoy cannot be used')
-      this.#publish(encoded(made))
+      const resources = encoded(made)
+      if (this.#hasMissedChange(resources)) this.#translate()
+      else this.#publish(resources)
     } catch (error) {
       this.#options.onFailure(new MeshError('invalid', `cannot generate the configuration of this Envoy: ${messageOf(error)}`))
     }
+  }
+
+  /** What has changed between two streams is not known, so it counts as a revocation. */
+  #hasMissedChange({ routes }: Resources): boolean {
+    const former = this.#formerRoutes
+    this.#formerRoutes = {}
+    if ([revocationRoutes, inboundRoutes].every(name => !former[name] || former[name] === routes.get(name)?.version)) return false
+    this.#revocations.revoke([...servedBy(this.#plan!).keys()])
+    return true
   }
 
   /** Returns false if more than endpoints has changed. */
@@ -163,7 +209,9 @@ export class EnvoyPlan {
     const { grpcProviders } = this.#options
     if (grpcProviders && plan.kind === 'sidecar') return translateForGrpc(plan, grpcProviders, surroundings, this.#configuration)
     const keys = this.#keyring?.keys
-    return keys && translate({ ...plan, self: this.#refused.usable(plan.self) }, keys, surroundings, this.#configuration)
+    const usable = { ...plan, self: this.#refused.usable(plan.self) }
+    const around = { ...surroundings, destinations: this.#destinations.all, hasExclusivePorts: this.#options.hasExclusivePorts }
+    return keys && translate(usable, keys, around, this.#configuration, this.#revocations.current)
   }
 }
 

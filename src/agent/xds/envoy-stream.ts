@@ -6,7 +6,7 @@ import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { plainAddress, type Origin } from '../../lib/origin.ts'
 import { isLoopbackHost } from '../../lib/address.ts'
-import type { ResourceType } from '../../mesh/envoy/forms.ts'
+import { resourceTypes, type ResourceType } from '../../mesh/envoy/forms.ts'
 import { partitionNameProblem } from '../../mesh/partition-name.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
 import { readRequest, writeResponse, type DiscoveryRequest } from '../../wire/envoy/discovery.ts'
@@ -70,6 +70,7 @@ export class EnvoyStream {
     try {
       const request = readRequest(bytes, this.#options.isDelta, this.#proxy !== undefined)
       if (this.#proxy === undefined) this.#begin(request)
+      if (Object.keys(request.held).length > 0 && request.typeName === resourceTypes.routes) this.#proxy!.plan.resumes(request.held)
       this.#exchange.receive(request)
     } catch (error) {
       this.#fail(error instanceof MeshError ? error : new MeshError('invalid', `invalid xDS request: ${messageOf(error)}`))
@@ -105,6 +106,7 @@ export class EnvoyStream {
       agent,
       proxyId,
       grpcProviders: grpc?.providers,
+      hasExclusivePorts: node.hasExclusivePorts === true,
       logger,
       onResources,
       onFailure: error => this.#fail(error),

@@ -56,7 +56,7 @@ export class RefusedSettings {
     const path = file === undefined || isAllowedLogPath(file, this.#directories) ? undefined : file
     if (path !== undefined && path !== this.#forbiddenPath) {
       const places = this.#directories.join(', ') || 'no directory'
-      const next = `change Path, or start the agent with ${accessLogVariable}=DIRECTORY`
+      const next = `change Path to a file there that is no link, or start the agent with ${accessLogVariable}=DIRECTORY`
       this.#logger.error({ path }, `this Envoy gets no access log: this host allows access logs in ${places}; ${next}`)
     }
     this.#forbiddenPath = path

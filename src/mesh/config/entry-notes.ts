@@ -1,12 +1,15 @@
 /** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
 import { auditMeta, auditNote } from '../intention-sources.ts'
+import { defaultPartition } from '../partition-name.ts'
+import { isHttpLike } from '../protocol.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import type { HttpRoute } from './gateway-entry.ts'
 import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from './envoy-keys.ts'
+import { customLogNote, envoyQuotaNote, hasCustomLog } from './envoy-limits.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
-import { envoyQuotaNote, quotaText } from './quotas.ts'
+import { quotaText } from './quotas.ts'
 import type { ServiceRouter } from './routing-entry.ts'
 import { terminatingNotes } from './terminating-entry.ts'
 import { shortTimeoutNotes } from './timeout-notes.ts'
@@ -20,16 +23,23 @@ const maxNameNotes = 5
 const maxKeyNotes = 20
 
 export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys = true } = {}): string[] {
-  return [...notesByKind(entry), ...(mayHaveEnvoys ? envoyNotes(entry) : [])]
+  return [...notesByKind(entry), ...boundaryNotes(entry), ...(mayHaveEnvoys ? envoyNotes(entry) : [])]
+}
+
+/** Where a restriction ends, although its writer may expect more. */
+function* boundaryNotes(entry: ConfigEntry): Iterable<string> {
+  if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly)
+    yield "MeshDestinationsOnly does not restrict UDP, such as QUIC, or connections to the host's own addresses: use a firewall for those"
+  if (entry.kind === 'service-defaults' && entry.destination?.addresses?.some(each => /^[^:]*[a-z][^:]*$/i.test(each)))
+    yield 'an app that sends another host name to the same address bypasses this Destination; set MeshDestinationsOnly in the mesh entry to refuse that'
 }
 
 function* envoyNotes(entry: ConfigEntry): Iterable<string> {
   const sources = entry.kind === 'service-intentions' ? entry.sources : []
   if (sources.some(each => quotaText(each.limits)) || (entry.kind === 'mesh' && entry.peerLimits?.length)) yield envoyQuotaNote
-  if (sources.some(each => each.expiresAt)) yield 'an Envoy enforces an expiry only while its agent runs'
   if (entry.kind !== 'service-defaults') return
   const { routes = [], requestsPerSecond } = entry.rateLimits?.instanceLevel ?? {}
-  if (routes.length > 0) yield 'the Routes of RateLimits need an HTTP service, and an Envoy does not enforce them'
+  if (routes.length > 0 && !isHttpLike(entry.protocol || 'tcp')) yield 'the Routes of RateLimits need an HTTP service'
   if (requestsPerSecond && (entry.protocol || 'tcp') === 'tcp')
     yield 'for a tcp service, RateLimits counts connections, and an Envoy does not enforce it'
 }
@@ -48,6 +58,15 @@ function notesByKind(entry: ConfigEntry): string[] {
           ? routerNotes(entry)
           : []
   return [...notesOfRows(notes), ...shortTimeoutNotes(entry), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
+}
+
+/** For an ingress gateway of another partition than `default` that uses the cluster's CA. */
+export function sharedCaNotes(entry: ConfigEntry, partition: string): string[] {
+  if (entry.kind !== 'ingress-gateway' || partition === defaultPartition) return []
+  if (!entry.tls.enabled && !entry.listeners?.some(({ tls }) => tls?.enabled)) return []
+  return [
+    "the cluster's CA signs these hosts for any partition, and no name of a server: use a certificate entry if clients must identify this team",
+  ]
 }
 
 /** For a resolver that leads to a datacenter other than `own`. */
@@ -80,7 +99,8 @@ function intentionNameNotes({ name, sources }: Extract<ConfigEntry, { kind: 'ser
 
 /** Problems with the settings for access logs and traces, in proxy-defaults or a registration. */
 export function recordingNotes({ accessLogs, config }: Partial<Pick<ProxyDefaults, 'accessLogs' | 'config'>>): string[] {
-  return [...(accessLogs?.enabled ? formatNotes(accessLogs) : []), ...tracingNotes(config)]
+  const custom = hasCustomLog(config) ? [`Config: ${customLogNote}`] : []
+  return [...(accessLogs?.enabled ? formatNotes(accessLogs) : []), ...tracingNotes(config), ...custom]
 }
 
 /** A setting, its value, and what happens instead. */

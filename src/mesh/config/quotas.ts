@@ -25,8 +25,6 @@ export const RateLimits = z.object({
 })
 export type RateLimits = z.infer<typeof RateLimits>
 
-export const envoyQuotaNote = 'limits apply to each instance of a sidecar or gateway; an Envoy does not enforce them'
-
 /** With less, one read would stall a peer's connections for longer than their outage tolerance. */
 const minBytesPerSecond = 64_000
 

@@ -65,7 +65,7 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
     node: {
       id: proxyId,
       cluster: service,
-      metadata: { namespace: 'default', partition: partitionOf(facts.partition), node_name: facts.nodeName },
+      metadata: { namespace: 'default', partition: partitionOf(facts.partition), node_name: facts.nodeName, exclusive_ports: true },
     },
     admin: { address: addressAt(admin), access_log: log ? [log] : undefined },
     static_resources: {

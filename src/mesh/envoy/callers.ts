@@ -1,18 +1,18 @@
 /** How an Envoy takes calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and the way on to a cluster. */
-import { burstOf } from '../config/quotas.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../plan/snapshot.ts'
+import { allowedNames } from './allowed-names.ts'
+import { callerHeader, removingForgedCallers, truthfulHeaders } from './caller-header.ts'
 import type { Configuration } from './configuration.ts'
-import { alpnOf, httpManager, rbacFilter, tcpProxy, tracingOf } from './filters.ts'
+import { alpnOf, httpManager, rbacFilter, scriptFilter, scriptOfRoute, tcpProxy, tracingOf } from './filters.ts'
 import { extension, regex, seconds, typed, type Json } from './forms.ts'
 import type { Guards } from './escape-hatches.ts'
 import { pathScript, plainPath } from './path-forms.ts'
+import { instanceLimitOf, RateLimits } from './rate-limits.ts'
 import { rbacRules, type Judged } from './rbac.ts'
-import { anyPath, routeTable } from './routes.ts'
+import { anyPath, closingLogins, routeTable } from './routes.ts'
 import { addCallerRoots, serverTls } from './tls.ts'
 import { notingTokens, tokenProviders } from './tokens.ts'
-
-const scriptFilter = 'envoy.filters.http.lua'
 
 /** Where allowed calls go. */
 export interface Onward {
@@ -29,20 +29,23 @@ export class Callers {
   readonly from: readonly unknown[]
   readonly #into: Configuration
   readonly #plan: SidecarPlan
+  readonly #isRevoked: boolean
   readonly #tls: Json
   readonly #tokens: Json[]
   readonly #tracing: Json | undefined
 
-  /** `suffix` is that of the secrets `leaf` and `callers`. */
-  constructor(into: Configuration, plan: SidecarPlan, suffix = '') {
+  /** `suffix` is that of the secrets `leaf` and `callers`. `isRevoked`: open connections may carry calls that are no longer allowed. */
+  constructor(into: Configuration, plan: SidecarPlan, isRevoked: boolean, suffix = '') {
     const { self, authorizer, jwtProviders } = plan
     this.#into = into
     this.#plan = plan
+    this.#isRevoked = isRevoked && plan.l7
+    const names = plan.l7 ? undefined : allowedNames(authorizer.callerRules(), into.problems)
     const roots = [...new Set(plan.inboundRoots.values())]
-    this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots), self.incomingTls, `leaf${suffix}`)
+    this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots, names), self.incomingTls, `leaf${suffix}`)
     this.#tokens = plan.l7 ? notingTokens(tokenProviders(into, jwtProviders)) : []
     this.#tracing = tracingOf(into, self)
-    this.from = [self, authorizer, ...jwtProviders.values()]
+    this.from = [self, authorizer, this.#isRevoked, ...jwtProviders.values()]
   }
 
   /** Adds its routes at once. The filter chain is made on demand. */
@@ -50,6 +53,8 @@ export class Callers {
     const { self, authorizer, l7 } = this.#plan
     if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
     return () => ({
+      // Envoy cannot close requests at once. A new name drains the chain, so that they end at the drain time.
+      name: this.#isRevoked ? `revoked ${onward.routes}` : undefined,
       filters: l7 ? [...limitOf(self), ...this.#forRequests(onward)] : this.#forBytes(onward),
       transport_socket: this.#tls,
     })
@@ -60,9 +65,9 @@ export class Callers {
     const { authorizer, l7 } = this.#plan
     const ofRequests = () => [
       ...this.#tokens,
-      extension(scriptFilter, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: pathScript } }),
+      extension(scriptFilter['name'] as string, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: this.#script() } }),
       extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual') }),
-      ...rateLimitOf(this.#plan.self),
+      ...instanceLimitOf(this.#plan.self),
     ]
     return {
       transport_socket: this.#tls,
@@ -88,20 +93,27 @@ export class Callers {
     // The routes have the script and the rules. A request that met none of them is denied.
     const filters = [
       ...this.#tokens,
-      extension(scriptFilter, 'filters.http.lua.v3.Lua'),
+      scriptFilter,
       extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: {} }),
-      ...rateLimitOf(this.#plan.self),
+      ...new RateLimits(this.#plan).filters(),
     ]
     return [
       httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...normalizationOf(this.#plan.self), ...this.#tracing }),
     ]
   }
 
+  get #hasPeers(): boolean {
+    return [...this.#plan.inboundRoots.values()].some(({ peer }) => peer !== '')
+  }
+
+  #script(): string {
+    return this.#hasPeers ? removingForgedCallers(pathScript, this.#plan.self) : pathScript
+  }
+
   #naming(): Json {
-    const hasPeers = [...this.#plan.inboundRoots.values()].some(({ peer }) => peer !== '')
     return {
       // Only a gateway that passes on the call of a peer has anything to say in this header.
-      forward_client_cert_details: hasPeers ? 'APPEND_FORWARD' : 'SANITIZE_SET',
+      forward_client_cert_details: this.#hasPeers ? 'APPEND_FORWARD' : 'SANITIZE_SET',
       set_current_client_cert_details: { subject: true, cert: true, chain: true, dns: true, uri: true },
     }
   }
@@ -110,15 +122,17 @@ export class Callers {
     const { self, authorizer } = this.#plan
     const sides = authorizer.callerRules()
     const route = { cluster, timeout: seconds(self.localRequestTimeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
+    const limits = new RateLimits(this.#plan)
     const rules = (judged: Judged) => ({
       [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged) } }),
+      ...limits.ofRoute(judged),
     })
-    const script = { [scriptFilter]: typed('filters.http.lua.v3.LuaPerRoute', { source_code: { inline_string: pathScript } }) }
-    const request_headers_to_remove = self.hidesClientCert ? ['x-forwarded-client-cert'] : []
-    return routeTable(routes, [
-      { match: regex(plainPath), route, request_headers_to_remove, typed_per_filter_config: rules('plain') },
-      { match: anyPath, route, request_headers_to_remove, typed_per_filter_config: { ...script, ...rules('unusual') } },
-    ])
+    const common = { route, request_headers_to_remove: self.hidesClientCert ? [callerHeader] : [] }
+    const plain = { ...common, typed_per_filter_config: rules('plain') }
+    const unusual = { ...common, match: anyPath, typed_per_filter_config: { ...scriptOfRoute(this.#script()), ...rules('unusual') } }
+    const logins = closingLogins(self.protocol, unusual).slice(0, -1)
+    const matches = this.#hasPeers ? truthfulHeaders(self).map(each => ({ ...regex(plainPath), headers: [each] })) : [regex(plainPath)]
+    return routeTable(routes, [...logins, ...matches.map(match => Object.assign({ match }, plain)), unusual], limits.ofHost())
   }
 }
 
@@ -131,24 +145,6 @@ function normalizationOf({ requestNormalization: settings }: Self): Json | undef
       common_http_protocol_options: { headers_with_underscores_action: settings.headersWithUnderscoresAction || undefined },
     }
   )
-}
-
-/** After the intentions, so that denied requests use up nothing. */
-function rateLimitOf({ rateLimits }: Self): Json[] {
-  const limit = rateLimits?.instanceLevel
-  if (!limit?.requestsPerSecond) return []
-  const always = { default_value: { numerator: 100 } }
-  const tokens_per_fill = Math.ceil(limit.requestsPerSecond)
-  const fillMs = Math.round((1000 * tokens_per_fill) / limit.requestsPerSecond)
-  const members = {
-    stat_prefix: 'rate_limits',
-    token_bucket: { max_tokens: burstOf(limit), tokens_per_fill, fill_interval: seconds(fillMs) },
-    filter_enabled: always,
-    filter_enforced: always,
-    response_headers_to_add: [{ header: { key: 'retry-after', value: String(Math.ceil(fillMs / 1000)) } }],
-    rate_limited_as_resource_exhausted: true,
-  }
-  return [extension('envoy.filters.http.local_ratelimit', 'filters.http.local_ratelimit.v3.LocalRateLimit', members)]
 }
 
 export function limitOf({ maxInboundConnections: max_connections }: Self): Json[] {

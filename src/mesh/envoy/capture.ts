@@ -6,8 +6,9 @@ import type { SidecarPlan } from '../plan/plan.ts'
 import { names } from '../plan/snapshot.ts'
 import { isHttpLike } from '../protocol.ts'
 import { captureAddress } from '../transparent.ts'
+import { refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
-import { httpManager, readsOriginalDestination, readsServerName, refusalLogs, tcpProxy } from './filters.ts'
+import { httpManager, readsOriginalDestination, readsServerName, tcpProxy } from './filters.ts'
 import { extension, isIpAddress, listenerAt, type Json } from './forms.ts'
 import { anyPath } from './routes.ts'
 
@@ -67,7 +68,17 @@ export function addCapture(
       into.put('routes', { name: `?hosts:${port}`, virtual_hosts: self.meshDestinationsOnly ? hosts : [...hosts, others] })
       return [httpManager(self, `destination_${port}`, `?hosts:${port}`)]
     }
-    const plain = ofRequests.length === 0 ? outside : byValue('TransportProtocol', [['tls', outside]], to(`?hosts:${port}`, requests))
+    const addresses = ofPort.flatMap(row =>
+      (into.around.destinations?.get(`${row.host}:${port}`) ?? []).map(host => Object.assign({}, row, { host })),
+    )
+    // A connection that names no host is recognized by its address.
+    const unnamed = byValue(
+      'DestinationIP',
+      cases(addresses, 'host', ([row]) => toUpstream(row!.upstream)),
+      outside,
+    )
+    const other = addresses.length === 0 ? outside : byRegex('ServerName', '.+', outside, unnamed)
+    const plain = ofRequests.length === 0 ? other : byValue('TransportProtocol', [['tls', other]], to(`?hosts:${port}`, requests))
     return byValue(
       'ServerName',
       cases(ofPort, 'host', ([row]) => toUpstream(row!.upstream)),
@@ -83,10 +94,7 @@ export function addCapture(
           cases(ofHost, 'port', ([row]) => toUpstream(row!.upstream)),
           unlisted,
         )
-  const predicate = {
-    single_predicate: { input: input('DestinationIP'), value_match: { safe_regex: { google_re2: {}, regex: neverPassed } } },
-  }
-  const others = { matcher: { matcher_list: { matchers: [{ predicate, on_match: closed }] }, on_no_match: unlisted } }
+  const others = byRegex('DestinationIP', neverPassed, closed, unlisted)
   const ofAddresses = rows.filter(({ host }) => isIpAddress(host) && !/^127\.|^::1$/.test(host))
   const { matcher } = byValue('DestinationIP', cases(ofAddresses, 'host', byPort), others)
   const members = {
@@ -116,6 +124,11 @@ function cases(rows: readonly Row[], by: 'host' | 'port', onMatch: (group: Row[]
 
 function input(what: string): Json {
   return extension(what, `matching.common_inputs.network.v3.${what}Input`)
+}
+
+function byRegex(what: string, regex: string, on_match: Json, on_no_match: Json): Json {
+  const predicate = { single_predicate: { input: input(what), value_match: { safe_regex: { google_re2: {}, regex } } } }
+  return { matcher: { matcher_list: { matchers: [{ predicate, on_match }] }, on_no_match } }
 }
 
 function byValue(what: string, all: [value: string, onMatch: Json][], on_no_match: Json): Json {

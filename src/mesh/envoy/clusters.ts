@@ -1,10 +1,11 @@
 /** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
 import type { UpstreamPlan } from '../plan/plan.ts'
-import { isHttp2 } from '../protocol.ts'
+import { isHttp2, isHttpLike } from '../protocol.ts'
 import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../plan/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
+import { checkedAt, closingOnRevocation } from './revocations.ts'
 import { clientTls, verifiedBy } from './tls.ts'
 
 /** Has no endpoints: for a target that cannot be reached. */
@@ -70,13 +71,21 @@ export class Clusters {
   }
 
   /** A service behind a terminating gateway. `from` has all that its TLS depends on. */
-  outside(resource: UpstreamResource, endpoints: readonly Endpoint[], transport_socket: Json | undefined, from: unknown): string {
+  outside(
+    service: string,
+    resource: UpstreamResource,
+    endpoints: readonly Endpoint[],
+    transport_socket: Json | undefined,
+    from: unknown,
+  ): string {
     // An Envoy that refuses the files must not go on with the former cluster, without TLS.
     const name = transport_socket ? `tls~${resource.sni}` : resource.sni
-    return this.#withEndpoints(name, endpoints, () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket }), [
-      resource,
-      from,
-    ])
+    const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket })
+    if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, [resource, from])
+    // The check for revocations must refuse no new connection, so Envoy ignores health while all endpoints fail. It gets only the healthy ones.
+    const settings = () => ({ ...usual(), ...closingOnRevocation(service), common_lb_config: { healthy_panic_threshold: { value: 1 } } })
+    const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
+    return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#self))
   }
 
   /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
@@ -115,35 +124,36 @@ export class Clusters {
     return this.#withEndpoints(name, endpoints, settings, [resource, first.resource])
   }
 
-  #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, made: readonly unknown[]): string {
+  #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, made: readonly unknown[], ofEndpoints?: Json): string {
     const from = [...made, this.#self]
     const common = () => ({ name, alt_stat_name: name, common_lb_config: { healthy_panic_threshold: {} }, ...settings() })
     // Envoy looks up host names only in a cluster that has its endpoints in itself.
     if (endpoints.some(({ address }) => !isIpAddress(address))) {
       const first = this.#self.envoy?.isLogicalDns ? endpoints.find(each => each.healthy) : undefined
       const byName = { type: first ? 'LOGICAL_DNS' : 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
-      const load_assignment = assignment(name, first ? [first] : endpoints)
+      const load_assignment = assignment(name, first ? [first] : endpoints, ofEndpoints)
       this.#into.add('cluster', name, () => ({ ...common(), ...byName, load_assignment }), [...from, JSON.stringify(load_assignment)])
       return name
     }
     this.#into.add('cluster', name, () => ({ ...common(), type: 'EDS', eds_cluster_config: { eds_config: sameStream } }), from)
-    this.#into.add('endpoints', name, () => assignment(name, endpoints), [endpoints])
+    this.#into.add('endpoints', name, () => assignment(name, endpoints, ofEndpoints), [endpoints])
     return name
   }
 }
 
 /** With the usual factor of 140, Envoy sends a share of the calls to the next failover target once 29 % of the endpoints are unhealthy. */
-export function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
-  return { cluster_name, endpoints: [{ lb_endpoints: endpoints.map(endpointOf) }], policy: { overprovisioning_factor: 1_000_000 } }
+export function assignment(cluster_name: string, endpoints: readonly Endpoint[], more?: Json): Json {
+  const lb_endpoints = endpoints.map(each => endpointOf(each, more))
+  return { cluster_name, endpoints: [{ lb_endpoints }], policy: { overprovisioning_factor: 1_000_000 } }
 }
 
-export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number): Json {
+export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number, ofEndpoint?: Json): Json {
   return {
     name,
     type: app.socketPath || isIpAddress(app.address) ? 'STATIC' : 'STRICT_DNS',
     dns_lookup_family: app.socketPath || isIpAddress(app.address) ? undefined : 'V4_PREFERRED',
     connect_timeout: seconds(connectTimeoutMs),
-    load_assignment: { cluster_name: name, endpoints: [{ lb_endpoints: [{ endpoint: { address: addressAt(app) } }] }] },
+    load_assignment: { cluster_name: name, endpoints: [{ lb_endpoints: [{ endpoint: { address: addressAt(app), ...ofEndpoint } }] }] },
     typed_extension_protocol_options: isHttp2(protocol) ? speaksHttp2 : undefined,
   }
 }
@@ -157,10 +167,10 @@ function behind({ resource: { balance, connectTimeoutMs } }: UpstreamPlan, resou
   return { ...resource, balance, connectTimeoutMs }
 }
 
-function endpointOf(endpoint: Endpoint): Json {
+function endpointOf(endpoint: Endpoint, more: Json | undefined): Json {
   const { healthy, weight } = endpoint
   return {
-    endpoint: { address: addressAt(endpoint) },
+    endpoint: { address: addressAt(endpoint), ...more },
     health_status: healthy && weight > 0 ? 'HEALTHY' : 'UNHEALTHY',
     load_balancing_weight: Math.min(Math.max(weight, 1), 65_535),
   }

@@ -9,6 +9,10 @@ export interface Surroundings {
   hasKeys(jwks: string): boolean
   /** Reads an operator's JSON as such a message, and spells its members as they are here. Throws if it is none. */
   read(typeName: string, text: string): Json
+  /** The known addresses of each Destination with a host name, by `host:port`. */
+  destinations?: ReadonlyMap<string, readonly string[]>
+  /** The Envoy was started to refuse an upstream port that another process listens on. */
+  hasExclusivePorts?: boolean
 }
 
 interface Made {

@@ -12,7 +12,7 @@ import type { Clusters } from './clusters.ts'
 import { rbacFilter } from './filters.ts'
 import { quoted, regex, typed, type Json } from './forms.ts'
 import { hasTokens } from './request-rules.ts'
-import { anyPath, Called, headerEdits, matchOf } from './routes.ts'
+import { anyPath, Called, closingLogins, headerEdits, matchOf } from './routes.ts'
 import { demandingTokens, tokenDemand, type Providers } from './tokens.ts'
 
 const separator = String.raw`(?:[/\\]|%2f|%5c)`
@@ -97,7 +97,7 @@ export class EdgeTable {
     const called = new Called(target.service, this.#plan, this.#clusters)
     if (!isHttpLike(called.protocol))
       return [{ ...common, match: { ...matchOf(own), runtime_fraction }, route: { cluster: this.#clusters.of([]) } }]
-    return called.branches().map(({ match, destination, action }) => {
+    return called.branches().flatMap(({ match, destination, action }) => {
       const rewritten =
         target.rewrite === undefined
           ? rewriteOf(match, destination.prefixRewrite || undefined)
@@ -107,13 +107,13 @@ export class EdgeTable {
         [...target.requestHeaders, destination.requestHeaders],
         common['request_headers_to_remove'] as string[],
       )
-      return {
+      return closingLogins(called.protocol, {
         ...common,
         match: { ...both(own, match), runtime_fraction },
         route: { ...action(withLimits(destination, target.limits)), prefix_rewrite: undefined, regex_rewrite: rewritten },
         ...request,
         ...headerEdits('response', [destination.responseHeaders, ...target.responseHeaders]),
-      }
+      })
     })
   }
 

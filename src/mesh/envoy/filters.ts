@@ -1,14 +1,23 @@
-/** The filters with which a listener of an Envoy ends, for requests or for bytes, with their access logs; and the listeners of gateways. */
+/** The filters with which a listener of an Envoy ends, for requests or for bytes; and the listeners of gateways. */
 import { isHttp2 } from '../protocol.ts'
 import type { Self } from '../plan/snapshot.ts'
+import { logsOf, refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
-import { extension, listenerAt, sameStream, type Json } from './forms.ts'
+import { extension, listenerAt, sameStream, typed, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 
 export const rbacFilter = 'envoy.filters.http.rbac'
 export const routerFilter = extension('envoy.filters.http.router', 'filters.http.router.v3.Router')
 export const readsServerName = extension('envoy.filters.listener.tls_inspector', 'filters.listener.tls_inspector.v3.TlsInspector')
 export const readsOriginalDestination = extension('envoy.filters.listener.original_dst', 'filters.listener.original_dst.v3.OriginalDst')
+const lua = 'envoy.filters.http.lua'
+
+/** Runs the script of a request's route, if it has one. */
+export const scriptFilter = extension(lua, 'filters.http.lua.v3.Lua')
+
+export function scriptOfRoute(inline_string: string): Json {
+  return { [lua]: typed('filters.http.lua.v3.LuaPerRoute', { source_code: { inline_string } }) }
+}
 
 /** The addresses of a gateway, without duplicates. */
 export function bindsOf({ envoy, listen }: Self): { name: string; address: string; port: number }[] {
@@ -68,39 +77,4 @@ export function httpManager(self: Self, stat_prefix: string, routes: string, fil
     access_log: logsOf(self),
     ...more,
   })
-}
-
-/** Those of a listener, for connections that no filter chain takes. */
-export function refusalLogs(self: Self): Json[] {
-  if (self.accessLogs?.disableListenerLogs) return []
-  return logsOf(self).map(each => Object.assign(each, { filter: { response_flag_filter: { flags: ['NR'] } } }))
-}
-
-function logsOf({ accessLogs }: Self): Json[] {
-  if (accessLogs === undefined) return []
-  const { type, path, jsonFormat, textFormat } = accessLogs
-  // Envoy refuses a listener with an operator that it does not know.
-  const known = (format: string) => format.replace(/%(?:ISTHMUS_[A-Z_]+|TRACE_ID)(?::\d+)?%/g, '-')
-  const log_format = textFormat
-    ? { text_format_source: { inline_string: `${known(textFormat).replace(/\n$/, '')}\n` } }
-    : { json_format: jsonFormat ? (JSON.parse(known(jsonFormat)) as unknown) : defaultLogFormat }
-  if (type === 'file') return [extension('envoy.access_loggers.file', 'access_loggers.file.v3.FileAccessLog', { path, log_format })]
-  const stream = type === 'stderr' ? 'Stderr' : 'Stdout'
-  return [extension(`envoy.access_loggers.${stream.toLowerCase()}`, `access_loggers.stream.v3.${stream}AccessLog`, { log_format })]
-}
-
-const operators =
-  `start_time duration bytes_received bytes_sent protocol response_code response_flags response_code_details route_name upstream_host
-  upstream_cluster upstream_local_address upstream_transport_failure_reason downstream_local_address downstream_remote_address requested_server_name
-  connection_termination_details`.split(/\s+/)
-
-export const defaultLogFormat = {
-  ...Object.fromEntries(operators.map(name => [name, `%${name.toUpperCase()}%`])),
-  method: '%REQ(:METHOD)%',
-  path: '%REQ(X-ENVOY-ORIGINAL-PATH?:PATH)%',
-  authority: '%REQ(:AUTHORITY)%',
-  request_id: '%REQ(X-REQUEST-ID)%',
-  user_agent: '%REQ(USER-AGENT)%',
-  x_forwarded_for: '%REQ(X-FORWARDED-FOR)%',
-  upstream_service_time: '%RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)%',
 }

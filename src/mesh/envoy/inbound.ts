@@ -1,29 +1,37 @@
 /** The listeners at which an Envoy takes calls for its app: the public one with the intentions, and those of exposed paths. */
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../plan/snapshot.ts'
+import { refusalLogs } from './access-logs.ts'
 import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
-import { httpManager, readsOriginalDestination, refusalLogs, tcpProxy } from './filters.ts'
+import { httpManager, readsOriginalDestination, tcpProxy } from './filters.ts'
 import { balanced, listenerAt, type Json } from './forms.ts'
 import { guarded, readEscapeHatch } from './escape-hatches.ts'
+import { checkedAt, closingOnRevocation } from './revocations.ts'
 import { routeTable } from './routes.ts'
 
 /** No service can have this name. */
 export const inboundRoutes = '?inbound'
 
-export function addInbound(into: Configuration, plan: SidecarPlan): void {
+export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: boolean): void {
   const { self } = plan
   const { localClusterJson, publicListenerJson, isBalanced } = self.envoy ?? {}
   const ownApp = readEscapeHatch(into, 'envoy_local_cluster_json', localClusterJson, 'cluster')
   const cluster = (ownApp?.['name'] as string | undefined) ?? 'local_app'
   // Envoy's own limit for a cluster is 1,024 connections.
   const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
-  const usualApp = () => ({ ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs), circuit_breakers })
+  const usualApp = () => ({
+    ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(self)),
+    ...(!plan.l7 && closingOnRevocation(self.service)),
+    circuit_breakers,
+  })
   into.add('cluster', cluster, () => ownApp ?? usualApp(), [self])
-  const callers = new Callers(into, plan)
+  const callers = new Callers(into, plan, isRevoked)
   // Its routes are sent in any case: an Envoy that refuses an operator's listener keeps the usual one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
+  // A deregistered sidecar would miss revocations once its stream ends. Without its listeners, it drains.
+  if (self.deregistered) return
   const plaintext = () => ({
     filter_chain_match: { destination_port: self.app!.port },
     filters: [tcpProxy(self, 'permissive_public_listener', cluster)],
@@ -52,7 +60,10 @@ export function addInbound(into: Configuration, plan: SidecarPlan): void {
  */
 function refusing(chain: Json, hasRequests: boolean): Json[] {
   const source_prefix_ranges = ['0.0.0.0', '128.0.0.0', '::', '8000::'].map(address_prefix => ({ address_prefix, prefix_len: 1 }))
-  return [hasRequests ? { ...chain, name: 'suspended' } : chain, { filter_chain_match: { source_prefix_ranges } }]
+  return [
+    hasRequests ? { ...chain, name: `suspended${chain['name'] ? ' and revoked' : ''}` } : chain,
+    { filter_chain_match: { source_prefix_ranges } },
+  ]
 }
 
 function addExposed(into: Configuration, self: Self, all: Self['expose'], sources?: readonly string[]): void {

@@ -42,8 +42,15 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       continue
     }
     const { id } = namesOf(name, self)
+    // On a shared port, the calls of another app would get this identity.
+    const enable_reuse_port = into.around.hasExclusivePorts ? false : undefined
     const make = () =>
-      listenerAt(id, listen, { filter_chains: [{ filters: filters() }], traffic_direction: 'OUTBOUND', ...balanced(isBalanced) })
+      listenerAt(id, listen, {
+        filter_chains: [{ filters: filters() }],
+        traffic_direction: 'OUTBOUND',
+        enable_reuse_port,
+        ...balanced(isBalanced),
+      })
     into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster])
   }
   addCapture(into, plan, wayTo)

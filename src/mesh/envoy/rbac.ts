@@ -1,5 +1,6 @@
 /** The intentions of a service as rules of Envoy's RBAC, which allow what authorize.ts allows. */
 import type { CallerRules } from '../authorize.ts'
+import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Intentions } from '../plan/snapshot.ts'
 import { realmOf } from '../spiffe.ts'
 import { quoted, regex, type Json } from './forms.ts'
@@ -18,47 +19,83 @@ const and = (...ids: Json[]): Json => (ids.length === 1 ? ids[0]! : { and_ids: {
 const or = (...ids: Json[]): Json => (ids.length === 1 ? ids[0]! : { or_ids: { ids } })
 const none = (ids: readonly Json[]): Json[] => (ids.length === 0 ? [] : [{ not_id: or(...ids) }])
 const shows = (principal_name: Json): Json => ({ authenticated: { principal_name } })
-const spelled = (name: string) => quoted(encodeURIComponent(name))
+export const spelled = (name: string) => quoted(encodeURIComponent(name))
+
+/** Callers for which the same source decides, or the default. */
+interface CallerGroup {
+  name: string
+  peer: string
+  source: Source | undefined
+  principals: (judged: Judged) => Json[]
+}
 
 /** `sides` begins with the own partition. */
+export function callerGroups(sides: readonly CallerRules[]): CallerGroup[] {
+  return sides.flatMap(side => groupsOf(side, sides))
+}
+
+/** The spellings that `isMerged` selects are one group, which has the source of the first. */
+function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged = (_: Source) => false): CallerGroup[] {
+  const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
+  const groups: CallerGroup[] = []
+  const add = (name: string, source: Source | undefined, names: readonly string[], except: readonly string[] = []) => {
+    const principals = (judged: Judged) =>
+      waysIn(side, sides, judged).map(({ before, matching }) =>
+        and(...before, or(...inGroups(names).map(matching)), ...none(inGroups(except).map(matching))),
+      )
+    groups.push({ name: origin + name, peer: side.peer, source, principals })
+  }
+  const merged = new Map<string, Source>()
+  const decided: string[] = []
+  for (const { spellings, others } of side.named) {
+    const exact = [...spellings.keys()].map(spelled)
+    for (const [name, source] of spellings) {
+      if (isMerged(source)) merged.set(spelled(name), source)
+      else add(name, source, [spelled(name)])
+    }
+    const anyCase = `(?i:${exact.join('|')})`
+    if (others !== undefined) add(`${others.name} in another case`, others, [anyCase], exact)
+    decided.push(...(others === undefined ? exact : [anyCase]))
+  }
+  if (merged.size > 0) add('all that are allowed', [...merged.values()][0], [...merged.keys()])
+  add('*', side.otherwise, [segment], decided)
+  return groups
+}
+
 export function rbacRules(sides: readonly CallerRules[], judged: Judged): Json {
   const policies: Record<string, Json> = {}
   for (const side of sides) {
-    const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
     const ruleOf = (source: Source | undefined): Condition =>
       source === undefined
         ? side.defaultAllow
         : judged === 'connection'
           ? connectionRule(source)
           : requestRule(source, side.defaultAllow, judged === 'plain')
-    const allow = (name: string, rule: Condition, names: readonly string[] | undefined, except: readonly string[] = []) => {
-      if (rule === false || names?.length === 0) return
-      const principals = waysIn(side, sides, judged).map(({ before, matching }) =>
-        and(...before, or(...inGroups(names ?? [segment]).map(matching)), ...none(inGroups(except).map(matching))),
-      )
-      policies[origin + name] = { principals, permissions: [rule === true ? { any: true } : rule] }
+    for (const { name, source, principals } of groupsOf(side, sides, each => !each.expiresAt && ruleOf(each) === true)) {
+      const rule = ruleOf(source)
+      if (rule === false) continue
+      const condition = source?.expiresAt ? beginsBefore(expiryMsOf(source)) : undefined
+      policies[name] = { principals: principals(judged), permissions: [rule === true ? { any: true } : rule], condition }
     }
-    const otherwise = ruleOf(side.otherwise)
-    const open: string[] = []
-    const decided: string[] = []
-    for (const { spellings, others } of side.named) {
-      const exact = [...spellings.keys()].map(spelled)
-      for (const [name, source] of spellings) {
-        const rule = ruleOf(source)
-        if (rule === true) open.push(spelled(name))
-        else allow(name, rule, [spelled(name)])
-      }
-      const anyCase = `(?i:${exact.join('|')})`
-      if (others !== undefined) allow(`${others.name} in another case`, ruleOf(others), [anyCase], exact)
-      decided.push(...(others === undefined ? exact : [anyCase]))
-    }
-    allow('all that are allowed', true, open)
-    allow('*', otherwise, undefined, decided)
   }
   return { action: 'ALLOW', policies }
 }
 
-function inGroups(names: readonly string[]): string[] {
+/** The CEL expression `request.time < timestamp(...)`, so that an expiry needs no agent. For a connection, that is the time of its start. */
+function beginsBefore(ms: number): Json {
+  const time = { id: 2, select_expr: { operand: { id: 3, ident_expr: { name: 'request' } }, field: 'time' } }
+  const text = { id: 5, const_expr: { string_value: new Date(ms).toISOString() } }
+  return { id: 1, call_expr: { function: '_<_', args: [time, { id: 4, call_expr: { function: 'timestamp', args: [text] } }] } }
+}
+
+const start = ({ trustDomain, partition }: CallerRules) => `spiffe://${quoted(realmOf(trustDomain, partition))}`
+
+/** `names` is a regex for the name of the service. */
+export function idPattern(side: CallerRules, names: string): string {
+  return `${start(side)}/ns/default/dc/${segment}/svc/${names}`
+}
+
+export function inGroups(names: readonly string[]): string[] {
   const groups: string[] = []
   for (let at = 0; at < names.length; at += namesInOne) groups.push(`(?:${names.slice(at, at + namesInOne).join('|')})`)
   return groups
@@ -72,8 +109,7 @@ interface WayIn {
 
 /** A caller shows its own certificate; one of a peer may also be named by a gateway of the own partition. */
 function waysIn(side: CallerRules, sides: readonly CallerRules[], judged: Judged): WayIn[] {
-  const start = ({ trustDomain, partition }: CallerRules) => `spiffe://${quoted(realmOf(trustDomain, partition))}`
-  const id = (names: string) => `${start(side)}/ns/default/dc/${segment}/svc/${names}`
+  const id = (names: string) => idPattern(side, names)
   const direct: WayIn = { before: onlyOf(side, sides), matching: names => shows(regex(id(names))) }
   if (side.peer === '' || judged === 'connection') return [direct]
   const local = sides[0]!
@@ -82,8 +118,12 @@ function waysIn(side: CallerRules, sides: readonly CallerRules[], judged: Judged
   return [direct, { before: [gateway, ...onlyOf(local, sides)], matching: named }]
 }
 
-/** Envoy verifies a certificate by its first URI, but matches each of its names. The CA of a peer could add one of another cluster. */
+/**
+ * Envoy verifies a certificate by its first URI, but matches each of its names, and copies them into X-Forwarded-Client-Cert without escaping. The CA
+ * of a peer could add a name of another cluster, or one that looks like a field of that header.
+ */
 function onlyOf(side: CallerRules, sides: readonly CallerRules[]): Json[] {
   const others = new Set(sides.map(each => each.trustDomain).filter(each => each !== side.trustDomain))
-  return none([...others].map(trustDomain => shows({ prefix: `spiffe://${trustDomain}/` })))
+  const fields = side.peer === '' ? [] : [shows({ contains: 'URI=', ignore_case: true })]
+  return none([...[...others].map(trustDomain => shows({ prefix: `spiffe://${trustDomain}/` })), ...fields])
 }

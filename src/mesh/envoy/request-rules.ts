@@ -22,7 +22,7 @@ function joined(conditions: readonly Condition[], neutral: boolean): Condition {
 }
 const all = (...conditions: Condition[]) => joined(conditions, true)
 const any = (...conditions: Condition[]) => joined(conditions, false)
-const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
+export const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
 
 const metadata = (filter: string, keys: readonly string[], value: Json): Json => ({
   metadata: { filter, path: keys.map(key => ({ key })), value },
@@ -34,7 +34,11 @@ export function connectionRule({ audit, action, permissions = [], jwt }: Source)
 }
 
 /** `isPlain`: for paths that match `plainPath`; the others need the metadata of the script. */
-export function requestRule(source: Source, defaultAllow: boolean, isPlain: boolean): Condition {
+export function requestRule(
+  source: Pick<Source, 'audit' | 'action' | 'permissions' | 'jwt'>,
+  defaultAllow: boolean,
+  isPlain: boolean,
+): Condition {
   const { audit, action, permissions = [], jwt } = source
   if (audit === true) return true
   const proven = jwt === undefined || hasToken(jwt)

@@ -30,8 +30,22 @@ interface Resolved {
 
 export const anyPath = { prefix: '/' } as const
 
-export function routeTable(name: string, routes: readonly Json[]): Json {
-  return { name, virtual_hosts: [{ name, domains: ['*'], routes }] }
+export function routeTable(name: string, routes: readonly Json[], ofHost: Json = {}): Json {
+  return { name, virtual_hosts: [{ name, domains: ['*'], routes, ...ofHost }] }
+}
+
+export const connectionLogin = { name: 'authorization', string_match: regex('(?i)(?:ntlm|nego|kerb).*') }
+
+/**
+ * NTLM and Negotiate authenticate an HTTP/1.1 connection, which Envoy would then use for the requests of other clients. So such a request gets a route
+ * of its own, which closes the connection after the response. An upgraded connection is never shared.
+ */
+export function closingLogins(protocol: string, route: Json): Json[] {
+  if (protocol !== 'http') return [route]
+  const { match, request_headers_to_add: added = [] } = route as { match: { headers?: Json[] }; request_headers_to_add?: Json[] }
+  const headers = [connectionLogin, { name: 'upgrade', present_match: false }, ...(match.headers ?? [])]
+  const close = { header: { key: 'connection', value: 'close' }, append_action: 'OVERWRITE_IF_EXISTS_OR_ADD' }
+  return [{ ...route, match: { ...match, headers }, request_headers_to_add: [...added, close] }, route]
 }
 
 /** Adds the clusters that its routes lead to. */
@@ -59,11 +73,9 @@ export class Called {
   }
 
   routes(): Json[] {
-    return this.branches().map(({ match, destination, action }) => ({
-      match: matchOf(match),
-      route: action(destination),
-      ...editsOf(destination),
-    }))
+    return this.branches().flatMap(({ match, destination, action }) =>
+      closingLogins(this.protocol, { match: matchOf(match), route: action(destination), ...editsOf(destination) }),
+    )
   }
 
   /** The routes of its router, in their order. */

@@ -7,11 +7,12 @@ import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { addByServerName } from './filters.ts'
 import { extension, isIpAddress, seconds, type Json } from './forms.ts'
+import type { Revoked } from './revocations.ts'
 import { hashPolicyOf } from './routes.ts'
 import { addLeaf, type EnvoyKeys } from './tls.ts'
 import { partitionOf } from '../partition-name.ts'
 
-export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, keys: EnvoyKeys): void {
+export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, keys: EnvoyKeys, revoked: Revoked | undefined): void {
   const clusters = new Clusters(into, plan.self)
   const chains = new Map<string, () => Json>()
   const from: unknown[] = []
@@ -19,7 +20,7 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
     const leaf = keys.linked(service)
     if (leaf === undefined) continue
     addLeaf(into, `leaf:${service}`, leaf)
-    const callers = new Callers(into, own, `:${service}`)
+    const callers = new Callers(into, own, revoked?.services.has(service) === true, `:${service}`)
     from.push(resource, ...callers.from)
     for (const { name, upstream: to } of resource.serverNames) {
       const upstream = plan.upstreams.get(to)
@@ -31,7 +32,7 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
         ...(!keepsHost && endpoints.some(hasName) && { auto_host_rewrite: true }),
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
-      const cluster = clusters.outside(upstream.resource, endpoints, tlsOf(resource), resource)
+      const cluster = clusters.outside(service, upstream.resource, endpoints, tlsOf(resource), resource)
       const chain = callers.chain({
         cluster,
         routes: sni,
@@ -42,7 +43,8 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
       from.push(name, cluster)
     }
   }
-  addByServerName(into, plan.self, chains, from)
+  // A deregistered gateway would miss revocations once its stream ends.
+  if (!plan.self.deregistered) addByServerName(into, plan.self, chains, from)
 }
 
 const hasName = ({ address }: Endpoint) => !isIpAddress(address)

@@ -34,8 +34,8 @@ export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void 
   }
 }
 
-/** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. */
-export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[]): Json {
+/** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. With `matchers`, only such URIs are accepted. */
+export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[], matchers?: readonly Json[]): Json {
   const trusted = [...new Set(roots.map(each => each.trustDomain))].flatMap(trustDomain => {
     const owners = roots.filter(each => each.trustDomain === trustDomain)
     const pems = commonRoots(owners)
@@ -52,7 +52,7 @@ export function addCallerRoots(into: Configuration, name: string, roots: readonl
     return { name, validation_context: { custom_validator_config: validator } }
   }
   into.add('secret', name, make, roots)
-  return { validation_context_sds_secret_config: secret(name) }
+  return matchers ? withNames(name, matchers) : { validation_context_sds_secret_config: secret(name) }
 }
 
 /** Envoy has one bundle for a trust domain. A root that only one of its peers lists could sign for the partition of another. */
@@ -62,10 +62,14 @@ function commonRoots([first, ...others]: readonly RootsPlan[]): string[] {
 
 /** Accepts the URIs that one of the matchers names, signed by the roots of this realm. */
 export function verifiedBy(realm: string, matchers: readonly Json[]): Json {
+  return withNames(`roots:${realm}`, matchers)
+}
+
+function withNames(roots: string, matchers: readonly Json[]): Json {
   return {
     combined_validation_context: {
       default_validation_context: { match_typed_subject_alt_names: matchers.map(matcher => ({ san_type: 'URI', matcher })) },
-      validation_context_sds_secret_config: secret(`roots:${realm}`),
+      validation_context_sds_secret_config: secret(roots),
     },
   }
 }

@@ -9,6 +9,8 @@ export interface DiscoveryNode {
   nodeName: string
   /** Absent for `default`, which a bootstrap also has if it was made without a partition. */
   partition?: string
+  /** Set by `isthmus connect envoy`. A running Envoy refuses a change of SO_REUSEPORT, so its bootstrap decides. */
+  hasExclusivePorts?: true
   /** Set for a gRPC client, which cannot send a header: the token and the certificate providers of its bootstrap. */
   grpc?: { token: string; providers: string[] }
 }
@@ -95,7 +97,8 @@ function nodeOf({ id, userAgentName, metadata = {} }: NonNullable<Decoded['node'
   const text = (key: string) => (typeof metadata[key] === 'string' ? metadata[key] : '')
   const grpc = /^grpc/i.test(userAgentName) && { token: text('token'), providers: text('certificate_providers').split(' ') }
   const partition = otherPartition(text('partition'), defaultPartition)
-  return { id, nodeName: text('node_name'), ...(partition && { partition }), ...(grpc && { grpc }) }
+  const ports = metadata['exclusive_ports'] === true && { hasExclusivePorts: true as const }
+  return { id, nodeName: text('node_name'), ...ports, ...(partition && { partition }), ...(grpc && { grpc }) }
 }
 
 export function writeResponse({ typeName, nonce, resources, removed }: DiscoveryResponse, isDelta: boolean): Buffer {

@@ -15,7 +15,7 @@ import {
   parseConfigEntry,
 } from '../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../mesh/config/config-entry-check.ts'
-import { datacenterNotes, entryNotes } from '../../../mesh/config/entry-notes.ts'
+import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../mesh/config/restrictions.ts'
@@ -35,6 +35,7 @@ import { json, metaHeaders, noteHeader, type Reply } from '../reply.ts'
 import { uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { type Asked, handlerDemands, permissions } from '../needs.ts'
+import { revocationNotes } from './envoy-notes.ts'
 
 /** The kind of entry. `empty`: a kind that Consul knows and isthmus does not store, so its lists are always empty. */
 function kindOf(text: string): { kind: ConfigEntryKind } | 'empty' | undefined {
@@ -66,6 +67,8 @@ async function write(call: Call): Promise<Reply> {
     ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
+    ...revocationNotes(call, entry.kind),
+    ...sharedCaNotes(entry, call.unfiltered.partitionName),
   ]
   const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
   const isWritten = await call.agent.configEntries.write(entry, cas, { exposesOwnPortOnly })
@@ -163,7 +166,10 @@ async function remove(call: Call): Promise<Reply> {
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
   const lifted = known === 'empty' ? [] : restrictionNotes(call.unfiltered.configEntry(known.kind, name).value, undefined)
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
-  return json(cas === undefined ? {} : deleted, noteHeader(deleted ? [...closing, ...lifted] : []))
+  return json(
+    cas === undefined ? {} : deleted,
+    noteHeader(deleted ? [...closing, ...lifted, ...(known === 'empty' ? [] : revocationNotes(call, known.kind))] : []),
+  )
 }
 
 /** The entry named in the path; undefined for lists and for kinds that are not stored. */

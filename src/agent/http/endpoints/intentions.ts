@@ -25,6 +25,7 @@ import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../needs.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { callingPartitions } from '../../catalog/partition-exports.ts'
+import { revocationNotes } from './envoy-notes.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
@@ -140,7 +141,10 @@ async function exactPut(call: Call): Promise<Reply> {
   const isMetaLost = Object.keys(request.meta ?? {}).length > 0
   return json(
     true,
-    noteHeader(isMetaLost ? ['Meta is not stored: write it into the service-intentions entry, as one for all sources'] : []),
+    noteHeader([
+      ...(isMetaLost ? ['Meta is not stored: write it into the service-intentions entry, as one for all sources'] : []),
+      ...revocationNotes(call),
+    ]),
   )
 }
 
@@ -162,7 +166,7 @@ async function exactDelete(call: Call): Promise<Reply> {
     const kept = sources.filter(each => !isSource(each, source))
     return kept.length === sources.length ? undefined : kept
   })
-  return json(true)
+  return json(true, noteHeader(revocationNotes(call)))
 }
 
 async function match(call: Call): Promise<Reply> {

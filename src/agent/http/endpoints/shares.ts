@@ -30,6 +30,7 @@ import { permission } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
+import { revocationNotes } from './envoy-notes.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -131,6 +132,7 @@ async function remove(call: Call): Promise<Reply> {
     for (const target of targetsOf(service, call).filter(each => !request.services.includes(each)))
       result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: unshare it, too`)
   }
+  result.Warnings.push(...revocationNotes(call))
   return json(result)
 }
 

@@ -1,0 +1,38 @@
+/**
+ * The callers of a TCP service as matchers for the TLS handshake. Envoy's RBAC decides only at the caller's first byte, so a denied caller that sends
+ * nothing would receive all that the app sends first. RBAC still decides after the handshake: these matchers allow at least what it allows.
+ */
+import type { CallerRules } from '../authorize.ts'
+import { quoted, regex, type Json } from './forms.ts'
+import { idPattern, inGroups, spelled } from './rbac.ts'
+import { connectionRule } from './request-rules.ts'
+
+/** With more characters of denied names, the regex would exceed the memory that RE2 allows. */
+const maxDeniedLength = 16_000
+
+export function allowedNames(sides: readonly CallerRules[], problems: Set<string>): Json[] {
+  const matchers = sides.flatMap(side => {
+    const spellings = side.named.flatMap(group => [...group.spellings])
+    const patterns = inGroups(spellings.filter(([, source]) => connectionRule(source)).map(([name]) => spelled(name)))
+    for (const { spellings: own, others } of side.named)
+      if (others && connectionRule(others)) patterns.push(`(?i:${[...own.keys()].map(spelled).join('|')})`)
+    if (side.otherwise ? connectionRule(side.otherwise) : side.defaultAllow) {
+      const denied = spellings.filter(([, source]) => !connectionRule(source)).map(([name]) => encodeURIComponent(name).toLowerCase())
+      const fits = denied.join('').length <= maxDeniedLength
+      if (!fits) problems.add('too many callers are denied to refuse their handshakes, so they can read what the app sends first; deny *')
+      patterns.push(`(?i:${allBut(fits ? denied : [])})`)
+    }
+    return patterns.map(names => regex(idPattern(side, names)))
+  })
+  // An empty list would accept every certificate.
+  return matchers.length > 0 ? matchers : [{ exact: 'spiffe://nobody' }]
+}
+
+/** Matches every text except these. RE2 has no negative lookahead, so this follows their common prefixes. */
+export function allBut(texts: readonly string[]): string {
+  const rests = new Map<string, string[]>()
+  for (const text of texts) if (text !== '') rests.set(text[0]!, [...(rests.get(text[0]!) ?? []), text.slice(1)])
+  const firsts = [...rests.keys()].map(each => `\\x{${each.charCodeAt(0).toString(16)}}`).join('')
+  const ways = [`${firsts ? `[^${firsts}]` : '.'}.*`, ...[...rests].map(([first, rest]) => quoted(first) + allBut(rest))]
+  return `(?:${ways.join('|')})${texts.includes('') ? '' : '?'}`
+}

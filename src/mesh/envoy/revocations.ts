@@ -1,0 +1,140 @@
+/**
+ * Makes an Envoy close TCP connections after a revocation. Envoy applies new rules only to new connections, and closes open ones only when their
+ * upstream host fails an active health check. So the cluster of a TCP service checks a listener of the same Envoy, which fails briefly when the agent
+ * asks for that, and when an intention expires. Envoy cannot select connections by caller, so all those of the service are closed.
+ */
+import { hash } from 'node:crypto'
+import type { CallerRules } from '../authorize.ts'
+import { expiryMsOf } from '../config/intention-entry.ts'
+import type { Plan, SidecarPlan } from '../plan/plan.ts'
+import type { Self } from '../plan/snapshot.ts'
+import { nameKey } from '../service-name.ts'
+import type { Configuration } from './configuration.ts'
+import { httpManager, scriptFilter, scriptOfRoute } from './filters.ts'
+import { addressAt, extension, type Json } from './forms.ts'
+import { connectionRule, requestRule, type Condition } from './request-rules.ts'
+import { anyPath, routeTable } from './routes.ts'
+
+/** The name of the route table. No service can have it. */
+export const revocationRoutes = '?revocations'
+
+/** The services whose open connections must be closed. Each revocation is a new object. */
+export interface Revoked {
+  services: ReadonlySet<string>
+  serial: number
+}
+
+/** The plans that authorize callers, by service. */
+export function servedBy(plan: Plan): Map<string, SidecarPlan> {
+  if (plan.kind !== 'sidecar') return new Map()
+  return new Map(plan.self.kind === 'sidecar' ? [[plan.self.service, plan]] : [...plan.linked].map(([name, own]) => [name, own.plan]))
+}
+
+/** True if `now` may deny a call that `before` allowed. `now` is undefined for a service that is no longer served. */
+export function revokes(before: SidecarPlan, now: SidecarPlan | undefined): boolean {
+  if (now === undefined || (before.self.transparent?.isPermissive && !now.self.transparent?.isPermissive)) return true
+  for (const [realm, { pems }] of before.inboundRoots) if (pems.some(pem => !now.inboundRoots.get(realm)?.pems.includes(pem))) return true
+  if (before.authorizer === now.authorizer) return false
+  const sides = now.authorizer.callerRules()
+  return before.authorizer.callerRules().some(side => {
+    const next = sides.find(each => each.trustDomain === side.trustDomain && each.partition === side.partition)
+    const [was, is] = [ruleReader(side, before.l7), next ? ruleReader(next, before.l7) : () => false]
+    const names = [...side.named, ...(next?.named ?? [])].flatMap(({ spellings }) => [...spellings.keys()])
+    const narrows = (name: string, isExact: boolean) => {
+      const [old, rule] = [was(name, isExact), is(name, isExact)]
+      return old !== false && rule !== true && JSON.stringify(old) !== JSON.stringify(rule)
+    }
+    return ['*', ...names].some(name => narrows(name, true) || narrows(name, false))
+  })
+}
+
+/** Returns the rule for a caller. Without `isExact`, the caller has a spelling of the name that no source has. */
+function ruleReader(side: CallerRules, l7: boolean): (name: string, isExact: boolean) => Condition {
+  const groups = new Map(side.named.map(group => [nameKey([...group.spellings.keys()][0]!), group]))
+  return (name, isExact) => {
+    const group = groups.get(nameKey(name))
+    const source = (isExact ? group?.spellings.get(name) : undefined) ?? group?.others ?? side.otherwise
+    return source === undefined ? side.defaultAllow : l7 ? requestRule(source, side.defaultAllow, true) : connectionRule(source)
+  }
+}
+
+/** An abstract socket needs no port and no file. Its name is unique among the Envoys of a network namespace. */
+function socketOf({ trustDomain, partition, proxyId, listen }: Self): Json {
+  const id = hash('sha256', JSON.stringify([trustDomain, partition, proxyId, listen]), 'hex').slice(0, 24)
+  return addressAt({ address: '', port: 0, socketPath: `@isthmus-revocations-${id}` })
+}
+
+const pathOf = (service: string) => `/${hash('sha256', service, 'hex').slice(0, 24)}`
+
+/** Members of the cluster of a TCP service. Each of its endpoints also needs `checkedAt`. */
+export function closingOnRevocation(service: string): Json {
+  const interval = '0.25s'
+  const check = {
+    http_health_check: { host: 'revocations', path: pathOf(service) },
+    interval,
+    no_traffic_interval: interval,
+    timeout: '1s',
+    healthy_threshold: 1,
+    // A failure status counts at once. The timeouts of an overloaded Envoy must close nothing.
+    unhealthy_threshold: 1_000_000_000,
+    transport_socket_match_criteria: { plaintext: true },
+  }
+  const plaintext = extension('raw_buffer', 'transport_sockets.raw_buffer.v3.RawBuffer')
+  return {
+    health_checks: [check],
+    transport_socket_matches: [{ name: 'revocations', match: { plaintext: true }, transport_socket: plaintext }],
+    close_connections_on_host_health_failure: true,
+    ignore_health_on_host_removal: true,
+  }
+}
+
+/** Members of an endpoint. `self` is that of the Envoy. */
+export function checkedAt(self: Self): Json {
+  return { health_check_config: { address: socketOf(self) } }
+}
+
+/** Adds the listener that answers the health checks, if the Envoy has or had a TCP service. */
+export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked | undefined): void {
+  const served = servedBy(plan)
+  // The connections of a gateway's last TCP service are closed after its link is gone.
+  if ([...served.values()].every(each => each.l7) && plan.self.kind !== 'terminating-gateway') return
+  const name = 'isthmus_revocations'
+  const manager = httpManager({ ...plan.self, accessLogs: undefined }, name, revocationRoutes, [scriptFilter], { tracing: undefined })
+  into.put('listener', { name, address: socketOf(plan.self), filter_chains: [{ filters: [manager] }] })
+  const table = () => {
+    const routes = [...new Set([...served.keys(), ...(revoked?.services ?? [])])].flatMap(service => {
+      const expiries = (served.get(service)?.intentions ?? []).filter(connectionRule).map(expiryMsOf).filter(Number.isFinite)
+      const isRevoked = revoked?.services.has(service) === true
+      if (!isRevoked && expiries.length === 0) return []
+      return [{ match: { path: pathOf(service) }, ...passing, typed_per_filter_config: scriptOfRoute(script(isRevoked, expiries)) }]
+    })
+    // The version of the table tells a later stream whether the rules have changed in between.
+    const rules = [...served].map(([service, own]) => [service, own.self.defaultAction, own.intentions, [...own.inboundRoots.keys()]])
+    const version = hash('sha256', JSON.stringify([rules, revoked?.serial]), 'hex')
+    return routeTable(revocationRoutes, [...routes, { name: version, match: anyPath, ...passing }])
+  }
+  // Each new version of the table starts its scripts again, so it stays the same during a revocation.
+  into.add('routes', revocationRoutes, table, revoked ? [revoked] : [...served.values()].map(each => each.authorizer))
+}
+
+const passing = { direct_response: { status: 200 } }
+
+/**
+ * Only a change from passing to failing closes connections, so the check passes first. That also gives the new rules time to apply, before callers
+ * reconnect. Both phases last longer than the interval, because each endpoint is checked by itself.
+ */
+function script(isRevoked: boolean, expiriesMs: readonly number[]): string {
+  return `
+local is_due, expiries, checked = ${isRevoked}, { ${expiriesMs.join(', ')} }, os.time() * 1000
+local fails_from, fails_until
+
+function envoy_on_request(request)
+  local now = request:timestamp(EnvoyTimestampResolution.MILLISECOND)
+  for _, expiry in ipairs(expiries) do is_due = is_due or (checked < expiry and expiry <= now) end
+  checked = now
+  if is_due then is_due, fails_from, fails_until = false, now + 400, nil end
+  if fails_from and now >= fails_from then fails_from, fails_until = nil, now + 400 end
+  if fails_until and now < fails_until then request:respond({ [':status'] = '503' }, '') end
+end
+`
+}

@@ -1,0 +1,15 @@
+// The regex that stands for "every caller except these".
+import * as fc from 'fast-check'
+import { RE2JS } from 're2js'
+import t from 'tap'
+import { allBut } from '../../../src/mesh/envoy/allowed-names.ts'
+
+t.test('it matches exactly the texts that are not listed', async t => {
+  const text = fc.string({ unit: fc.constantFrom('a', 'b', '.', '-', '%', '*'), maxLength: 3 })
+  const property = fc.property(
+    fc.array(text),
+    text,
+    (listed, name) => RE2JS.compile(allBut(listed)).matches(name) !== listed.includes(name),
+  )
+  t.doesNotThrow(() => fc.assert(property, { numRuns: 2000 }))
+})

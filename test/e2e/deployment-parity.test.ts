@@ -1,13 +1,15 @@
-// The same cases for each way to run a service: beside a server, beside a client agent, agentless, and inside the app.
+// The same cases for each way to run a service: beside a server, beside a client agent, agentless, and inside the app. The last test backs
+// the table of guarantees in docs/security.md, for each kind of proxy.
 import { execFileSync } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
-import t from 'tap'
+import t, { type Test as Tap } from 'tap'
 import { Apps } from '../in-process/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
+import { columns, Guarantees, type Column } from './guarantees.ts'
 
 const encrypt = Buffer.alloc(32, 1).toString('base64')
 const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root' } }
@@ -151,4 +153,130 @@ row('a dead service is deregistered with its sidecar, if its check asks for that
   // The minimum is a minute. After five, an agentless node is removed anyway.
   await until('it is deregistered', async () => (await service.checks()).length === 0, 150_000, 1000)
   return (await other.checks()).length > 0
+})
+
+t.test('the guarantees of docs/security.md', async t => {
+  const all = Object.keys(columns) as Column[]
+  const present = all.filter(each => !columns[each])
+  const scene = await Guarantees.start(t, present)
+  const [head, , ...documented] = /^\| Guarantee .*\n(?:\|.*\n)+/m
+    .exec(readFileSync('docs/security.md', 'utf8'))![0]
+    .trim()
+    .split('\n')
+    .map(line => line.slice(2, -2).split(' | '))
+  t.same(head!.slice(1), all, 'the table has a column for each kind of proxy')
+  const tested: string[] = []
+
+  /** `observe` returns the text of a cell, or throws. A cell may add a remark after a comma. */
+  async function guarantee(name: string, observe: (t: Tap, column: Column) => Promise<string>): Promise<void> {
+    tested.push(name)
+    const cells = documented.find(([first]) => first === name) ?? []
+    await t.test(name, async t => {
+      const observed = await Promise.all(all.map(async each => columns[each] || observe(t, each).catch(String)))
+      for (const [i, each] of all.entries()) t.equal(observed[i], cells[i + 1]?.split(',')[0], each, { skip: columns[each] })
+    })
+  }
+  const yesIf = (isKept: boolean) => (isKept ? 'Yes' : 'No')
+
+  await guarantee('A revocation denies the next request of an open connection', async (t, column) => {
+    const { open, share, status } = await scene.deploy(t, column, 'http')
+    const line = await open('web')
+    const before = await line.get('/')
+    await share({ Action: 'deny' })
+    await until('a new connection is denied', async () => (await status('web')) !== 200)
+    return yesIf(before === 200 && (await line.get('/')) !== 200)
+  })
+
+  await guarantee('A revocation closes open TCP connections', async (t, column) => {
+    const { open, share, status } = await scene.deploy(t, column, 'tcp')
+    const line = await open('web')
+    const before = await line.get('/')
+    await share({ Action: 'deny' })
+    return yesIf(before === 200 && (await line.closes()) && (await until('job is served', async () => (await status('job')) === 200)))
+  })
+
+  await guarantee('A revocation closes in-flight requests and streams', async (t, column) => {
+    const { open, share } = await scene.deploy(t, column, 'http', { drainTimeS: 1 })
+    const line = await open('web')
+    const before = await line.get('/hold')
+    await share({ Action: 'deny' })
+    return before === 200 && (await line.closes()) && column === 'Envoy' ? 'At its drain time' : yesIf(before === 200)
+  })
+
+  await guarantee('An expiry applies during a control-plane outage', async (t, column) => {
+    const { open, share, status, cluster } = await scene.deploy(t, column, 'tcp')
+    const line = await open('web')
+    await line.get('/')
+    await share({ ExpiresAt: new Date(Date.now() + 6000).toISOString() }, { Name: 'probe' })
+    await until('the proxy has the expiry', async () => (await status('probe')) === 200)
+    cluster.agent.child.kill('SIGSTOP')
+    t.teardown(() => cluster.agent.child.kill('SIGCONT'))
+    await until('web has expired', async () => (await status('web')) !== 200, 90_000, 250)
+    return yesIf((await line.closes()) && (await until('job is served', async () => (await status('job')) === 200)))
+  })
+
+  await guarantee('Request rates of a caller, a peer and a route', async (t, column) => {
+    const { name, share, status, write } = await scene.deploy(t, column, 'http')
+    const rate = { RequestsPerSecond: 0.001, RequestsMaxBurst: 2 }
+    const isLimited = (caller: string, path = '/') => until(`${caller} is limited`, async () => (await status(caller, path)) === 429)
+    await share({ Limits: rate })
+    await isLimited('web')
+    const RateLimits = { InstanceLevel: { Routes: [{ PathPrefix: '/search', ...rate }] } }
+    await write({ Kind: 'service-defaults', Name: name, Protocol: 'http', RateLimits })
+    await isLimited('job', '/search')
+    const others = [await status('job', '/%73earch'), await status('job'), await status('job'), await status('job')]
+    await write({ Kind: 'mesh', PeerLimits: [{ Peer: 'partner', ...rate }] })
+    await isLimited('job').finally(() => write({ Kind: 'mesh', PeerLimits: [] }))
+    return yesIf(others.join() === '429,200,200,200')
+  })
+
+  await guarantee('Concurrency limits, and quotas of TCP services', async (t, column) => {
+    const { open, share, status, cluster } = await scene.deploy(t, column, 'tcp')
+    // The limit also counts a connection that was open before.
+    await (await open('web')).get('/')
+    const { headers } = await share({ Limits: { MaxConcurrentRequests: 1 } })
+    if (column !== 'Envoy') return yesIf(await until('web is limited', async () => (await status('web')) === 0))
+    await until('check reports it', async () => /is not enforced: .* is an Envoy/.test((await cluster.cli('check')).stdout))
+    return /an Envoy/.test(JSON.stringify(headers)) && (await status('web')) === 200 ? 'No' : 'unreported'
+  })
+
+  await guarantee('A caller cannot forge `x-forwarded-client-cert`', async (t, column) => {
+    const line = await (await scene.deploy(t, column, 'http')).open('web')
+    const forged = 'x-forwarded-client-cert: By=x;Hash=0;URI=spiffe://x/svc/admin'
+    const seen = []
+    for (const path of ['/', '//unusual'])
+      for (const headers of [`${forged}\r\n`, `${forged};Subject="\r\n${forged}\r\n`]) {
+        await line.get(path, headers)
+        seen.push(/caller By=spiffe[^,]*;URI=[^,]*\/svc\/web;/.test(line.received) && !line.received.includes('svc/admin'))
+      }
+    return yesIf(seen.every(Boolean))
+  })
+
+  await guarantee('A stopping instance finishes in-flight requests, and sends callers away', async (t, column) => {
+    const { open, stop, appPort } = await scene.deploy(t, column, 'http')
+    const [held, other] = [await open('web'), await open('job')]
+    await Promise.all([held.get('/hold'), other.get('/')])
+    await stop()
+    await until('the caller is sent away', async () => (await other.get('/')) === 0)
+    await call(appPort, '/release')
+    return yesIf(await until('the request finishes', async () => held.received.includes('released;')))
+  })
+
+  await guarantee('Access logs redact credentials and query values', async (t, column) => {
+    const { open, write, running } = await scene.deploy(t, column, 'http')
+    const TextFormat = 'logged %REQ(:PATH)% %REQ(AUTHORIZATION)% %REQ(X-NONE?COOKIE)% %REQ(REFERER)% %REQ(X-PLAIN)%'
+    await write({ Kind: 'proxy-defaults', Name: 'global', AccessLogs: { Enabled: true, TextFormat } })
+    const headers = 'authorization: hunter2\r\ncookie: hunter2\r\nreferer: http://a/?b=hunter2\r\nx-plain: shown\r\n'
+    await until('a request is logged', async () => {
+      await (await open('web')).get('/items?page=hunter2', headers)
+      return /logged \/items.* shown/.test(running.log())
+    })
+    return yesIf(!running.log().includes('hunter2'))
+  })
+
+  t.same(
+    documented.map(([name]) => name),
+    tested,
+    'each row of the table has a test',
+  )
 })

@@ -1,0 +1,179 @@
+// The scene for the guarantees of docs/security.md: a cluster for each kind of proxy, which shares a service with one partner. The test calls the
+// public port itself, with the certificates of the partner's services, so that no calling proxy can hide a fault.
+import { spawnSync } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { connect, type TLSSocket } from 'node:tls'
+import type { Test } from 'tap'
+import { nodeName, paths, ports } from '../../src/kubernetes/conventions.ts'
+import { podCheck } from '../../src/mesh/kubernetes.ts'
+import { skip as lacksEnvoy, startEnvoy, startHost, type EnvoyHost } from '../envoy/envoy.ts'
+import { Apps } from '../in-process/scene.ts'
+import { freePorts } from '../support/free-ports.ts'
+import { cliPath, start, until, type ClusterProcess, type Running } from '../support/processes.ts'
+
+/** A pod's proxy keeps its files under /run. */
+const ownRun = ['--user', '--map-root-user', '--mount', 'sh', '-ec']
+const lacksMounts = spawnSync('unshare', [...ownRun, 'mount -t tmpfs none /run']).status !== 0 && 'it needs a mount namespace'
+
+/** The columns of the table, each with the reason why it cannot run here. */
+export const columns = { Sidecar: false, Shared: false, 'In-process': false, Envoy: lacksEnvoy, Kubernetes: lacksMounts } as const
+export type Column = keyof typeof columns
+
+/** Responds with the caller's identity. `/hold` sends a first line, and stays open until `/release`. */
+const appAt = (port: number) => `
+  const held = []
+  ;(await import('node:http')).createServer({ keepAliveTimeout: 0 }, ({ url, headers }, response) => {
+    if (url === '/hold') return held.push(response), response.write('held;')
+    if (url === '/release') for (const each of held.splice(0)) each.end('released;')
+    response.end('caller ' + headers['x-forwarded-client-cert'] + ';')
+  }).listen(${port}, '127.0.0.1')`
+
+/** One mTLS connection, on which requests are sent as text. */
+export class Line {
+  readonly socket: TLSSocket
+  received = ''
+
+  constructor(socket: TLSSocket) {
+    this.socket = socket.on('error', () => {}).on('data', (bytes: Buffer) => (this.received += String(bytes)))
+  }
+
+  /** Returns the status, or 0 if the connection is closed. */
+  async get(path: string, headers = ''): Promise<number> {
+    this.received = ''
+    this.socket.write(`GET ${path} HTTP/1.1\r\nHost: api\r\n${headers}\r\n`)
+    await until(`${path} gets a response`, async () => this.socket.destroyed || /^HTTP\S+ (?:[^2]|2[^]*\r\n\r\n[^]*;)/.test(this.received))
+    return Number(this.received.split(' ')[1] ?? 0)
+  }
+
+  closes(): Promise<boolean> {
+    return until('the connection is closed', async () => this.socket.destroyed)
+  }
+}
+
+interface Place {
+  host: EnvoyHost
+  https: number
+}
+
+interface Service {
+  name: string
+  appPort: number
+  drainTimeS: number
+}
+
+export class Guarantees {
+  readonly #partner: ClusterProcess
+  readonly #places: Map<Column, Place>
+  #count = 0
+
+  private constructor(partner: ClusterProcess, places: Map<Column, Place>) {
+    this.#partner = partner
+    this.#places = places
+  }
+
+  static async start(t: Test, wanted: readonly Column[]): Promise<Guarantees> {
+    const { cluster: partner } = await startHost(t, 'partner')
+    const places = new Map<Column, Place>()
+    for (const column of wanted) {
+      const [https] = (await freePorts(1)) as [number]
+      const host = await startHost(t, column.toLowerCase(), { default_intention_policy: 'deny' }, { https })
+      const { PeeringToken } = (await host.cluster.api('POST', '/v1/peering/token', { PeerName: 'partner' })).json as any
+      await partner.api('POST', '/v1/peering/establish', { PeerName: column.toLowerCase(), PeeringToken })
+      places.set(column, { host, https })
+    }
+    return new Guarantees(partner, places)
+  }
+
+  /** Resolves when the partner's `web` and `job` may call a new service. `drainTimeS` is that of an Envoy. */
+  async deploy(t: Test, column: Column, Protocol: string, { drainTimeS = 3600 } = {}) {
+    const place = this.#places.get(column)!
+    const { cluster } = place.host
+    const name = `api${++this.#count}`
+    const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
+    /** Replaces the terms of `web`. */
+    const share = (terms: object, ...others: object[]) => {
+      const Sources = [{ Name: 'web', ...terms }, { Name: 'job' }, ...others].map(each =>
+        Object.assign({ Peer: 'partner', Action: 'allow' }, each),
+      )
+      return write({ Kind: 'service-intentions', Name: name, Sources })
+    }
+    await write({ Kind: 'service-defaults', Name: name, Protocol, LocalRequestTimeoutMs: 3_600_000 })
+    await write({ Kind: 'exported-services', Name: 'default', Services: [{ Name: name, Consumers: [{ Peer: 'partner' }] }] })
+    await share({})
+    const [appPort] = (await freePorts(1)) as [number]
+    const { running, stop, ...at } = await run(t, column, place, { name, appPort, drainTimeS })
+    const open = async (caller: string) => {
+      const { CertPEM: cert, PrivateKeyPEM: key } = (await this.#partner.api('GET', `/v1/agent/connect/ca/leaf/${caller}`)).json as any
+      const line = new Line(connect({ ...at, cert, key, rejectUnauthorized: false }))
+      t.teardown(() => line.socket.destroy())
+      return line
+    }
+    /** The status of a request on a new connection. */
+    const status = async (caller: string, path = '/') => {
+      const line = await open(caller)
+      return line.get(path).finally(() => line.socket.destroy())
+    }
+    // Until its checks pass, a sidecar asks each caller to reconnect.
+    const serves = async () => {
+      const line = await open('job')
+      return `${await line.get('/')} ${await line.get('/').finally(() => line.socket.destroy())}` === '200 200'
+    }
+    await until(
+      `${name} is healthy`,
+      async () => (await cluster.api('GET', `/v1/health/connect/${name}?passing`)).text.length > 5,
+      90_000,
+      250,
+    )
+    await until(`${name} serves`, serves, 90_000, 250).catch((error: Error) => {
+      throw new Error(`${error.message}: ${running.log().slice(-2000)}`)
+    })
+    return { name, appPort, cluster, running, stop, write, share, open, status }
+  }
+}
+
+async function run(t: Test, column: Column, { host, https }: Place, { name, appPort, drainTimeS }: Service) {
+  const { cluster } = host
+  const [port] = (await freePorts(1)) as [number]
+  const kept = (running: Running) => {
+    t.teardown(() => running.stop('SIGKILL'))
+    return running
+  }
+  const at = { host: '127.0.0.1', port }
+  const definition = { name, port: appPort, connect: { sidecar_service: { port } } }
+  const file = join(cluster.directory, `${name}.json`)
+  writeFileSync(file, JSON.stringify({ service: definition }))
+  const terminated = (running: Running) => ({ ...at, running: kept(running), stop: async () => void running.child.kill() })
+  if (column === 'In-process')
+    return terminated(await new Apps(cluster).run(appAt(appPort), { service: file, env: { ISTHMUS_DRAIN_TIME: '1h' } }))
+  kept(start(process.execPath, ['--input-type=module', '-e', appAt(appPort)]))
+  if (column === 'Sidecar') return terminated(await cluster.proxy(name, 'sidecar', '--service', file, '--drain-time', '1h'))
+  if (column === 'Kubernetes') {
+    const address = `127.52.${port >> 8}.${port & 255}`
+    const uid = randomUUID()
+    const { Roots } = (await cluster.api('GET', '/v1/agent/connect/ca/roots')).json as any
+    const env = {
+      ISTHMUS_POD: JSON.stringify({ mode: 'transparent', service: name, server: `https://127.0.0.1:${https}`, port: appPort }),
+      ISTHMUS_POD_CA: Roots[0].RootCert,
+      POD_NAME: name,
+      POD_NAMESPACE: 'shop',
+      POD_UID: uid,
+      POD_IPS: address,
+    }
+    // A token from an earlier start of the container replaces the login.
+    const script = `mount -t tmpfs none /run; mkdir -p ${paths.stateDir}; echo none > ${paths.stateDir}/token; exec "$@"`
+    const running = kept(start('unshare', [...ownRun, script, 'sh', process.execPath, cliPath, 'pod-proxy'], env))
+    // In a cluster, the leader reports the pod's readiness.
+    const Node = nodeName(name, name, uid)
+    await until('the pod is registered', async () => (await cluster.api('GET', `/v1/catalog/node/${Node}`)).json !== null)
+    const Check = { CheckID: podCheck.checkId, Name: podCheck.name, Status: 'passing' }
+    await cluster.api('PUT', '/v1/catalog/register', { Node, Address: address, SkipNodeUpdate: true, Check })
+    const preStop = async () => writeFileSync(`/proc/${running.child.pid}/root${paths.stopping}`, '')
+    return { host: address, port: ports.public, running, stop: preStop }
+  }
+  await cluster.cli('services', 'register', file)
+  const stop = async () => void (await cluster.api('PUT', `/v1/agent/service/deregister/${name}`))
+  if (column === 'Shared') return { ...at, stop, running: kept(await cluster.proxy('all', 'sidecar', '--all', '--drain-time', '1h')) }
+  return { ...at, stop, running: (await startEnvoy(t, host, `${name}-sidecar-proxy`, { drains: true, drainTimeS })).running }
+}

@@ -25,8 +25,8 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
   if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
     return { ...entry, rateLimits: stored.rateLimits }
   if (entry.kind !== 'service-intentions') return entry
-  const before = new Map(sourcesOf(stored).map(each => [callerOf(each), each]))
-  return { ...entry, sources: entry.sources.map(each => keptSource(before.get(callerOf(each)), each)) }
+  const before = new Map(sourcesOf(stored).map(each => [keyOf(each), each]))
+  return { ...entry, sources: entry.sources.map(each => keptSource(before.get(keyOf(each)), each)) }
 }
 
 function keptSource(before: IntentionSource | undefined, source: IntentionSource): IntentionSource {
@@ -132,6 +132,11 @@ function* serviceLimitsOf(entry: ConfigEntry | undefined): Iterable<{ what: stri
 
 function sourcesOf(entry: ConfigEntry | undefined): readonly IntentionSource[] {
   return entry?.kind === 'service-intentions' ? entry.sources : []
+}
+
+/** A local source may have the name `web@east`. */
+function keyOf({ name, peer = '', partition = '' }: IntentionSource): string {
+  return JSON.stringify([nameKey(name), peer, partition])
 }
 
 function callerOf({ name, peer, partition }: IntentionSource): string {

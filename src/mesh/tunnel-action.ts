@@ -1,4 +1,4 @@
-/** Decides what a new plan of a mesh gateway means for a connection that the gateway forwards unchanged. Only a revocation closes it at once. */
+/** Decides what a new plan of a mesh gateway means for a connection that the gateway forwards unchanged. Only a revocation, or the removal of a lost endpoint, closes it at once. */
 import { keepsExports } from './plan/consumer-exports.ts'
 import type { GatewayPlan, GatewayRoute } from './plan/plan.ts'
 import { addressOf, names, type Endpoint } from './plan/snapshot.ts'
@@ -21,7 +21,7 @@ export type DrainLimit = 'requests' | 'short' | 'idle' | 'idle-later'
 
 export type TunnelAction =
   | { kind: 'keep' }
-  | { kind: 'close'; reason: 'export-revoked' | 'name-withdrawn' }
+  | { kind: 'close'; reason: 'export-revoked' | 'name-withdrawn' | 'endpoint-lost' }
   | { kind: 'drain'; reason: 'route-removed' | 'name-removed' | 'endpoint-removed' | 'tls-terminated'; limit: DrainLimit }
 
 /** `route` is that of the connection's server name in `plan`. */
@@ -33,6 +33,7 @@ export function tunnelAction(
 ): TunnelAction {
   const { scope, peer, hasRequests, endpoint } = tunnel
   const usualLimit = scope === 'server' || scope === 'peer-server' ? 'idle' : 'requests'
+  if (endpoint && before?.listed(endpoint)?.isLost && !plan.listed(endpoint)) return { kind: 'close', reason: 'endpoint-lost' }
   if (route?.upstream !== undefined) return { kind: 'drain', reason: 'tls-terminated', limit: 'requests' }
   if (route) return hasEndpoint(route, endpoint) ? { kind: 'keep' } : { kind: 'drain', reason: 'endpoint-removed', limit: usualLimit }
   if (scope === 'exported' && (peer !== '' || !hasRequests)) {
@@ -64,5 +65,5 @@ function isWithdrawn({ scope, peer, endpoint, hasRequests }: TunnelFacts, plan: 
   if (scope === 'imported') return peer !== '' && ![...plan.roots.values()].some(roots => roots.peer === peer)
   // Other partitions dial the targets of a chain, whose names disappear with a route. The sidecar enforces the export.
   if (scope === 'exported' && peer === '' && hasRequests) return false
-  return scope === 'peer-server' || (endpoint !== undefined && plan.isListed(endpoint))
+  return scope === 'peer-server' || (endpoint !== undefined && plan.listed(endpoint) !== undefined)
 }

@@ -16,11 +16,11 @@ const tunnelOf = (facts: Partial<TunnelFacts>): TunnelFacts => ({
   ...facts,
 })
 const routeOf = (members: object) => ({ endpoints: [endpoint], ...members }) as unknown as GatewayRoute
-const planOf = ({ exportedTo = '', isListed = true, hasRoots = true }) =>
+const planOf = ({ exportedTo = '', isListed = true, hasRoots = true, isLost = false }) =>
   ({
     self: { consumerExports: exportedTo ? { [exportedTo]: { names: ['api'] } } : {} },
     roots: new Map(hasRoots ? [['east', { peer: 'east' }]] : []),
-    isListed: () => isListed,
+    listed: () => (isListed ? { ...endpoint, isLost } : undefined),
   }) as unknown as GatewayPlan
 
 const rows: [string, Partial<TunnelFacts>, GatewayRoute | undefined, Parameters<typeof planOf>[0], string][] = [
@@ -51,3 +51,9 @@ const rows: [string, Partial<TunnelFacts>, GatewayRoute | undefined, Parameters<
 
 for (const [situation, facts, route, plan, expected] of rows)
   t.equal(Object.values(tunnelAction(tunnelOf(facts), route, planOf({ exportedTo: team }), planOf(plan))).join(' '), expected, situation)
+
+t.test('a connection to a lost endpoint stays until the endpoint is removed, and is then closed', async t => {
+  const [tunnel, lost] = [tunnelOf({ hasRequests: true }), planOf({ isLost: true })]
+  t.equal(tunnelAction(tunnel, routeOf({}), lost, lost).kind, 'keep')
+  t.equal(tunnelAction(tunnel, routeOf({ endpoints: [] }), lost, planOf({ isListed: false })).kind, 'close')
+})

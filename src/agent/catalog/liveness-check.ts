@@ -22,6 +22,11 @@ export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
   return meta?.[proxyNodeMark] !== undefined
 }
 
+/** No server hears the agent or the proxy of the node with these checks. */
+export function isNodeLost(checks: readonly HealthCheck[]): boolean {
+  return checks.some(({ checkId, status }) => checkId === livenessId && status === lost.status)
+}
+
 /** True for a check that fails only because no server hears the agent of its node. Its sidecars may still answer; a lost proxy gets no calls. */
 export function isOfLostAgent({ checkId, name, status, output }: HealthCheck, isImported: boolean): boolean {
   return status === lost.status && (isImported ? output === lost.output : checkId === livenessId && name !== proxyLivenessName)

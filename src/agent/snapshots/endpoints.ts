@@ -10,7 +10,7 @@ import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '.
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { names, type Endpoint, type Endpoints } from '../../mesh/plan/snapshot.ts'
 import { isTerminating } from '../catalog/linked-services.ts'
-import { isOfLostAgent } from '../catalog/liveness-check.ts'
+import { isNodeLost, isOfLostAgent } from '../catalog/liveness-check.ts'
 import { snapshotLimits } from './snapshot-builder.ts'
 
 export function isDown(status: AggregateStatus): boolean {
@@ -106,6 +106,7 @@ function endpointsAt(instances: readonly CheckServiceNode[], addressOf: AddressO
       port,
       weight: Math.min(128, Math.max(1, weight)),
       healthy: !isDown(status) && weight > 0 && !(onlyPassing && status !== 'passing'),
+      ...(isNodeLost(instance.checks) && { isLost: true }),
       ...(locality && { locality }),
     })
   }

@@ -177,8 +177,8 @@ export interface GatewayPlan {
   chains: ReadonlyMap<string, ChainPlan>
   /** By peer. */
   reverse: ReadonlyMap<string, ReversePlan>
-  /** True if any service has this endpoint, whether or not a route leads to it. */
-  isListed(endpoint: Endpoint): boolean
+  /** The endpoint with this address, if any service has one, whether or not a route leads to it. */
+  listed(endpoint: Endpoint): Endpoint | undefined
   problems: readonly string[]
   memo: Memo
 }
@@ -284,7 +284,7 @@ class Compiler {
     })
     this.#problems.push(...problems)
     const lists = [...this.#resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? [each.value.endpoints] : []))
-    let listed: Set<string> | undefined
+    let listed: Map<string, Endpoint> | undefined
     return {
       kind: 'gateway',
       revision,
@@ -296,7 +296,7 @@ class Compiler {
       upstreams,
       chains,
       reverse,
-      isListed: endpoint => (listed ??= new Set(lists.flat().map(addressOf))).has(addressOf(endpoint)),
+      listed: endpoint => (listed ??= new Map(lists.flat().map(each => [addressOf(each), each]))).get(addressOf(endpoint)),
       problems: this.#problems,
       memo: this.#memo,
     }

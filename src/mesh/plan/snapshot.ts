@@ -219,6 +219,8 @@ export const Endpoint = z.object({
   port: z.number().int(),
   weight: z.number().int().default(1),
   healthy: z.boolean(),
+  /** Its node is cut off from the servers, or being evicted. It would hear neither of its removal nor of later revocations, so a removal closes its connections. */
+  isLost: z.boolean().optional(),
   /** Absent if unknown. */
   locality: Locality.optional(),
 })

@@ -64,6 +64,8 @@ export class Upstream {
   #plan: UpstreamPlan
   /** Of the plan's endpoints; built on demand. */
   #addresses: ReadonlySet<string> | undefined
+  /** The addresses of the lost endpoints in the previous plan. */
+  #wereLost: readonly string[] = []
   /** It has left the plan, and a successor may have its name in the metrics. */
   #isRetired = false
 
@@ -127,6 +129,7 @@ export class Upstream {
     this.#dialer.update(plan, identity)
     const samePlan = plan === this.#plan
     if (this.#plan.behind?.some(each => plan.behind?.includes(each) === false)) this.#leaveGateway()
+    if (!samePlan) this.#wereLost = this.#plan.endpoints.filter(each => each.isLost).map(addressOf)
     this.#plan = plan
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
@@ -153,7 +156,8 @@ export class Upstream {
   verdict(stream: ByteStream | Socket, endpoint: Endpoint): Verdict {
     if (!this.#dialer.accepts(stream)) return this.#dialer.trusts(stream) ? 'drain' : 'close'
     this.#addresses ??= new Set(this.#plan.endpoints.map(addressOf))
-    return this.#addresses.has(addressOf(endpoint)) ? 'keep' : 'drain'
+    const address = addressOf(endpoint)
+    return this.#addresses.has(address) ? 'keep' : this.#wereLost.includes(address) ? 'close' : 'drain'
   }
 
   /** Calls `apply` with the verdict of each new plan, until the stream closes. */

@@ -17,6 +17,8 @@ export const heldRevisionHeader = 'x-isthmus-held-revision'
 
 /** In the snapshot request of a proxy that answers `asks.confirm`: an id of its process. */
 export const confirmsHeader = 'x-isthmus-confirms'
+/** The value that a client agent sends, as for its other feature headers. */
+export const relayedProcess = '1'
 
 /** A client agent sets it in the snapshot request of a proxy that runs on another host. */
 export const remoteProxyHeader = 'x-isthmus-remote-proxy'

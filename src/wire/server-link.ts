@@ -33,6 +33,10 @@ export const Confirmation = z.object({ ask: z.string() })
 
 export const ProxyStream = RefusedProxy.extend({
   accessorId: z.string(),
+  /** The streams of one process have the same. */
+  process: z.string(),
+  nodeId: z.string(),
+  isEnvoy: z.boolean(),
   /** `unable`: the proxy or its client agent is of a release that does not confirm. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
 })

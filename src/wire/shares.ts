@@ -32,7 +32,9 @@ export interface ShareResult {
   /** Lines that begin with `+` or `-`. Empty if nothing changes. */
   Diff: string[]
   Warnings: string[]
-  /** Absent if nothing was written. */
+  /** The services, callers and peers of a DELETE for which nothing was revoked. */
+  Unmatched?: string[]
+  /** Absent after a dry run, and after a PUT that changes nothing. */
   Access?: AccessReport | undefined
 }
 

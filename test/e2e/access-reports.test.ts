@@ -62,11 +62,28 @@ t.test('unshare lists the access that remains, with the command that ends it', a
   const { code, stderr } = await isthmus(`unshare db --with ${web}`)
   t.equal(code, 0)
   t.match(stderr, `Still open: *@${eastName} may call db`, 'the other share of db')
-  t.match(stderr, `Still open: ${web} may call api`, "the peer's other services")
+  t.match(stderr, `Still open: ${eastName} keeps its shares of api.`, "the peer's other services")
   await followAdvice(stderr)
   t.strictSame([await passes(), await tunnels()], [false, false], 'the advice ends all of it')
   await west.api('DELETE', '/v1/config/service-intentions/api')
   await west.api('DELETE', '/v1/config/service-intentions/db')
+})
+
+t.test('unshare fails if one of its names is mistyped or empty', async t => {
+  await share()
+  t.match(await isthmus(`unshare api dbb --with ${web}`), { code: 1, stderr: /keeps its shares of db.*nothing was revoked for dbb/s })
+  t.match(await west.cli('unshare', 'db', '--with', ''), { code: 1, stderr: /Write it as/ })
+  t.match(await isthmus(`unshare api db --with ${web}`), { code: 0, stderr: /Warning: nothing was revoked for api/ }, 'nothing stays open')
+})
+
+t.test("a local source that is spelled like a peer's caller neither looks like a denial nor blocks the entry", async t => {
+  await isthmus(`share api --with ${web} --for 1h`)
+  const denial = await west.api('PUT', `/v1/connect/intentions/exact?source=${web}&destination=api`, { Action: 'deny' }, true)
+  t.match(denial, { status: 400, text: /names a caller of the peer/ })
+  const { Sources } = (await west.api('GET', '/v1/config/service-intentions/api')).json as { Sources: object[] }
+  await scene.intentions('api', [...Sources, { Name: web, Action: 'deny' }])
+  t.match(await isthmus(`unshare api --with ${web}`), { code: 0 })
+  await west.api('DELETE', '/v1/config/service-intentions/api')
 })
 
 t.test('unshare fails and names a proxy that is frozen', async t => {
@@ -74,6 +91,7 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
   await whileFrozen(west.proxies.get('db')!, async () => {
     const named = /Not confirmed: the sidecar of db on west-1 is connected, but has not confirmed/
     t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'only the sidecar tells callers apart')
+    t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'a repetition checks again')
     t.match(await isthmus(`unshare db --peer ${eastName}`), { code: 0, stderr: named }, 'the gateway refuses the whole peer')
     t.match(await isthmus('intention create --deny job db'), { code: 0, stderr: named }, "Consul's commands warn")
   })
@@ -106,6 +124,23 @@ t.test('behind a client agent, each process of a proxy must confirm, and a cut l
   await until('the node has failed', async () => /far .* failed/.test((await isthmus('members')).stdout))
   t.match((await isthmus('force-leave --prune far')).stderr, /far may have a certificate of jobs\. .* valid until 20/)
   t.match(await isthmus(`unshare jobs --peer ${eastName}`), { code: 0, stderr: /^(?!.*Not confirmed)/s }, 'a removed node is not awaited')
+})
+
+t.test('a dead connection of a proxy does not count against its new one, or after its node was removed', async t => {
+  const link = await startRelay(t, west.ports.http)
+  const flags = ['--as', 'cron', '--node', 'cron--far', '--port', String(west.ports.http), '--http-addr', `127.0.0.1:${link.port}`]
+  const sidecar = await west.proxy('cron', 'sidecar', ...flags)
+  await isthmus(`share cron --with a@${eastName},b@${eastName},c@${eastName}`)
+  const isConfirmed = { code: 0, stderr: /^(?!.*Not confirmed)/s }
+  link.silence()
+  link.resume()
+  await until('it has reconnected', async () => sidecar.log().includes('following the agent again'))
+  t.match(await isthmus(`unshare cron --with a@${eastName}`), isConfirmed)
+  link.silence()
+  await sidecar.stop('SIGKILL')
+  await isthmus('force-leave cron--far')
+  t.match(await isthmus(`unshare cron --with b@${eastName}`), isConfirmed, 'a host that was switched off')
+  await isthmus(`unshare cron --peer ${eastName}`)
 })
 
 t.test('a restore names the access that returns', async t => {

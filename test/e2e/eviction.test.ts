@@ -1,18 +1,19 @@
 // A leaked enrolment file or join token in a secure cluster: the revocation names what it has admitted, and one command evicts that.
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
-import { call, cliPath, start, until } from '../support/processes.ts'
+import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
+import { registerWeb } from '../support/two-clusters.ts'
 
 t.setTimeout(600_000)
 
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-evict-'))
-const [https, grpc_tls, server, upstream, strayUpstream, hostPort] = await freePorts(6)
+const [https, grpc_tls, server, upstream, strayUpstream, hostPort, gateway, fromPeer] = await freePorts(8)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
 t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
@@ -49,7 +50,7 @@ async function app(name: string): Promise<number> {
 }
 
 const answerAt = async (port = upstream!) => (await call(port, '/', { timeoutMs: 5000 }).catch(() => undefined))?.text
-const answers = async () => new Set(await Promise.all(Array.from({ length: 12 }, () => answerAt())))
+const answers = async (port?: number) => new Set(await Promise.all(Array.from({ length: 12 }, () => answerAt(port))))
 
 const config = { secure: true, bind_addr: '127.0.0.1', data_dir: file('data'), ports: { https, grpc_tls, server, dns: -1 } }
 begin('server', `agent --config-file ${file('agent.json', JSON.stringify(config))}`)
@@ -59,12 +60,21 @@ await sidecar('server', `--as db --node db--own --port ${await app('db')}`)
 await sidecar('server', `--as web --node web--own --port 9 --upstream api:${upstream}`)
 await isthmus('intention create web api')
 await isthmus('intention create api db')
+begin('server', `gateway --address 127.0.0.1:${gateway}`)
+const east = await ClusterProcess.start('east')
+t.teardown(() => east.stop())
+const PeeringToken = /^eyJ.*/m.exec((await isthmus('peering generate-token --name east')).output)![0]
+await east.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })
+await isthmus('share api --with web@east')
+await registerWeb(east, [{ DestinationName: 'api', DestinationPeer: 'west', LocalBindPort: fromPeer }])
+await east.proxy('web', 'sidecar', '--for', 'web')
 
 t.test('a stray workload is named, and evicted with its token', async t => {
   const leaked = await joinToken('--service api --uses 5')
   const words = `--join ${leaked.path} --as api --node api--stray --port ${await app('stray')} --upstream db:${strayUpstream}`
   const stray = await sidecar('stray', words)
   await until('it gets calls', async () => (await answers()).has('stray'))
+  await until('also from the peer', async () => (await answers(fromPeer)).has('stray'))
   await until('it makes calls', async () => (await answerAt(strayUpstream)) === 'db')
 
   const { output } = await isthmus(`join-token revoke ${leaked.id}`)
@@ -76,6 +86,7 @@ t.test('a stray workload is named, and evicted with its token', async t => {
   const evicted = await isthmus(command)
   t.equal(evicted.code, 0)
   t.strictSame(await answers(), new Set(['own']), 'the next calls reach only the other instance')
+  t.notOk((await answers(fromPeer)).has('stray'), "the gateway has closed the peer's connections to it")
   const validUntil = Date.parse(/stays valid until (\S+) at the latest/.exec(evicted.output)![1]!)
   t.equal(Math.round((validUntil - Date.now()) / 3_600_000), 72, 'its certificate is valid for the lifetime of a leaf')
   t.equal(await answerAt(strayUpstream), 'db', 'with it, the stray can still call')
@@ -113,7 +124,10 @@ t.test('a host that joined with a leaked token is named, and evicted', async t =
   begin('stray-host', words)
   await until('it has joined', async () => /stray .* alive/.test((await isthmus('members')).output))
   t.match((await isthmus('force-leave stray')).output, 'the node stray is connected, so it has not left')
-  t.match((await isthmus(`join-token revoke ${leaked.id}`)).output, /the node stray \(127\.0\.0\.1\) joined with it at 20/)
+  t.match(
+    (await isthmus(`join-token revoke ${readFileSync(leaked.path, 'utf8')}`)).output,
+    /the node stray \(127\.0\.0\.1\) joined with it at 20/,
+  )
   t.match(await isthmus('evict stray'), { code: 0, output: /- node stray/ })
   t.notMatch((await isthmus('members')).output, 'stray')
   t.notMatch((await isthmus('acl token list')).output, 'stray', 'the token of its agent is gone')

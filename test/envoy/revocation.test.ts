@@ -155,12 +155,19 @@ t.test('check and unshare say that the requests of a peer outlast a revocation',
   await peer({ east: (await startHost(t, 'east')).cluster, west: cluster })
   await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
   await register({ Name: 'api', Port: 9, Connect: { SidecarService: {} } })
-  await startEnvoy(t, host, 'api-sidecar-proxy')
+  const envoy = await startEnvoy(t, host, 'api-sidecar-proxy')
   await cluster.cli('share', 'api', '--with', `web@${eastName}`, '--rate', '5/s')
   const { stdout } = await cluster.cli('check')
   t.match(stdout, /is an Envoy: after a revocation/)
   t.notMatch(stdout, /is not enforced/, 'a rate is enforced')
-  t.match((await cluster.cli('unshare', 'api', '--with', `web@${eastName}`)).stderr, /only at its drain time/)
+  t.match(await cluster.cli('unshare', 'api', '--with', `web@${eastName}`), {
+    code: 0,
+    stderr: /Confirmed by 1 proxy.*only at its drain time/s,
+  })
+  envoy.child.kill('SIGSTOP')
+  const frozen = await cluster.cli('intention', 'create', '--deny', 'job', 'api').finally(() => envoy.child.kill('SIGCONT'))
+  t.match(frozen.stderr, /Not confirmed: the sidecar of api/, 'the agent does not confirm for a frozen Envoy')
+  t.match((await cluster.cli('intention', 'create', '--deny', 'cron', 'api')).stderr, /Confirmed by 1 proxy/, 'it confirms again')
 })
 
 t.test('a second Envoy does not share an upstream port', { skip }, async t => {

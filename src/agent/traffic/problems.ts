@@ -104,7 +104,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   const lost = silent.filter(({ isOwnNode }) => !isOwnNode)
   if (lost.length > 0) {
     const text = `The agent on ${nodesOf(lost)} does not answer. If the ${proxy} still runs there, it gets no changes.`
-    yield { ...asLost, text, advice: 'Start the agent, or remove a host that is gone: isthmus force-leave' }
+    yield { ...asLost, text, advice: `Start the agent, or remove a host that is gone: isthmus force-leave ${shellWord(lost[0]!.node)}` }
   }
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
   if (ended.length > 0) {

@@ -1,4 +1,5 @@
 /** Says in plain words what is wrong with the servers and their store. A token learns of the servers whose nodes it may read, and needs `operator:read` for details. */
+import { shellWord } from '../../lib/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../servers/servers.ts'
 import type { Found } from './problems.ts'
@@ -60,7 +61,12 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
         text: `Server ${node} is cut off from etcd or from the leading server${margin}.`,
         advice: 'Read its log.',
       }
-    else yield { kind: 'server-down', text: `Server ${node} is down${margin}.`, advice: 'Start it, or remove it: isthmus force-leave' }
+    else
+      yield {
+        kind: 'server-down',
+        text: `Server ${node} is down${margin}.`,
+        advice: `Start it, or remove it: isthmus force-leave ${shellWord(node)}`,
+      }
   }
   if (sees(ownNode) && storeMembers.some(each => each.needsCompaction)) {
     const text = 'etcd does not allow the servers to compact its history, and will fill up.'

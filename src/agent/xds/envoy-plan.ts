@@ -37,6 +37,8 @@ export interface EnvoyPlanOptions {
   hasExclusivePorts: boolean
   logger: Logger
   onResources(resources: Resources): void
+  /** Whether the Envoy has accepted the last resources. */
+  isApplied(): boolean
   /** Nothing more will come. */
   onFailure(error: MeshError): void
 }
@@ -93,6 +95,8 @@ export class EnvoyPlan {
       onServersReturned: () => this.#keyring?.serversReturned(),
       onRefused: error => options.onFailure(error),
       validUntil: () => this.#configuration && {},
+      // A gRPC client enforces no rules.
+      isApplied: () => options.grpcProviders !== undefined || (this.#translated?.plan === this.#plan && options.isApplied()),
     })
     this.#snapshots.start()
   }
@@ -107,6 +111,11 @@ export class EnvoyPlan {
     // A gRPC client has no access log and no listener of an operator.
     const lacksSettings = self !== undefined && this.#keyring !== undefined && this.#refused.usable(self) !== self
     return (this.#configuration?.problems.size ?? 0) + Number(self?.deregistered === true || lacksSettings)
+  }
+
+  /** Call it after each request of the Envoy. */
+  confirm(): void {
+    this.#snapshots.confirm()
   }
 
   listenersAnswered(error: string | undefined): void {

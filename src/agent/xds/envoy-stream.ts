@@ -72,6 +72,7 @@ export class EnvoyStream {
       if (this.#proxy === undefined) this.#begin(request)
       if (Object.keys(request.held).length > 0 && request.typeName === resourceTypes.routes) this.#proxy!.plan.resumes(request.held)
       this.#exchange.receive(request)
+      this.#proxy!.plan.confirm()
     } catch (error) {
       this.#fail(error instanceof MeshError ? error : new MeshError('invalid', `invalid xDS request: ${messageOf(error)}`))
     }
@@ -109,6 +110,7 @@ export class EnvoyStream {
       hasExclusivePorts: node.hasExclusivePorts === true,
       logger,
       onResources,
+      isApplied: () => this.#exchange.isApplied,
       onFailure: error => this.#fail(error),
     })
     this.#proxy = { proxyId, agent, plan, partition: () => plan.partition, problems: () => plan.problems + this.#exchange.refused }

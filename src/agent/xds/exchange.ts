@@ -109,6 +109,21 @@ export class Exchange {
     return [...this.#subscriptions].reduce((sum, each) => sum + present(...each), 0)
   }
 
+  /** Whether the client has accepted the present listeners, route tables and endpoints, or what closes those that it has refused. */
+  get isApplied(): boolean {
+    const resources = this.#resources
+    const isApplied = (type: ResourceType) => {
+      const subscription = this.#subscriptions.get(type)
+      if (subscription === undefined) return type !== 'listener'
+      const { held, names, isWildcard, sent, guards } = subscription
+      const present = guards?.apply(resources![type]) ?? resources![type]
+      const isHeld = (name: string) => held.get(name)?.version === present.get(name)?.version
+      const wanted = isWildcard ? [...present.keys(), ...held.keys()] : [...names].filter(name => present.has(name))
+      return sent.size === 0 && wanted.every(isHeld)
+    }
+    return resources !== undefined && (['listener', 'routes', 'endpoints'] as const).every(isApplied)
+  }
+
   resume(): void {
     this.#isBlocked = false
     this.#flush()

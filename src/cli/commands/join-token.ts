@@ -74,11 +74,17 @@ export function registerJoinToken(program: Command, context: CliContext): void {
   withFormat(list)
 
   agentCommand(token, 'revoke <id>', 'Revoke a join token, and list what it has admitted', context, async ({ client, args }) => {
-    const [id = ''] = args
+    const id = idOf(args[0] ?? '')
     if (id === '') throw new UserError('Name the token to revoke; "isthmus join-token list" shows the ids')
     await doing('revoking the join token', client.call('DELETE', apiPath`/v1/operator/join-token/${id}`))
     say(context, `Revoked the join token ${id}`)
   })
+}
+
+/** Also accepts the token itself, whose secret must not reach a path or a message. */
+function idOf(text: string): string {
+  if (!text.startsWith('eyJ')) return text
+  return /"JoinSecret":"([\w-]+)\./.exec(Buffer.from(text, 'base64').toString())?.[1] ?? ''
 }
 
 function stateOf({ ExpirationTime: end }: TokenView): string {

@@ -1,6 +1,7 @@
 /** `isthmus share` and `isthmus unshare`: let services of a peer call services here, list who can, and revoke it. */
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
+import { shellWord } from '../../lib/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import type { ShareResult, ShareRow } from '../../wire/shares.ts'
@@ -73,7 +74,8 @@ export function registerShare(program: Command, context: CliContext): void {
 
   const unshare = agentCommand<Flags>(program, 'unshare', 'Revoke shares, also on open connections', context, async call => {
     const { flags, args } = call
-    if (args.length === 0 && (flags.with ?? flags.peer) === undefined)
+    // An empty value, as from an unset variable, would revoke every peer's shares.
+    if ((args.length === 0 && (flags.with ?? flags.peer) === undefined) || flags.with?.length === 0 || flags.peer?.length === 0)
       throw new UserError('Write it as: isthmus unshare SERVICE... [--with SERVICE@PEER], or: isthmus unshare --peer PEER')
     await change(call, 'DELETE', { Peers: flags.peer })
   })
@@ -100,17 +102,31 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
-  // A mistyped name must not look like a revocation.
-  if (Diff.length === 0 && method === 'DELETE') throw new UserError('No such share, so nothing was revoked; "isthmus share" lists them')
   if (result.Access) printAccess(call, [result.Access])
+  if (method === 'DELETE') return demandRevoked(call, Services, result)
   // A server of an earlier release has no report.
-  const isStale = result.Access
-    ? !result.Access.IsEnforced
-    : !flags.dryRun && Diff.length > 0 && (await warnOfDetached(call, Services.length > 0 ? Services : ['*']))
-  if (isStale && method === 'DELETE')
-    throw new UserError(
-      'The revocation is stored, but a proxy named above does not enforce it, so calls may still pass. Stop that proxy. If it is a sidecar, you can also cut the peer off at the gateways: isthmus unshare SERVICE --peer PEER',
-    )
+  if (!result.Access && !flags.dryRun && Diff.length > 0) await warnOfDetached(call, Services)
+}
+
+/** A mistyped name must not look like a revocation. */
+async function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmatched = [], Access }: ShareResult): Promise<void> {
+  const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
+  if (Diff.length === 0) throw new UserError(`No such share, so nothing was revoked; "isthmus share" lists them${doubt}`)
+  if (Unmatched.length > 0) {
+    const text = `nothing was revoked for ${Unmatched.join(', ')}; "isthmus share" lists the shares`
+    // The rest of a list may have been revoked before.
+    if (Access?.Open.length) throw new UserError(`The revocation is incomplete: ${text}`)
+    call.context.stderr.write(`Warning: ${text}\n`)
+  }
+  if (Access ? Access.IsEnforced : call.flags.dryRun || !(await warnOfDetached(call, services.length > 0 ? services : ['*']))) return
+  const peers = [...new Set(call.flags.with?.map(each => each.split('@')[1]))].join()
+  const command = `isthmus unshare ${[...services, '--peer', peers].map(each => shellWord(each)).join(' ')}`
+  throw new UserError(
+    withFlags(
+      `The revocation is stored, but a proxy named above does not enforce it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}`}`,
+      call.sameAgent,
+    ),
+  )
 }
 
 async function list({ client, flags, args, context }: AgentCall<Flags>): Promise<void> {
@@ -118,7 +134,11 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
   const rows = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so callers are missing'])
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(rows))
-  if (rows.length === 0) return say(context, 'No shares. To add one: isthmus share SERVICE --with SERVICE@PEER')
+  if (rows.length === 0)
+    return say(
+      context,
+      `No shares${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus share SERVICE --with SERVICE@PEER`,
+    )
   const cells = rows.map(row => [
     row.Service,
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,

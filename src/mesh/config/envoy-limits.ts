@@ -4,7 +4,7 @@ export const envoyQuotaNote =
   'limits apply to each instance of a sidecar or gateway; an Envoy enforces only the request rates of HTTP services, and no limit on concurrency, connections or bandwidth'
 
 export const envoyRevocationNote =
-  "after a revocation, an Envoy closes in-flight HTTP requests only at its drain time, ten minutes by default; for a tcp service, it closes every caller's connections at once"
+  "an Envoy closes in-flight HTTP requests only at its drain time, ten minutes by default. For a tcp service, it closes every caller's connections at once."
 
 /** Whether a custom listener in this `Config` has an access log of its own. */
 export function hasCustomLog(config: Readonly<Record<string, unknown>> = {}): boolean {

@@ -4,6 +4,7 @@ import { shellWord } from '../../lib/shell-word.ts'
 import { auditMeta } from '../intention-sources.ts'
 import { isSameName, nameKey } from '../service-name.ts'
 import { expiryMsOf, type IntentionSource, type ServiceIntentions } from './intention-entry.ts'
+import { quotaText } from './quotas.ts'
 import { accessText, grantsAccess } from './shares.ts'
 
 export interface OpenAccess {
@@ -29,6 +30,8 @@ export interface Rule {
   service: string
   source: IntentionSource
 }
+
+const maxListed = 10
 
 export const originKey = ({ peer = '', partition = '' }: Origin) => `${peer}/${partition}`
 export const isLocal = ({ peer, partition }: Origin) => !peer && !partition
@@ -72,6 +75,17 @@ export function accessOf(caller: Caller, service: string, rules: AccessRules): O
   return isLocal(caller) && rules.allowsByDefault && !isDecided ? [...open, allowed(caller, service, 'by the default policy')] : open
 }
 
+/** The shares that a peer keeps: each at the `changed` services, and the others in one item. */
+export function accessOfPeer(peer: string, changed: readonly string[], rules: AccessRules): OpenAccess[] {
+  const anyCaller = { name: '*', peer }
+  const isShared = ({ service, source }: Rule) => source.peer === peer && isInForce(source, rules) && rules.isExported(service, source)
+  const shared = new Set(rulesOf(rules.intentions).flatMap(each => (isShared(each) ? each.service : [])))
+  const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
+  const listed = `${others.slice(0, maxListed).join(', ')}${others.length > maxListed ? ` and ${others.length - maxListed} more` : ''}`
+  const summary = { Text: `${peer} keeps its shares of ${listed}.`, Advice: `To end it: isthmus unshare --peer ${shellWord(peer)}` }
+  return [...[...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules)), ...(others.length > 0 ? [summary] : [])]
+}
+
 /** The grants of a peer or partition at a service that is not exported to it. An export would bring them back. */
 export function dormantAccess(origin: Origin, service: string, rules: AccessRules): OpenAccess[] {
   const dormant = rulesOf(rules.intentions).filter(
@@ -95,11 +109,20 @@ export function returnedAccess(before: AccessRules, after: AccessRules): OpenAcc
   const [old, next] = [inForce(before), inForce(after)]
   const granted = changedRules(old, next).filter(each => isInForce(each.source, after))
   const liftedDenials = changedRules(next, old).filter(each => !grantsAccess(each.source))
+  const former = new Map(old.map(each => [ruleKey(each), each.source]))
   const regranted = new Set(granted.map(ruleKey))
   return [
-    ...granted.map(({ service, source }) => allowed(source, service, `(${accessText(source)}), as in the backup`)),
+    ...granted.map(rule => {
+      const later = former.get(ruleKey(rule))
+      const replaced = later && isInForce(later, before) ? ` instead of (${termsText(later)})` : ''
+      return allowed(rule.source, rule.service, `(${termsText(rule.source)})${replaced}, as in the backup`)
+    }),
     ...liftedDenials.filter(each => !regranted.has(ruleKey(each))).flatMap(({ service, source }) => accessOf(source, service, after)),
   ]
+}
+
+function termsText(source: IntentionSource): string {
+  return [accessText(source), quotaText(source.limits), source.expiresAt && `until ${source.expiresAt}`].filter(Boolean).join('; ')
 }
 
 function isReachable(origin: Origin, service: string, rules: AccessRules): boolean {

@@ -11,7 +11,16 @@ import { freePorts } from '../../support/free-ports.ts'
 import { severalServers } from '../../support/several-servers.ts'
 import { until } from '../../support/until.ts'
 
-const proxy = { node: 'n', proxyId: 'api-sidecar-proxy', service: 'api', kind: 'sidecar', accessorId: '' } as const
+const proxy = {
+  node: 'n',
+  proxyId: 'api-sidecar-proxy',
+  service: 'api',
+  kind: 'sidecar',
+  accessorId: '',
+  process: 'p',
+  nodeId: '',
+  isEnvoy: false,
+} as const
 const put = (url: string, path: string, body?: object) => fetch(`${url}/v1/${path}`, { method: 'PUT', body: JSON.stringify(body) })
 
 async function deny(url: string, caller: string) {

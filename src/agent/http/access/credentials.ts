@@ -7,7 +7,7 @@ import { templateRules } from '../../../mesh/acl/templates.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/config/open-access.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { accessorOfNode } from '../../agentless/lost-proxies.ts'
-import { livenessId } from '../../catalog/liveness-check.ts'
+import { isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'
 import { aclOf } from '../endpoints/acl-access.ts'
 import type { Call } from '../route.ts'
@@ -68,6 +68,14 @@ export async function tokenAccess(
         Text: `the proxy on ${node} uses the token ${accessorId}. It keeps serving, and gets no more rules.`,
         Advice: `Give it another token, or: isthmus evict ${shellWord(node)}`,
       })
+  const withAgents = tokens
+    .flatMap(({ before, after }) => (after ? [] : identitiesOf(before)))
+    .filter(name => call.unfiltered.connectInstances(name).value.some(each => !isProxyNode(each.node)))
+  for (const name of withAgents)
+    open.push({
+      Text: `a sidecar of ${name} that uses this token keeps serving, and gets no more rules.`,
+      Advice: 'Give it another token, or stop it; isthmus check names it.',
+    })
   const lost = tokens.flatMap(({ before, after }) => identitiesOf(before).filter(name => !after || !identitiesOf(after).includes(name)))
   open.push(...(await certificateAccess(call, 'a holder of the token', lost, rules)))
   if (tokens.some(({ before, after }) => !after && mayGetOtherCertificates(call, before))) {

@@ -5,10 +5,11 @@ import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/check.ts'
 import type { OpenAccess } from '../../../mesh/config/open-access.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
+import { relayedProcess } from '../../../wire/internal-api.ts'
 import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../../wire/server-link.ts'
 import { proxyKey, type RefusedProxy } from '../../../wire/traffic-report.ts'
 import { isTerminating } from '../../catalog/linked-services.ts'
-import { isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
+import { isNodeLost, isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
 import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
 import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
 import type { AgentParts } from '../parts.ts'
@@ -23,16 +24,16 @@ export interface Unconfirmed extends OpenAccess {
 
 type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'cutOff' | 'left'
 
-const reasons: Record<Reason, (node: string) => [text: string, advice: string]> = {
+const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string]> = {
   overdue: () => [
     'is connected, but has not confirmed the change',
-    'It may be frozen, or have rejected its configuration: read its log, or stop it.',
+    'It may be frozen or cut off, or have rejected its configuration: read its log, or stop it.',
   ],
   unable: () => ['is connected, but it or its agent is of a release that cannot confirm', 'Upgrade both.'],
   refused: () => ['runs, but its token is refused, so it follows its last rules', 'Give it a valid token, or stop it.'],
-  absent: () => [
+  absent: (_, id) => [
     'is registered, but not connected; if it runs, it follows its last rules',
-    'Start or reconnect it. If it is gone for good, deregister it.',
+    `Start or reconnect it. If it is gone for good, run at its agent: isthmus services deregister --id ${id}`,
   ],
   cutOff: node => [
     'has no connection to a server; if it runs, it follows its last rules',
@@ -46,14 +47,32 @@ const reasons: Record<Reason, (node: string) => [text: string, advice: string]> 
 
 /** Also returns the names of the servers that did not answer. */
 export async function proxyStreams(
-  { traffic, others, servers }: EnforcingParts,
+  { tables, traffic, others, servers }: EnforcingParts,
   concerned: ConcernedProxies,
 ): Promise<ProxyStreams & { silent: string[] }> {
   const answers = (await others?.ask(serverApi.confirmations, ProxyStreams, concerned)) ?? new Map<string, ProxyStreams>()
   answers.set(servers.own.id, traffic.streams(concerned))
   const all = [...answers.values()]
   const silent = others ? servers.list().value.flatMap(({ id, node }) => (answers.has(id) ? [] : node)) : []
-  return { streams: all.flatMap(each => each.streams), refused: all.flatMap(each => each.refused), silent }
+  return {
+    streams: withoutStale(
+      all.flatMap(each => each.streams),
+      tables,
+    ),
+    refused: all.flatMap(each => each.refused),
+    silent,
+  }
+}
+
+/** After an outage, a dead connection stays open for minutes. Its process has confirmed on a new one, or has been deregistered or replaced since. */
+function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['tables']): ProxyStream[] {
+  const processOf = ({ node, proxyId, process }: ProxyStream) => `${proxyKey(node, proxyId)} ${process}`
+  // A client agent has one id for all the processes behind it.
+  const confirmed = new Set(streams.filter(each => each.state === 'confirmed' && each.process !== relayedProcess).map(processOf))
+  const isRegistered = ({ node, nodeId, proxyId }: ProxyStream) => tables.node(node).value?.id === nodeId && tables.serviceOf(node, proxyId)
+  return streams.filter(
+    each => each.state === 'confirmed' || !(confirmed.has(processOf(each)) || (each.state === 'overdue' && !isRegistered(each))),
+  )
 }
 
 /** `by` decides which proxies may be named. The proxies of nodes that `isIgnored` are not awaited. */
@@ -63,7 +82,7 @@ export async function confirmChange(
   by: Authorizer,
   signal: AbortSignal,
   isIgnored = (_node: string) => false,
-): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
+): Promise<{ confirmed: number; unconfirmed: Unconfirmed[]; envoys: ProxyStream[] }> {
   const { tables, traffic } = parts
   const instances = () => [
     ...(given.services.includes('*') ? registeredProxies(tables) : given.services.flatMap(name => tables.connectInstances(name).value)),
@@ -97,21 +116,24 @@ export async function confirmChange(
     for (const proxy of proxies.filter(applies))
       note({ ...proxy, node, proxyId: `${proxy.service}${proxy.kind === 'sidecar' ? '-sidecar-proxy' : ''}` }, 'left')
   }
-  for (const { node, service, checks } of instances().filter(mayBeRunning)) {
+  const isCutOff = (node: string) => isNodeLost([tables.checkOf(node, livenessId) ?? []].flat())
+  for (const { node, service } of instances().filter(mayBeRunning)) {
     const proxy = proxyNames(node.node, service)
-    const isNodeLost = isProxyNode(node) || checks.some(each => each.checkId === livenessId && each.status === 'critical')
-    if (applies(proxy)) note(proxy, isNodeLost ? 'cutOff' : 'absent')
+    if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : 'absent')
   }
-  for (const proxy of heard.refused) note(proxy, 'refused')
-  for (const state of ['confirmed', 'unable', 'pending', 'overdue'] as const)
-    for (const stream of heard.streams) if (stream.state === state) note(stream, state === 'pending' ? 'overdue' : state)
-  const unconfirmed = [...found.values()].flatMap(([proxy, reason]) => (reason === 'confirmed' ? [] : described(proxy, reason, by)))
+  // An evicted proxy may retry forever.
+  for (const proxy of heard.refused) if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, 'refused')
+  for (const state of ['confirmed', 'unable'] as const) for (const stream of heard.streams) if (stream.state === state) note(stream, state)
+  for (const stream of heard.streams)
+    if (stream.state === 'pending' || stream.state === 'overdue') note(stream, isCutOff(stream.node) ? 'cutOff' : 'overdue')
+  const unconfirmed = [...found.values()].flatMap(([proxy, reason]) => (reason === 'confirmed' ? [] : described(proxy, reason, tables, by)))
   const ofServers = heard.silent.map((node): Unconfirmed => ({
     Text: `the server ${node} did not answer for its proxies.`,
     Advice: 'Start or upgrade it; see isthmus check.',
     lacking: 'gateway',
   }))
-  return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed] }
+  const envoys = heard.streams.filter(each => each.isEnvoy && !isIgnored(each.node))
+  return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys }
 }
 
 /** Only a check of the proxy itself shows that it is down. Those of its node or its app say nothing about it. */
@@ -121,18 +143,25 @@ export function mayBeRunning({ service, checks }: Pick<CheckServiceNode, 'servic
   return isProxy(service.kind) && !own.some(each => each.status === 'critical')
 }
 
-function described({ node, service, kind, isGateway }: RefusedProxy, reason: Reason, by: Authorizer): Unconfirmed {
+function described(
+  { node, proxyId, service, kind, isGateway }: RefusedProxy,
+  reason: Reason,
+  tables: EnforcingParts['tables'],
+  by: Authorizer,
+): Unconfirmed {
   const lacking = reason === 'unable' ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
-  const isVisible = by.allows('service', 'read', service) && by.allows('node', 'read', node)
-  const [text, advice] = reasons[reason](shellWord(node))
-  if (!isVisible)
+  const registered = tables.serviceOf(node, proxyId)
+  const [text, advice] = reasons[reason](shellWord(node), shellWord(registered?.proxy.destinationServiceId || proxyId))
+  if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))
     return {
       Text: `a proxy that this token cannot read ${text}.`,
       Advice: 'To see it, run isthmus check with a token that reads services and nodes.',
       lacking,
     }
+  // It may be registered with the agent of another host.
+  const address = registered?.address && registered.address !== tables.node(node).value?.address ? ` (at ${registered.address})` : ''
   return {
-    Text: `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node} ${text}.`,
+    Text: `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address} ${text}.`,
     Advice: advice,
     lacking,
   }

@@ -6,9 +6,11 @@ import { shellWord } from '../../../lib/shell-word.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
+import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import {
   accessOf,
+  accessOfPeer,
   changedRules,
   dormantAccess,
   isLocal,
@@ -33,7 +35,8 @@ const maxLength = 32 * 1024
 
 /** What a handler knows beyond its audited changes. */
 export interface Known {
-  open?: readonly OpenAccess[]
+  /** Their remaining shares are listed. */
+  peers?: readonly string[]
   concerned?: Concerned
 }
 
@@ -83,22 +86,27 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     services: [...services, ...(known?.concerned?.services ?? [])],
     meshGateways: meshGateways || known?.concerned?.meshGateways === true,
   }
-  const { confirmed, unconfirmed } =
+  const { confirmed, unconfirmed, envoys } =
     concerned.services.length > 0 || concerned.meshGateways
       ? await confirmChange(partsOf(call), concerned, by, call.signal)
-      : { confirmed: 0, unconfirmed: [] }
-  // Without an export, the gateways refuse a peer, whatever its sidecars do.
+      : { confirmed: 0, unconfirmed: [], envoys: [] }
+  // Without an export, the gateways refuse a peer, whatever its sidecars do. An Envoy gateway keeps open connections.
   const isCutAtGateways =
     !known?.concerned &&
+    !envoys.some(each => each.kind === 'mesh-gateway') &&
     changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
 
-  const origins = new Map([...revoked.map(each => each.source), ...unexported.map(each => each.to)].map(each => [originKey(each), each]))
+  const mayRevoke = revoked.length + changedRules(after, before).length + unexported.length + peers.length > 0
+  const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
+  const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
   const open = [
-    ...(known?.open ?? []),
     ...revoked.flatMap(({ service, source }) => accessOf(source, service, visible)),
     ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
-    ...[...origins.values()].flatMap(({ peer }) => (peer && !peers.includes(peer) ? accessOf({ name: '*', peer }, '*', visible) : [])),
+    ...[...affected].flatMap(peer => accessOfPeer(peer, concerned.services, visible)),
     ...peers.flatMap(peer => leftoversOf(peer, all)),
+    ...(mayRevoke && envoys.some(each => each.kind === 'sidecar')
+      ? [{ Text: envoyRevocationNote, Advice: 'To end them now, restart that Envoy.' }]
+      : []),
     ...(tokens.length > 0 ? await tokenAccess(call, tokens, visible) : []),
     ...(await Promise.all(joinTokens.map(each => joinTokenAccess(call, each)))).flat(),
   ]

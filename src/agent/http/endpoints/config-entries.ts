@@ -35,7 +35,6 @@ import { json, metaHeaders, noteHeader, type Reply } from '../reply.ts'
 import { uintParam } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { type Asked, handlerDemands, permissions } from '../needs.ts'
-import { revocationNotes } from './envoy-notes.ts'
 
 /** The kind of entry. `empty`: a kind that Consul knows and isthmus does not store, so its lists are always empty. */
 function kindOf(text: string): { kind: ConfigEntryKind } | 'empty' | undefined {
@@ -67,7 +66,6 @@ async function write(call: Call): Promise<Reply> {
     ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),
     ...edgeNotes(entry, call.unfiltered),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
-    ...revocationNotes(call, entry.kind),
     ...sharedCaNotes(entry, call.unfiltered.partitionName),
   ]
   const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
@@ -166,10 +164,7 @@ async function remove(call: Call): Promise<Reply> {
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
   const lifted = known === 'empty' ? [] : restrictionNotes(call.unfiltered.configEntry(known.kind, name).value, undefined)
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
-  return json(
-    cas === undefined ? {} : deleted,
-    noteHeader(deleted ? [...closing, ...lifted, ...(known === 'empty' ? [] : revocationNotes(call, known.kind))] : []),
-  )
+  return json(cas === undefined ? {} : deleted, noteHeader(deleted ? [...closing, ...lifted] : []))
 }
 
 /** The entry named in the path; undefined for lists and for kinds that are not stored. */

@@ -5,7 +5,7 @@ import type { AclToken } from '../../../mesh/acl/records.ts'
 import type { OpenAccess } from '../../../mesh/config/open-access.ts'
 import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../wire/access-report.ts'
-import { isProxyNode } from '../../catalog/liveness-check.ts'
+import { isProxyNode, livenessCheck, proxyLivenessName } from '../../catalog/liveness-check.ts'
 import { currentActor } from '../../audit/actor.ts'
 import { admittedBy, agentlessNodes, certificateAccess, identitiesOf, unreachedAgents } from '../access/credentials.ts'
 import { confirmChange, proxyStreams } from '../access/enforcement.ts'
@@ -32,6 +32,11 @@ interface Eviction {
   nodes: string[]
 }
 
+const envoyConnections = {
+  Text: 'an Envoy keeps the connections that it has to an evicted workload.',
+  Advice: 'To end them, restart that Envoy.',
+}
+
 async function evict(call: Call): Promise<Reply> {
   const { name, dryRun } = decodeBody(call.body, EvictRequest, { prefix: 'Request decode failed' })
   const { agent, unfiltered: tables } = call
@@ -52,9 +57,19 @@ async function evict(call: Call): Promise<Reply> {
 
   const registered = (await Promise.all(nodes.map(node => servicesOn(call, node)))).flat()
   const members = agent.roster.list().filter(each => nodes.includes(each.name))
+  const by = viewerOf(call)
+  const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
+  // The evicted proxies themselves are refused, as intended.
+  const concerned = { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 }
+  const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
   // Credentials first, or the workload would register again.
   if (joinToken) await agent.nodes.joinTokens.revoke(joinToken)
   for (const { accessorId } of tokens) await aclOf(call).tokens.delete(accessorId)
+  // Callers drain the connections to a removed instance, unless they have seen it as lost.
+  const lost = { ...livenessCheck(false), name: proxyLivenessName, output: 'The node is being evicted' }
+  const present = nodes.filter(node => tables.node(node).value)
+  if (present.length > 0) await agent.catalog.change({ register: present.map(node => ({ node, skipNodeUpdate: true, check: lost })) })
+  const marked = await confirm()
   for (const { id } of members) await agent.roster.forceLeave(id, true)
   for (const node of nodes) {
     await agent.catalog.deregister({ node })
@@ -63,15 +78,13 @@ async function evict(call: Call): Promise<Reply> {
   // The report below replaces the general one.
   currentActor()?.changes?.splice(0)
 
-  const by = viewerOf(call)
-  const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
   const isDeleted = (accessorId: string) => tokens.some(each => each.accessorId === accessorId)
   const ways = await waysBack(
     call,
     uses.filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
     members,
   )
-  const stranded = streams.filter(each => isDeleted(each.accessorId) && !isEvicted(each.node))
+  const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
   const open = [
     ...ways,
     ...stranded.map(({ node, service, proxyId }) => ({
@@ -80,16 +93,16 @@ async function evict(call: Call): Promise<Reply> {
     })),
     ...(await certificateAccess(call, 'it', [...registered, ...tokens.flatMap(identitiesOf)], accessRules(tables, agent.acl, by))),
   ]
-  // Callers and gateways stop dialing it. The evicted proxies themselves are refused, as intended.
-  const { confirmed, unconfirmed } = await confirmChange(
-    partsOf(call),
-    { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 },
-    by,
-    call.signal,
-    isEvicted,
+  const removed = await confirm()
+  const report = reportOf(
+    removed.confirmed,
+    [...marked.unconfirmed, ...removed.unconfirmed, ...unreachedAgents(call)],
+    [...open, ...(removed.envoys.length > 0 ? [envoyConnections] : [])],
   )
-  const report = reportOf(confirmed, [...unconfirmed, ...unreachedAgents(call)], open)
-  return json({ Removed, Access: { ...report, IsEnforced: !ways.some(each => each.isCertain) } } satisfies Removal)
+  // A peer sends new requests over the connections that a gateway keeps.
+  const isReached = stranded.length > 0 || (registered.length > 0 && removed.envoys.some(each => each.kind === 'mesh-gateway'))
+  const IsEnforced = report.IsEnforced && !isReached && !ways.some(each => each.isCertain)
+  return json({ Removed, Access: { ...report, IsEnforced } } satisfies Removal)
 }
 
 async function evictionOf(call: Call, name: string, agentless: readonly Use[], uses: readonly Use[]): Promise<Eviction> {

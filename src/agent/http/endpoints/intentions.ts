@@ -5,6 +5,7 @@
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import type { Caller } from '../caller.ts'
 import { randomUUID } from 'node:crypto'
+import { shellWord } from '../../../lib/shell-word.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
@@ -25,7 +26,6 @@ import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../needs.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
 import { callingPartitions } from '../../catalog/partition-exports.ts'
-import { revocationNotes } from './envoy-notes.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
@@ -131,6 +131,7 @@ async function exactPut(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
   if (request.sourcePeer) throw new MeshError('invalid', 'SourcePeer field is not supported on this endpoint. Use config entries instead')
   refuseOtherDestination(call, request.destinationPartition)
+  refusePeerSpelling(call, named.name, destination.name)
   const isNamed = hasPartition(call.query.get('source')) || !request.sourcePartition
   const source = isNamed ? named : { ...named, partition: otherPartition(request.sourcePartition, call.unfiltered.partitionName) }
   await edit(call, destination.name, sources => {
@@ -141,10 +142,17 @@ async function exactPut(call: Call): Promise<Reply> {
   const isMetaLost = Object.keys(request.meta ?? {}).length > 0
   return json(
     true,
-    noteHeader([
-      ...(isMetaLost ? ['Meta is not stored: write it into the service-intentions entry, as one for all sources'] : []),
-      ...revocationNotes(call),
-    ]),
+    noteHeader(isMetaLost ? ['Meta is not stored: write it into the service-intentions entry, as one for all sources'] : []),
+  )
+}
+
+/** Consul's CLI sends `web@east` as the name of a local service. Such a denial would leave the peer's caller allowed. */
+function refusePeerSpelling({ unfiltered }: Call, source: string, destination: string): void {
+  const peer = source.split('@')[1]
+  if (peer === undefined || !unfiltered.peering(peer.toLowerCase()).value) return
+  const command = `isthmus intention create [--deny] --replace ${shellWord(source)} ${shellWord(destination)}`
+  throw badRequest(
+    `this route takes only local sources, and ${source} names a caller of the peer ${peer}; use a config entry, or: ${command}`,
   )
 }
 
@@ -166,7 +174,7 @@ async function exactDelete(call: Call): Promise<Reply> {
     const kept = sources.filter(each => !isSource(each, source))
     return kept.length === sources.length ? undefined : kept
   })
-  return json(true, noteHeader(revocationNotes(call)))
+  return json(true)
 }
 
 async function match(call: Call): Promise<Reply> {

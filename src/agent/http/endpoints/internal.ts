@@ -164,15 +164,19 @@ async function snapshot(call: Call): Promise<Reply> {
       // Any service may ask for a client-only snapshot on any node, so its stream says nothing about that node.
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
-      const following = traffic.reports.follow(proxyKey(node, proxyId), {
-        isOutdated: call.header(exposesChecksHeader) === undefined,
-        isEnvoy: names.includes(resourceNames.allCallable),
-      })
+      const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
+      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy })
       // A client-only sidecar has no registration, and enforces nothing.
       const registered = call.unfiltered.serviceOf(node, proxyId)
-      const flush = call.header(confirmsHeader) === undefined ? undefined : () => stream.flush()
-      if (registered)
-        confirming = traffic.confirmations.follow({ ...proxyNames(node, registered), accessorId: call.caller.accessorId }, flush)
+      const process = call.header(confirmsHeader)?.slice(0, 64)
+      const facts = {
+        accessorId: call.caller.accessorId,
+        process: process ?? '',
+        nodeId: call.unfiltered.node(node).value?.id ?? '',
+        isEnvoy,
+      }
+      const flush = process === undefined ? undefined : () => stream.flush()
+      if (registered) confirming = traffic.confirmations.follow({ ...proxyNames(node, registered), ...facts }, flush)
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close: its health checks run at once.
       const onClose = () => {

@@ -30,7 +30,6 @@ import { permission } from '../needs.ts'
 import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
-import { revocationNotes } from './envoy-notes.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -107,7 +106,7 @@ async function put(call: Call): Promise<Reply> {
   }
   if (call.unfiltered.gateways().value.length === 0)
     result.Warnings.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
-  return json(result)
+  return json({ ...result, Access: await reportAccess(call) })
 }
 
 function targetsOf(service: string, { unfiltered, agent, caller }: Call): string[] {
@@ -121,35 +120,47 @@ async function remove(call: Call): Promise<Reply> {
   const wholePeer = (peer: string) => ({ name: '', peer: peer.toLowerCase() })
   const named = [...request.callers.map(callerOf), ...request.peers.map(wholePeer)]
   if (request.services.length + named.length === 0) throw badRequest('name a service, a caller or a peer')
-  const result = await change(call, request.dryRun, entries => {
+  const revocation = (entries: ShareEntries, given: readonly string[], callers: typeof named) => {
     const rows = rowsOf(call.unfiltered, call.partition)
-    const ofNamed = rows.filter(row => named.some(each => each.peer === row.Peer)).map(row => row.Service)
+    const ofNamed = rows.filter(row => callers.some(each => each.peer === row.Peer)).map(row => row.Service)
     const peersOf = (service: string) => rows.filter(row => row.Service === '*' || isSameName(row.Service, service)).map(row => row.Peer)
-    const services = distinct(request.services.length > 0 ? request.services : ofNamed)
-    return unshare(entries, new Map(services.map(each => [each, named.length > 0 ? named : distinct(peersOf(each)).map(wholePeer)])))
-  })
+    const services = distinct(given.length > 0 ? given : ofNamed)
+    return unshare(entries, new Map(services.map(each => [each, callers.length > 0 ? callers : distinct(peersOf(each)).map(wholePeer)])))
+  }
+  const Unmatched: string[] = []
+  const matches = async (services: readonly string[], callers: typeof named) =>
+    diffOf(await call.agent.configEntries.changeShares(entries => permitted(call, revocation(entries, services, callers)), true)).length > 0
+  for (const service of request.services) if (!(await matches([service], named))) Unmatched.push(service)
+  for (const each of named)
+    if (!(await matches(request.services, [each]))) Unmatched.push(each.name ? `${each.name}@${each.peer}` : each.peer)
+  const result = await change(call, request.dryRun, entries => revocation(entries, request.services, named))
+  // Also without a change: the operator may have mistyped a name, or repeat a revocation that was not confirmed.
+  if (!request.dryRun) {
+    const services = request.services.length > 0 ? request.services : ['*']
+    const concerned = result.Diff.length === 0 && { concerned: { services, meshGateways: true } }
+    result.Access = await reportAccess(call, { ...concerned, peers: named.map(each => each.peer) })
+  }
   for (const service of request.services) {
     for (const target of targetsOf(service, call).filter(each => !request.services.includes(each)))
       result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: unshare it, too`)
   }
-  result.Warnings.push(...revocationNotes(call))
-  return json(result)
+  return json({ ...result, Unmatched })
 }
 
 async function change(call: Call, isDryRun: boolean | undefined, compute: (entries: ShareEntries) => ShareEntry[]): Promise<ShareResult> {
-  const changes = await call.agent.configEntries.changeShares(entries => {
-    const next = compute(entries)
-    call.caller.demandAll(next.flatMap(each => writePermissions(each)))
-    return next
-  }, isDryRun)
+  const changes = await call.agent.configEntries.changeShares(entries => permitted(call, compute(entries)), isDryRun)
   const Diff = diffOf(changes)
   // `top` reports an Envoy that comes later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   return {
     Diff,
     Warnings: [...new Set(changes.flatMap(each => entryNotes(each.after, { mayHaveEnvoys })))],
-    Access: await reportAccess(call),
   }
+}
+
+function permitted({ caller }: Call, next: ShareEntry[]): ShareEntry[] {
+  caller.demandAll(next.flatMap(each => writePermissions(each)))
+  return next
 }
 
 export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntry }[]): string[] {

@@ -56,6 +56,7 @@ export const surroundings: Surroundings = {
     readTexts.set(key, json)
     return json
   },
+  digest: value => hash('sha256', JSON.stringify(value), 'hex').slice(0, 24),
   publicRoots: () => systemRoots().join('\n'),
   hasKeys: jwks => Boolean(parseKeySet(Buffer.from(jwks, 'base64').toString())?.keys.length),
 }

@@ -85,7 +85,7 @@ export class Clusters {
     // The check for revocations must refuse no new connection, so Envoy ignores health while all endpoints fail. It gets only the healthy ones.
     const settings = () => ({ ...usual(), ...closingOnRevocation(service), common_lb_config: { healthy_panic_threshold: { value: 1 } } })
     const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
-    return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#self))
+    return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#into, this.#self))
   }
 
   /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */

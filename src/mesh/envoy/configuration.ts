@@ -9,6 +9,8 @@ export interface Surroundings {
   hasKeys(jwks: string): boolean
   /** Reads an operator's JSON as such a message, and spells its members as they are here. Throws if it is none. */
   read(typeName: string, text: string): Json
+  /** A short hash of the value's JSON. */
+  digest(value: unknown): string
   /** The known addresses of each Destination with a host name, by `host:port`. */
   destinations?: ReadonlyMap<string, readonly string[]>
   /** The Envoy was started to refuse an upstream port that another process listens on. */

@@ -22,7 +22,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   // Envoy's own limit for a cluster is 1,024 connections.
   const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
   const usualApp = () => ({
-    ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(self)),
+    ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(into, self)),
     ...(!plan.l7 && closingOnRevocation(self.service)),
     circuit_breakers,
   })

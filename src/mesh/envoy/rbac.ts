@@ -35,7 +35,7 @@ export function callerGroups(sides: readonly CallerRules[]): CallerGroup[] {
 }
 
 /** The spellings that `isMerged` selects are one group, which has the source of the first. */
-function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged = (_: Source) => false): CallerGroup[] {
+function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged?: (source: Source) => boolean): CallerGroup[] {
   const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
   const groups: CallerGroup[] = []
   const add = (name: string, source: Source | undefined, names: readonly string[], except: readonly string[] = []) => {
@@ -50,7 +50,7 @@ function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged = (
   for (const { spellings, others } of side.named) {
     const exact = [...spellings.keys()].map(spelled)
     for (const [name, source] of spellings) {
-      if (isMerged(source)) merged.set(spelled(name), source)
+      if (isMerged?.(source)) merged.set(spelled(name), source)
       else add(name, source, [spelled(name)])
     }
     const anyCase = `(?i:${exact.join('|')})`

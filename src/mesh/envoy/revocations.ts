@@ -3,7 +3,6 @@
  * upstream host fails an active health check. So the cluster of a TCP service checks a listener of the same Envoy, which fails briefly when the agent
  * asks for that, and when an intention expires. Envoy cannot select connections by caller, so all those of the service are closed.
  */
-import { hash } from 'node:crypto'
 import type { CallerRules } from '../authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Plan, SidecarPlan } from '../plan/plan.ts'
@@ -59,12 +58,12 @@ function ruleReader(side: CallerRules, l7: boolean): (name: string, isExact: boo
 }
 
 /** An abstract socket needs no port and no file. Its name is unique among the Envoys of a network namespace. */
-function socketOf({ trustDomain, partition, proxyId, listen }: Self): Json {
-  const id = hash('sha256', JSON.stringify([trustDomain, partition, proxyId, listen]), 'hex').slice(0, 24)
+function socketOf({ around }: Configuration, { trustDomain, partition, proxyId, listen }: Self): Json {
+  const id = around.digest([trustDomain, partition, proxyId, listen])
   return addressAt({ address: '', port: 0, socketPath: `@isthmus-revocations-${id}` })
 }
 
-const pathOf = (service: string) => `/${hash('sha256', service, 'hex').slice(0, 24)}`
+const pathOf = (service: string) => `/${encodeURIComponent(service)}`
 
 /** Members of the cluster of a TCP service. Each of its endpoints also needs `checkedAt`. */
 export function closingOnRevocation(service: string): Json {
@@ -89,8 +88,8 @@ export function closingOnRevocation(service: string): Json {
 }
 
 /** Members of an endpoint. `self` is that of the Envoy. */
-export function checkedAt(self: Self): Json {
-  return { health_check_config: { address: socketOf(self) } }
+export function checkedAt(into: Configuration, self: Self): Json {
+  return { health_check_config: { address: socketOf(into, self) } }
 }
 
 /** Adds the listener that answers the health checks, if the Envoy has or had a TCP service. */
@@ -100,7 +99,7 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
   if ([...served.values()].every(each => each.l7) && plan.self.kind !== 'terminating-gateway') return
   const name = 'isthmus_revocations'
   const manager = httpManager({ ...plan.self, accessLogs: undefined }, name, revocationRoutes, [scriptFilter], { tracing: undefined })
-  into.put('listener', { name, address: socketOf(plan.self), filter_chains: [{ filters: [manager] }] })
+  into.put('listener', { name, address: socketOf(into, plan.self), filter_chains: [{ filters: [manager] }] })
   const table = () => {
     const routes = [...new Set([...served.keys(), ...(revoked?.services ?? [])])].flatMap(service => {
       const expiries = (served.get(service)?.intentions ?? []).filter(connectionRule).map(expiryMsOf).filter(Number.isFinite)
@@ -110,7 +109,7 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
     })
     // The version of the table tells a later stream whether the rules have changed in between.
     const rules = [...served].map(([service, own]) => [service, own.self.defaultAction, own.intentions, [...own.inboundRoots.keys()]])
-    const version = hash('sha256', JSON.stringify([rules, revoked?.serial]), 'hex')
+    const version = into.around.digest([rules, revoked?.serial])
     return routeTable(revocationRoutes, [...routes, { name: version, match: anyPath, ...passing }])
   }
   // Each new version of the table starts its scripts again, so it stays the same during a revocation.

@@ -23,7 +23,10 @@ t.test('settings that change nothing are named with what is so instead', t => {
     [{ Kind: 'proxy-defaults', Name: 'global', FailoverPolicy: { Mode: 'order-by-locality' } }, [/^FailoverPolicy changes nothing here/]],
     [{ Kind: 'proxy-defaults', Name: 'global', FailoverPolicy: { Mode: 'sequential' } }, []],
     [{ Kind: 'service-defaults', Name: 'a', Protocol: 'http', MaxInboundConnections: 3, MutualTLSMode: 'strict' }, []],
-    [{ Kind: 'service-defaults', Name: 'a', Mode: 'transparent', Destination: { Addresses: ['a'], Port: 1 } }, []],
+    [
+      { Kind: 'service-defaults', Name: 'a', Mode: 'transparent', Destination: { Addresses: ['a'], Port: 1 } },
+      [/bypasses this Destination/],
+    ],
     [
       { Kind: 'service-defaults', Name: 'a', UpstreamConfig: { Defaults: { BalanceOutboundConnections: 'exact_balance' } } },
       [/^UpstreamConfig\.BalanceOutboundConnections changes nothing here/],

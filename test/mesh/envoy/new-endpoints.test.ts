@@ -12,7 +12,12 @@ import { seeded } from '../../support/seeded.ts'
 
 const trustDomain = 'aaaaaaaa-0000-0000-0000-000000000001.consul'
 const keys = { leaf: { certPem: '', keyPem: '' }, linked: () => undefined, inline: () => undefined }
-const around: Surroundings = { publicRoots: () => '', hasKeys: () => true, read: (_, text) => JSON.parse(text) as Json }
+const around: Surroundings = {
+  digest: JSON.stringify,
+  publicRoots: () => '',
+  hasKeys: () => true,
+  read: (_, text) => JSON.parse(text) as Json,
+}
 
 const make = (kind: string, name: string, value: object) => ({ kind, name, version: JSON.stringify(value), value }) as Resource
 const at = (port: number) => ({ address: '127.0.0.1', port })

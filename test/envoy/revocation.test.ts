@@ -2,6 +2,7 @@
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer as createHttpServer } from 'node:http'
+import { get } from 'node:https'
 import { createServer, type AddressInfo, type Server } from 'node:net'
 import { connect, createServer as createTlsServer } from 'node:tls'
 import t, { type Test } from 'tap'
@@ -164,8 +165,8 @@ t.test('check and unshare say that the requests of a peer outlast a revocation',
     code: 0,
     stderr: /Confirmed by 1 proxy.*only at its drain time/s,
   })
-  envoy.child.kill('SIGSTOP')
-  const frozen = await cluster.cli('intention', 'create', '--deny', 'job', 'api').finally(() => envoy.child.kill('SIGCONT'))
+  envoy.running.child.kill('SIGSTOP')
+  const frozen = await cluster.cli('intention', 'create', '--deny', 'job', 'api').finally(() => envoy.running.child.kill('SIGCONT'))
   t.match(frozen.stderr, /Not confirmed: the sidecar of api/, 'the agent does not confirm for a frozen Envoy')
   t.match((await cluster.cli('intention', 'create', '--deny', 'cron', 'api')).stderr, /Confirmed by 1 proxy/, 'it confirms again')
 })
@@ -208,3 +209,30 @@ for (const isEnvoy of [false, true])
     await intend('deny')
     t.ok(await web.closes(), 'until its caller is denied')
   })
+
+// Envoys before 1.38 join the lines, so this is worth running with one of them as ENVOY_BIN.
+t.test('a second line of a header does not hide a denied value', { skip }, async t => {
+  const { host, cluster, write, register } = await scene(t, { default_intention_policy: 'deny' })
+  const [Port] = await freePorts(1)
+  const app = await listening(createHttpServer((_, response) => response.end()))
+  await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
+  const Permissions = [
+    { Action: 'deny', HTTP: { Header: [{ Name: 'x-role', Exact: 'admin' }] } },
+    { Action: 'allow', HTTP: { Header: [{ Name: 'x-zone', Exact: 'test', Invert: true }] } },
+  ]
+  await write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions }] })
+  await register({ Name: 'api', Port: app, Connect: { SidecarService: { Port } } })
+  await startEnvoy(t, host, 'api-sidecar-proxy')
+  const { CertPEM: cert, PrivateKeyPEM: key } = (await cluster.api('GET', '/v1/agent/connect/ca/leaf/web')).json as any
+  const status = async (headers: Record<string, string[]>) => {
+    const [response] = await once(
+      get({ host: '127.0.0.1', port: Port, cert, key, rejectUnauthorized: false, agent: false, headers }),
+      'response',
+    )
+    return response.resume().statusCode
+  }
+  await until('other values pass', async () => (await status({ 'x-role': ['user', 'guest'], 'x-zone': ['a', 'b'] })) === 200)
+  t.equal(await status({ 'x-role': ['user', 'admin'], 'x-zone': ['a'] }), 403, 'after another')
+  t.equal(await status({ 'x-role': ['admin', 'user'], 'x-zone': ['a'] }), 403, 'before another')
+  t.equal(await status({ 'x-zone': ['a', 'test'] }), 403, 'in an inverted condition')
+})

@@ -33,8 +33,7 @@ export interface EnvoyPlanOptions {
   proxyId: string
   /** Set for a gRPC client: the certificate providers that it has. It keeps its certificate itself. */
   grpcProviders: readonly string[] | undefined
-  /** See `Surroundings`. */
-  hasExclusivePorts: boolean
+  traits: Pick<Surroundings, 'hasExclusivePorts' | 'joinsHeaders'>
   logger: Logger
   onResources(resources: Resources): void
   /** Whether the Envoy has accepted the last resources. */
@@ -220,7 +219,7 @@ export class EnvoyPlan {
     if (grpcProviders && plan.kind === 'sidecar') return translateForGrpc(plan, grpcProviders, surroundings, this.#configuration)
     const keys = this.#keyring?.keys
     const usable = { ...plan, self: this.#refused.usable(plan.self) }
-    const around = { ...surroundings, destinations: this.#destinations.all, hasExclusivePorts: this.#options.hasExclusivePorts }
+    const around = { ...surroundings, destinations: this.#destinations.all, ...this.#options.traits }
     return keys && translate(usable, keys, around, this.#configuration, this.#revocations.current)
   }
 }

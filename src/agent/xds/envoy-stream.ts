@@ -107,7 +107,7 @@ export class EnvoyStream {
       agent,
       proxyId,
       grpcProviders: grpc?.providers,
-      hasExclusivePorts: node.hasExclusivePorts === true,
+      traits: { hasExclusivePorts: node.hasExclusivePorts === true, joinsHeaders: node.joinsHeaders === true },
       logger,
       onResources,
       isApplied: () => this.#exchange.isApplied,

@@ -66,7 +66,7 @@ export class Callers {
     const ofRequests = () => [
       ...this.#tokens,
       extension(scriptFilter['name'] as string, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: this.#script() } }),
-      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual') }),
+      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual', this.#into.around) }),
       ...instanceLimitOf(this.#plan.self),
     ]
     return {
@@ -124,7 +124,7 @@ export class Callers {
     const route = { cluster, timeout: seconds(self.localRequestTimeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
     const limits = new RateLimits(this.#plan)
     const rules = (judged: Judged) => ({
-      [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged) } }),
+      [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged, this.#into.around) } }),
       ...limits.ofRoute(judged),
     })
     const common = { route, request_headers_to_remove: self.hidesClientCert ? [callerHeader] : [] }

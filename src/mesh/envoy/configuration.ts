@@ -15,6 +15,8 @@ export interface Surroundings {
   destinations?: ReadonlyMap<string, readonly string[]>
   /** The Envoy was started to refuse an upstream port that another process listens on. */
   hasExclusivePorts?: boolean
+  /** Its RBAC compares the lines of a repeated header as one text (CVE-2026-26308). */
+  joinsHeaders?: boolean
 }
 
 interface Made {

@@ -19,7 +19,10 @@ function valueMatcher({ exact, prefix, suffix, regex: pattern = '' }: HeaderMatc
   return exact ? { exact } : prefix ? { prefix } : suffix ? { suffix } : regex(pattern)
 }
 
-function hostMatcher({ exact, prefix, suffix, regex: pattern = '' }: HeaderMatch): Json {
-  const host = exact ? quoted(exact) : prefix ? `${quoted(prefix)}.*` : suffix ? `.*${quoted(suffix)}` : pattern
-  return regex(`(?i)(?:${host})${finalDotAndPort}`)
+export function valuePattern({ exact, prefix, suffix, regex: pattern = '' }: HeaderMatch): string {
+  return exact ? quoted(exact) : prefix ? `${quoted(prefix)}.*` : suffix ? `.*${quoted(suffix)}` : pattern
+}
+
+function hostMatcher(match: HeaderMatch): Json {
+  return regex(`(?i)(?:${valuePattern(match)})${finalDotAndPort}`)
 }

@@ -3,6 +3,7 @@ import type { CallerRules } from '../authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Intentions } from '../plan/snapshot.ts'
 import { realmOf } from '../spiffe.ts'
+import type { Surroundings } from './configuration.ts'
 import { quoted, regex, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'
 
@@ -62,7 +63,7 @@ function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged?: (
   return groups
 }
 
-export function rbacRules(sides: readonly CallerRules[], judged: Judged): Json {
+export function rbacRules(sides: readonly CallerRules[], judged: Judged, { joinsHeaders }: Pick<Surroundings, 'joinsHeaders'> = {}): Json {
   const policies: Record<string, Json> = {}
   for (const side of sides) {
     const ruleOf = (source: Source | undefined): Condition =>
@@ -70,7 +71,7 @@ export function rbacRules(sides: readonly CallerRules[], judged: Judged): Json {
         ? side.defaultAllow
         : judged === 'connection'
           ? connectionRule(source)
-          : requestRule(source, side.defaultAllow, judged === 'plain')
+          : requestRule(source, side.defaultAllow, judged === 'plain', joinsHeaders)
     for (const { name, source, principals } of groupsOf(side, sides, each => !each.expiresAt && ruleOf(each) === true)) {
       const rule = ruleOf(source)
       if (rule === false) continue

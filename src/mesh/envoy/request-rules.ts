@@ -5,7 +5,7 @@ import type { JudgedPath } from '../match/path.ts'
 import { formsOf, withAndWithoutSlash } from '../permission.ts'
 import type { Intentions } from '../plan/snapshot.ts'
 import { regex, type Json } from './forms.ts'
-import { headerMatcher, methodMatcher } from './matchers.ts'
+import { headerMatcher, methodMatcher, valuePattern } from './matchers.ts'
 import { pathMetadata } from './path-forms.ts'
 import { tokenMetadata } from './tokens.ts'
 
@@ -38,12 +38,13 @@ export function requestRule(
   source: Pick<Source, 'audit' | 'action' | 'permissions' | 'jwt'>,
   defaultAllow: boolean,
   isPlain: boolean,
+  joinsHeaders = false,
 ): Condition {
   const { audit, action, permissions = [], jwt } = source
   if (audit === true) return true
   const proven = jwt === undefined || hasToken(jwt)
   if (permissions.length === 0) return all(proven, action === 'allow')
-  const common = all(proven, ...readableHeaders(permissions))
+  const common = all(proven, ...readableHeaders(permissions), ...(joinsHeaders ? noHiddenValues(permissions) : []))
   if (isPlain) return all(common, allowedIn('plain', permissions, defaultAllow))
   const unless = (form: keyof JudgedPath, otherwise: boolean) =>
     any(metadata(pathMetadata, [`skip_${form}`], { bool_match: true }), allowedIn(form, permissions, otherwise))
@@ -108,6 +109,17 @@ function readableHeaders(permissions: readonly Permission[]): Condition[] {
   return [...new Set(names.map(({ name }) => name.toLowerCase()))].map(name =>
     any(not({ header: headerMatcher({ name, present: true }) }), { header: headerMatcher({ name, regex: '(?s).*' }) }),
   )
+}
+
+/** Where lines are joined with commas, a second line would hide a value that a permission excludes. So a list with such an element is refused. */
+function noHiddenValues(permissions: readonly Permission[]): Condition[] {
+  const excluded = permissions.flatMap(({ action, http }) =>
+    (http?.header ?? []).filter(each => !each.present && (action === 'allow') === (each.invert === true) && compileHeader(each) !== never),
+  )
+  return excluded.map(match => {
+    const element = `(?:${valuePattern(match)})`
+    return not({ header: headerMatcher({ name: match.name, regex: `.*,${element}(?:,.*)?|${element},.*` }) })
+  })
 }
 
 export function hasTokens(requirements: readonly JwtRequirement[]): Condition {

@@ -11,6 +11,8 @@ export interface DiscoveryNode {
   partition?: string
   /** Set by `isthmus connect envoy`. A running Envoy refuses a change of SO_REUSEPORT, so its bootstrap decides. */
   hasExclusivePorts?: true
+  /** Set for an Envoy before 1.38. Its RBAC may compare the lines of a repeated header as one text. */
+  joinsHeaders?: true
   /** Set for a gRPC client, which cannot send a header: the token and the certificate providers of its bootstrap. */
   grpc?: { token: string; providers: string[] }
 }
@@ -50,11 +52,16 @@ export interface DiscoveryResponse {
   removed: readonly string[]
 }
 
+interface Version {
+  majorNumber: number
+  minorNumber: number
+}
+
 interface Decoded {
   typeUrl: string
   responseNonce: string
   errorDetail?: { message: string }
-  node?: { id: string; userAgentName: string; metadata?: Record<string, unknown> }
+  node?: { id: string; userAgentName: string; userAgentVersionType?: { value?: { version?: Version } }; metadata?: Record<string, unknown> }
   resourceNames?: string[]
   resourceNamesSubscribe?: string[]
   resourceNamesUnsubscribe?: string[]
@@ -93,12 +100,14 @@ function without(bytes: Uint8Array, field: number): Uint8Array {
   return bytes
 }
 
-function nodeOf({ id, userAgentName, metadata = {} }: NonNullable<Decoded['node']>): DiscoveryNode {
+function nodeOf({ id, userAgentName, userAgentVersionType, metadata = {} }: NonNullable<Decoded['node']>): DiscoveryNode {
   const text = (key: string) => (typeof metadata[key] === 'string' ? metadata[key] : '')
   const grpc = /^grpc/i.test(userAgentName) && { token: text('token'), providers: text('certificate_providers').split(' ') }
   const partition = otherPartition(text('partition'), defaultPartition)
   const ports = metadata['exclusive_ports'] === true && { hasExclusivePorts: true as const }
-  return { id, nodeName: text('node_name'), ...ports, ...(partition && { partition }), ...(grpc && { grpc }) }
+  const version = userAgentVersionType?.value?.version
+  const joins = version?.majorNumber === 1 && version.minorNumber < 38 && { joinsHeaders: true as const }
+  return { id, nodeName: text('node_name'), ...ports, ...joins, ...(partition && { partition }), ...(grpc && { grpc }) }
 }
 
 export function writeResponse({ typeName, nonce, resources, removed }: DiscoveryResponse, isDelta: boolean): Buffer {

@@ -4,7 +4,7 @@
  * matches is denied, even if the default allows local callers. Identities that no intention can name (a gateway, a server, an unknown trust
  * domain) get no access by themselves.
  */
-import type { JwtRequirement } from './config/intention-entry.ts'
+import { expiryMsOf, type JwtRequirement } from './config/intention-entry.ts'
 import { names, type Intentions } from './plan/snapshot.ts'
 import { precedenceOf } from './config/intention.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
@@ -113,6 +113,8 @@ interface Rule {
   requires: JwtRequirement | undefined
   /** Decision for callers without that token. */
   unproven: Decision
+  /** A timer replaces an expired source with a denial. Until it has run, this denies the caller from `atMs` on (wall clock). */
+  expiry: { atMs: number; denial: Decision } | undefined
 }
 
 interface NamedRule extends NamedSource {
@@ -185,15 +187,19 @@ function compileSide(side: Side, list: Source[], context: AuthorizeContext): voi
   const precedence = (source: Source) => precedenceOf(source.name, source.destination)
   for (const source of list.toSorted((a, b) => precedence(b) - precedence(a))) {
     if (source.name === '*') {
-      side.otherwise = { ...compileSource(source, side.otherwise.decision, context.httpLike), source }
+      side.otherwise = { ...compileSource(source, side.otherwise.decision, context.httpLike), source, expiry: expiryOf(source) }
       return
     }
     const { name, action, permissions } = source
     const group = side.named.get(nameKey(name)) ?? []
     if (group.some(each => each.name === name)) continue
-    const rule = { ...compileSource(source, side.otherwise.decision, context.httpLike), source }
+    const rule = { ...compileSource(source, side.otherwise.decision, context.httpLike), source, expiry: expiryOf(source) }
     side.named.set(nameKey(name), [...group, { name, precedence: precedence(source), action, permissions, rule }])
   }
+}
+
+function expiryOf(source: Source): Rule['expiry'] {
+  return source.expiresAt ? { atMs: expiryMsOf(source), denial: { allow: false, reason: 'intention', rule: ruleOf(source) } } : undefined
 }
 
 function ruleFor(caller: string, side: Side): Rule {
@@ -212,7 +218,18 @@ function namedRule(caller: string, group: readonly NamedRule[], { otherwise }: S
 function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unproven: Decision = decision): Rule {
   const malformed = { ...decision, allow: false, malformed: true }
   const connection = requires === undefined ? decision : unproven
-  return { name, source: undefined, permissions: undefined, decision, connection, malformed, byPermission: [], requires, unproven }
+  return {
+    name,
+    source: undefined,
+    permissions: undefined,
+    decision,
+    connection,
+    malformed,
+    byPermission: [],
+    requires,
+    unproven,
+    expiry: undefined,
+  }
 }
 
 /** The name of a source in decisions. */
@@ -246,6 +263,7 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
     byPermission: permissions.allows.map((allow, permission) => deciding(allow, { permission })),
     requires: source.jwt,
     unproven: withoutToken,
+    expiry: undefined,
   }
 }
 
@@ -352,6 +370,7 @@ export function isOwnGateway({ identity, peer, partition }: Principal): boolean 
 }
 
 function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader | undefined): Decision {
+  if (rule.expiry !== undefined && Date.now() >= rule.expiry.atMs) return rule.expiry.denial
   if (request === undefined) return rule.connection
   if (rule.requires !== undefined && !requirementHolds(rule.requires, tokens)) return rule.unproven
   if (rule.permissions === undefined && !rule.decision.allow) return rule.decision

@@ -20,6 +20,7 @@ interface Rule {
   name: string
   jwt?: JwtRequirement
   audit?: boolean
+  expiresAt?: string
   peer?: string
   action?: string
   permissions?: Permission[]
@@ -286,6 +287,26 @@ t.test('an intention that is only tried out denies nobody and says whom it would
   t.same(decide(rules, local('good'), get('/')), { allow: true, reason: 'intention', rule: 'good => api' })
   t.match(decide(rules, local('web'), get('/%00')), { allow: false, malformed: true }, 'a malformed path is refused all the same')
   t.match(decide(rules, local('other'), get('/')), { allow: false }, 'others are denied in earnest')
+  t.end()
+})
+
+t.test('a share is denied from its expiry on, without being compiled again', t => {
+  const expiresAt = '2030-01-01T00:00:00Z'
+  let nowMs = 0
+  t.capture(Date, 'now', () => nowMs)
+  const compiled = authorizer([
+    { name: 'web', peer: 'east', action: 'allow', expiresAt },
+    { name: 'shop', peer: 'east', permissions: [{ action: 'allow', http: { pathPrefix: '/' } }], audit: true, expiresAt },
+    { name: '*', peer: 'east', action: 'allow', expiresAt },
+    { name: 'reports', peer: 'east', action: 'allow' },
+  ])
+  const allowed = (request?: HttpFacts) =>
+    ['web', 'shop', 'other', 'reports'].filter(name => compiled.authorize(compiled.identify(inEast(name))!, request).allow)
+  nowMs = Date.parse(expiresAt) - 1
+  t.same(allowed(get('/')), ['web', 'shop', 'other', 'reports'], 'all requests pass before the expiry')
+  nowMs += 1
+  t.same(allowed(get('/')), ['reports'], 'only the share without an expiry admits a request')
+  t.same(allowed(), ['reports'], 'and a connection')
   t.end()
 })
 

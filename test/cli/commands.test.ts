@@ -290,7 +290,10 @@ void t.test('intention: created, checked, matched, listed, shown and deleted', a
   t.match((await run(['intention', 'list'])).stdout, /^ID +Source +Action +Destination +Precedence\n[0-9a-f-]* +a +deny +b +9\n$/)
   t.match((await run(['intention', 'get', 'a', 'b'])).stdout, /^Source: +a\nDestination: +b\nAction: +deny\nID: .*\n/)
   t.same(await run(['intention', 'get', 'zz', 'yy']), failed('Intention not found with source "zz" and destination "yy"\n'))
-  t.same(await run(['intention', 'delete', 'a', 'b']), ok('Intention deleted.\n'))
+  t.match(await run(['intention', 'delete', 'a', 'b']), {
+    ...ok('Intention deleted.\n'),
+    stderr: /^Still open: a may call b by the default/,
+  })
   t.match(await run(['intention', 'delete', 'a', 'b']), { ...ok('Intention deleted.\n'), stderr: /^Note: there was no intention a => b/ })
   t.match((await run(['intention', 'create', 'a'])).stderr, 'requires exactly two arguments')
   t.same(await run(['intention', 'create', 'default/c', 'default/b']), ok('Created: c => b (allow)\n'))

@@ -130,7 +130,8 @@ void t.test("an agent starts with Consul's own command line, and says what of it
       'web',
       '',
     ].join('\n'),
-    stderr: 'Note: no service ops is registered yet; "isthmus catalog services" shows the names\nError! No key exists at: nope\n',
+    stderr:
+      'Still open: api may call web (all). To end it: isthmus intention create --deny --replace api web\nNote: no service ops is registered yet; "isthmus catalog services" shows the names\nError! No key exists at: nope\n',
   })
   t.match(await isthmus(['agent', '-dev', '-bootstrap-expect=3'], {}), {
     code: 1,

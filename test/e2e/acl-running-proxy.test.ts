@@ -27,15 +27,14 @@ t.test('the report names a proxy that connected before it began, and commands wa
   for (const command of [
     'why web api',
     'why web api --format json',
-    'intention create --deny web api',
     'intention check web api',
     `intention test ${dir}/cases.json`,
-    'intention delete web api',
-    `config write ${dir}/all.json`,
     'config delete --kind service-intentions --name api',
   ]) {
     t.match((await isthmus(command.split(' '), { env })).stderr, warning, command)
   }
+  for (const command of ['intention create --deny web api', 'intention delete web api', `config write ${dir}/all.json`])
+    t.match((await isthmus(command.split(' '), { env })).stderr, /^Not confirmed: the sidecar of api on .* its token is refused/m, command)
 
   const rules = 'service "api" { policy = "read" intentions = "read" }'
   await isthmus(['acl', 'policy', 'create', '--name', 'audit', '--rules', rules], { env })

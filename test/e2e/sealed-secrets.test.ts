@@ -99,7 +99,7 @@ t.test('a cluster is restored', async t => {
     ] as const) {
       await onEmptyHost(west, `with-${archive.slice(0, -4)}`)
       if (key) t.match(await cli('operator', 'key', 'import', file(key)), / contains the cluster key /)
-      t.equal(await cli('snapshot', 'restore', file(archive)), 'Restored snapshot\n')
+      t.match(await cli('snapshot', 'restore', file(archive)), /^Restored snapshot\nPeerings of the backup: partner-east\. .*\n$/)
       t.same(await until('the CA is restored', async () => (await rootsOf(west)).TrustDomain === saved.TrustDomain && rootsOf(west)), saved)
       await isRestored()
       await peeringActive(scene)

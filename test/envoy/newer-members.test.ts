@@ -75,7 +75,8 @@ for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefine
       for (const [path, wanted] of Object.entries(cases)) t.equal(await ask(path), wanted, path)
     }
     await expect({ '/oNE?q': '/oNE?q routed', '/one/': '/one/', '/MANY/x': '/MANY/x routed', '/Old/X': '/new/X', '/slow': '/slow' })
-    await expect({ '/OLD/X': name === 'released' ? '503' : '/new/X', '/a/../b//%41': '/a/../b//%41' })
+    t.match(await ask('/OLD/X'), name === 'released' ? /^(?:503|\/new\/X)$/ : /^\/new\/X$/, 'releases before fb79ee3 refuse it')
+    await expect({ '/a/../b//%41': '/a/../b//%41' })
     if (envoy) t.match((await call(envoy.admin, '/config_dump?resource=dynamic_route_configs')).text, /"timeout": "0s"/)
     if (name === 'released') return
 

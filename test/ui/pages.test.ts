@@ -124,7 +124,7 @@ t.test('the web UI', { skip }, async t => {
     await press(form, 'Back')
     await tried('peer:west/web', '..', 'What would change')
     await save(page)
-    await api('PUT', '/v1/connect/intentions/exact?source=web@west&destination=search', { Action: 'deny' })
+    await api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'search', Sources: [{ Name: 'web@west', Action: 'deny' }] })
     await seen(page.getByRole('row').filter({ hasText: '"web@west"' }), 'does not apply to a peer')
     for (const called of ['..', 'search']) {
       await press(page, `Edit web@west to ${called}`)
@@ -217,6 +217,8 @@ t.test('the web UI', { skip }, async t => {
 
   await t.test('is used with the keyboard: a dialog takes the focus and gives it back', async t => {
     const focused = () => page.evaluate('(document.activeElement.labels?.[0] ?? document.activeElement).textContent')
+    // The report of an earlier change would be the first stop.
+    await press(page, 'Dismiss')
     await page.getByRole('link', { name: 'Intentions' }).press('Enter')
     await seen(page, 'New intention')
     for (const key of ['Tab', 'Enter']) await page.keyboard.press(key)

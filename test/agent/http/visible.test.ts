@@ -24,6 +24,9 @@ const elsewhere = [
   'PUT /v1/internal/isthmus/tap/:proxy',
   'GET /v1/isthmus/tap',
   'PUT /v1/internal/isthmus/proxy-node/:node',
+  'PUT /v1/internal/isthmus/confirm/:ask/:process/:proxy',
+  'POST /v1/isthmus/offboard',
+  'POST /v1/isthmus/evict',
   // Either end of an intention may read it.
   'GET /v1/connect/intentions',
   'GET /v1/connect/intentions/exact',
@@ -113,4 +116,40 @@ t.test("shares also need the permissions for the service's intentions", async t 
   t.same([await change('PUT', 'mesh'), await isListed(root), await change('PUT', 'both')], [403, false, 200])
   t.same([await change('DELETE', 'mesh'), await isListed('mesh'), await isListed('both')], [403, false, true])
   t.same([await change('DELETE', 'both'), await isListed(root)], [200, false])
+})
+
+t.test('offboarding, eviction and confirmation need each of their permissions, and a report hides what the token cannot read', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  const tokens = withTokens(agent)
+  const { ask } = await visibleScene(agent, root)
+  await agent.parts.peerings.generateToken({ peerName: 'north' })
+  await ask({ method: 'PUT', route: '/v1/isthmus/shares', body: { Services: ['db', 'web'], Callers: ['billing@north'] } }, root)
+  const withRules = async (rules: string[], method: string, route: string, body: object) => {
+    await tokens.set('asking', rules.join('\n'))
+    return ask({ method, route, body }, 'asking')
+  }
+  const intentions = (name: string) => `service "${name}" { policy = "read"\nintentions = "write" }`
+  const unshared = await withRules(['mesh = "write"', intentions('db')], 'DELETE', '/v1/isthmus/shares', { Services: ['db'] })
+  t.match(unshared, { status: 200, text: /"Access"/ })
+  t.notMatch(unshared.text, /\bweb\b/, 'the other share of the peer is not named')
+  const requests: [rules: string[], method: string, route: string, body: object][] = [
+    [['peering = "write"', 'mesh = "write"', intentions('web')], 'POST', '/v1/isthmus/offboard', { Peer: 'north' }],
+    [['acl = "write"', 'operator = "write"'], 'POST', '/v1/isthmus/evict', { Name: 'nobody' }],
+    [['service "web" { policy = "write" }'], 'PUT', '/v1/internal/isthmus/confirm/a/b/c', {}],
+  ]
+  for (const [rules, ...request] of requests) {
+    for (const rule of rules)
+      t.equal(
+        (
+          await withRules(
+            rules.filter(each => each !== rule),
+            ...request,
+          )
+        ).status,
+        403,
+        `without ${rule}`,
+      )
+    t.not((await withRules(rules, ...request)).status, 403, request[1])
+  }
 })

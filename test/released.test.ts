@@ -30,6 +30,9 @@ import { freePorts } from './support/free-ports.ts'
 import { missingFrom } from './support/missing-from.ts'
 import { until } from './support/until.ts'
 
+/** A restore that omits nothing says only which access it brings back. */
+const restoredWhole = /^Restored snapshot\n(?:(?:[\w ]+ of the backup|Open again|Not confirmed|Partition \S+): .*\n)*$/
+
 const run = promisify(execFile)
 const golden = 'test/golden/released'
 const releases = readdirSync(golden, { withFileTypes: true }).filter(each => each.isDirectory())
@@ -109,7 +112,7 @@ for (const { name: release } of releases) {
         await agent.close()
         renameSync(join(data, obsolete), join(directory, obsolete))
         agent = await agentOf(t, folder, cluster, data, settings)
-        const stdout = acl ? /^Restored snapshot\nACL tokens and policies were replaced/ : /^Restored snapshot\n$/
+        const stdout = acl ? /^Restored snapshot\nACL tokens and policies were replaced/ : restoredWhole
         t.match(await against(agent.httpUrl)(['snapshot', 'restore', ...token, archive]), { code: 0, stdout, stderr: /^$/ })
         t.same(await forgottenBy(agent, moved), [], `${cluster}, without ${obsolete}`)
         const after = await indexes(agent)
@@ -145,7 +148,7 @@ for (const { name: release } of releases) {
     t.test(`snapshot restore takes an archive of ${release}: ${cluster}`, async t => {
       const agent = await agentOf(t, folder, cluster, join(temporaryDirectory(t), 'data'))
       const restored = await against(agent.httpUrl)(['snapshot', 'restore', join(folder, `${cluster}-snapshot.tgz`)])
-      t.same(restored, { code: 0, stdout: 'Restored snapshot\n', stderr: '' })
+      t.match(restored, { code: 0, stdout: restoredWhole, stderr: /^$/ })
       const answers = Object.entries(readJson(folder, `${cluster}-api.json`))
       const ofCluster = answers.filter(([path]) => !path.startsWith('/v1/agent/') && path !== '/v1/catalog/nodes')
       t.same(await forgottenBy(agent, Object.fromEntries(ofCluster)), [], 'but for what belongs to the host that was saved')

@@ -33,7 +33,7 @@ const timeoutS = deep ? 3600 : 900
 const patienceMs = (timeoutS + 120) * 1000
 /** Files that keep the processors busy, measure memory or use fixed ports: they run alone, one after another. */
 const alone =
-  /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:demo|dev-servers|systemd)|servers\/trial|examples|interop|proxy\/slow-reader|edge\/memory)/
+  /dist\/test\/(?:bench\/(?:path|load)|campaign|e2e\/(?:demo|dev-servers|systemd)|servers\/trial|examples|interop|proxy\/slow-reader|edge\/memory)/
 const hasTargets = /support\/(?:speed|paced-traffic)\.js/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/

@@ -1,0 +1,75 @@
+/**
+ * The campaign's model of who may call what. It knows only what the operator has asked for, and what the responses have reported.
+ * A grant may admit calls from the moment it is requested until a later change of its rule is reported as enforced.
+ */
+import type { Path } from './calls.ts'
+import { callerNames, services, type Site } from './site.ts'
+
+export interface Terms {
+  /** Only /public and the paths below it are allowed. */
+  isLimited: boolean
+  expiresMs: number
+}
+
+export interface Grant extends Terms {
+  requestedMs: number
+  /** Infinite until its revocation or replacement is enforced. */
+  revokedMs: number
+}
+
+export class Rule {
+  readonly site: Site
+  readonly service: string
+  readonly caller: string
+  /** A share with a caller of the peer, or else an intention for a local caller. */
+  readonly isShare: boolean
+  /** All grants that were ever requested. */
+  readonly grants: Grant[] = []
+  /** The grant that the server has stored, also after its expiry. */
+  stored: Grant | undefined
+
+  constructor(site: Site, service: string, caller: string, isShare: boolean) {
+    this.site = site
+    this.service = service
+    this.caller = caller
+    this.isShare = isShare
+  }
+
+  /** The caller as commands write it. */
+  get source(): string {
+    return this.isShare ? `${this.caller}@${this.site.peer.name}` : this.caller
+  }
+
+  get name(): string {
+    return `${this.source} => ${this.service}@${this.site.name}`
+  }
+
+  storedAt(ms: number): Grant | undefined {
+    return this.stored && this.stored.expiresMs > ms ? this.stored : undefined
+  }
+
+  /** Call it before the request is sent, and assign the result to `stored` after the response. */
+  request(terms: Terms): Grant {
+    const grant = { ...terms, requestedMs: Date.now(), revokedMs: Infinity }
+    this.grants.push(grant)
+    return grant
+  }
+
+  /** Records that the proxies enforce what is stored, so that no other grant admits a new call. */
+  confirm(): void {
+    for (const grant of this.grants) if (grant !== this.stored) grant.revokedMs = Math.min(grant.revokedMs, Date.now())
+  }
+}
+
+const rules = new Map<Site, Rule[]>()
+
+export function rulesOf(site: Site): Rule[] {
+  const ofService = (service: string) =>
+    callerNames.flatMap(caller => [true, false].map(isShare => new Rule(site, service, caller, isShare)))
+  if (!rules.has(site)) rules.set(site, services.flatMap(ofService))
+  return rules.get(site)!
+}
+
+export function ruleOf({ from, site, service }: Path): Rule {
+  return rulesOf(site).find(each => each.service === service && each.caller === from.service && each.isShare === (from.site !== site))!
+}

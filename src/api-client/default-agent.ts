@@ -32,7 +32,9 @@ export async function awaitOwnAgent(
 ): Promise<HttpFlags | undefined> {
   const named = flags.httpAddr ?? fromEnvironment(context, 'HTTP_ADDR')
   const home = context.env['HOME']
-  if (named !== undefined && (/^(?:http|unix):/.test(named) || findOwnAgent(home, named))) return undefined
+  if (named !== undefined && /^(?:http|unix):/.test(named)) return undefined
+  // It may have come up since the caller looked for it.
+  if (findOwnAgent(home, named)) return flags
   for (;;) {
     await delay(pollMs, undefined, { ref: false })
     if (isOver() || (named === undefined && (await listens(ports.http)))) return undefined

@@ -188,3 +188,12 @@ t.test('a proxy that starts before its secure agent finds it later', async t => 
   t.match(endpoint, { tls: { caFile: join(home, '.isthmus', String(ports.https), 'ca.pem') } })
   t.match(await client.call('GET', '/v1/agent/self'), { status: 200 })
 })
+
+t.test('a proxy finds a secure agent that comes up between its start and its first request', async t => {
+  const { ports, context, secure } = await scene(t)
+  const client = new AgentClient({ httpAddr: `https://127.0.0.1:${ports.https}` }, context())
+  await secure(ports.https)
+  const { endpoint } = client
+  await eventually(() => endpoint.tls?.caFile !== undefined)
+  t.match(await client.call('GET', '/v1/agent/self'), { status: 200 })
+})

@@ -7,7 +7,7 @@ export const accessHeader = 'X-Isthmus-Access'
 const Item = z.object({ Text: z.string(), Advice: z.string() })
 
 export const AccessReport = z.object({
-  /** False if calls that the change forbids may still pass. */
+  /** False if calls that the change forbids may pass now. That lasts only if no proxy is unconfirmed. */
   IsEnforced: z.boolean(),
   /** The number of proxies that have applied the change. */
   Confirmed: z.number(),

@@ -43,11 +43,12 @@ export async function revoke(rule: Rule): Promise<void> {
 /** Revokes all shares of a service by the command, whose exit code must agree with its report. */
 export async function unsharePeer(site: Site, service: string): Promise<void> {
   const command = `unshare ${service} --peer ${site.peer.name} --format json`
-  const { code, Access } = await site.retry(command, async () => {
+  const { code, Diff, Access } = await site.retry(command, async () => {
     const { code, stdout } = await site.run(command)
     return { code, ...(JSON.parse(stdout) as ShareResult) }
   })
-  if (Access && code !== (Access.IsEnforced ? 0 : 1)) violation('wrong exit code', `${command}: ${code} with ${JSON.stringify(Access)}`)
+  if (Access && code !== (Access.IsEnforced && Diff.length > 0 ? 0 : 1))
+    violation('wrong exit code', `${command}: ${code} with ${JSON.stringify(Access)}`)
   const shares = rulesOf(site).filter(each => each.isShare && each.service === service)
   revoked(shares, Access)
 }
@@ -78,19 +79,24 @@ function revoked(rules: Rule[], report: AccessReport | undefined): void {
   for (const rule of rules) rule.stored = undefined
   record(`revoke ${rules.map(each => each.name).join(', ')}`, rules, report)
   count(`revocations ${verdictOf(report)}`)
-  probeRules(rules, report?.IsEnforced ? 'probes after an enforced revocation' : 'probes after another revocation')
+  probeRules(rules, isFinal(report) ? 'probes after an enforced revocation' : 'probes after another revocation')
 }
 
 /** A request that changes nothing has no report, and promises nothing. */
 function record(what: string, rules: Rule[], report: AccessReport | undefined): void {
-  if (report?.IsEnforced) for (const rule of rules) rule.confirm()
+  if (isFinal(report)) for (const rule of rules) rule.confirm()
   const details = report ? [`confirmed by ${report.Confirmed}`, ...report.Unconfirmed.map(each => each.Text)] : []
   note([`${what}: ${verdictOf(report)}`, ...details].join('; '))
 }
 
 function verdictOf(report: AccessReport | undefined): string {
   if (!report) return 'without a report'
-  return report.IsEnforced ? 'enforced' : 'not enforced'
+  return isFinal(report) ? 'enforced' : 'not enforced'
+}
+
+/** A proxy that is named as unconfirmed may serve by its former rules later, such as after a restart from its cache. */
+export function isFinal(report: AccessReport | undefined): boolean {
+  return report?.IsEnforced === true && report.Unconfirmed.length === 0
 }
 
 /** The expiry that the response names. It cannot be later than `seconds` from now. */

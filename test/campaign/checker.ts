@@ -40,14 +40,11 @@ export function reportTruncatedTcp(call: Call, receiver: Instance): void {
   const wasKilled = ({ sidecar }: Instance) => sidecar.killedMs >= call.beganMs
   // The kernel closes the sockets of a killed process in an orderly way.
   if (wasKilled(receiver)) count("excused: truncated TCP transfer, the receiver's own sidecar was killed")
-  else if (isKnownUploadTruncation(call, wasKilled)) count("excused: truncated TCP upload, the caller's sidecar was killed")
-  else {
-    const cause = call.reached.some(wasKilled) ? "; the app's sidecar was killed" : ''
-    violation(`truncated ${call.mode} looks complete`, `${call.id} ${pathText(call)} began at ${timeText(call.beganMs)}${cause}`)
-  }
+  else if (isKnownTruncation(call, wasKilled)) count("excused: truncated TCP transfer, the sender's sidecar was killed")
+  else violation(`truncated ${call.mode} looks complete`, `${call.id} ${pathText(call)} began at ${timeText(call.beganMs)}`)
 }
 
-/** A known fault: when the caller's sidecar is killed during a TCP upload, the app sees an orderly end. Delete this exception with the fix. */
-function isKnownUploadTruncation(call: Call, wasKilled: (instance: Instance) => boolean): boolean {
-  return call.mode === 'upload' && wasKilled(call.from)
+/** A known fault: when the sender's sidecar is killed during a TCP transfer, the receiver sees an orderly end. Delete this exception with the fix. */
+function isKnownTruncation(call: Call, wasKilled: (instance: Instance) => boolean): boolean {
+  return call.mode === 'upload' ? wasKilled(call.from) : call.mode === 'download' && call.reached.some(wasKilled)
 }

@@ -3,7 +3,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Removal } from '../../src/wire/access-report.ts'
 import { startApp } from './apps.ts'
-import { grant, probeRules } from './changes.ts'
+import { grant, isFinal, probeRules } from './changes.ts'
 import { count, violation } from './journal.ts'
 import { ruleOf } from './policy.ts'
 import { nextPort, type Instance, type Site } from './site.ts'
@@ -98,7 +98,7 @@ export async function evict(workload: Workload, by: 'node' | 'accessor'): Promis
     // An attempt whose response was lost has already removed it.
     return stderr.includes('is no node with an agent') ? {} : (JSON.parse(stdout) as Removal)
   })
-  const isEnforced = Access?.IsEnforced === true
+  const isEnforced = isFinal(Access)
   if (isEnforced) eviction.enforcedMs = Date.now()
   count(isEnforced ? 'evictions enforced' : 'evictions not enforced')
 }

@@ -100,6 +100,16 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
   )
 })
 
+t.test('a sidecar that is down is named, because it may start from its cache', async t => {
+  const [Port] = await freePorts(1)
+  await west.api('PUT', '/v1/agent/service/register', { Name: 'idle', Port, Connect: { SidecarService: {} } })
+  await isthmus(`share idle --with a@${eastName},b@${eastName}`)
+  const { code, stderr } = await isthmus(`unshare idle --with a@${eastName}`)
+  t.equal(code, 0, 'no call passes now')
+  await isthmus(/the sidecar of idle on west-1 is down.* isthmus (.*)/.exec(stderr)![1]!)
+  t.notMatch((await isthmus(`unshare idle --with b@${eastName}`)).stderr, 'Not confirmed', 'the advised command dismisses it')
+})
+
 t.test('behind a client agent, each process of a proxy must confirm, and a cut link is named', async t => {
   const link = await startRelay(t, west.ports.server)
   const node = await ClusterProcess.start('west', { node_name: 'far', server: false, retry_join: [`127.0.0.1:${link.port}`], encrypt })

@@ -18,11 +18,11 @@ export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 
 export type Concerned = Omit<ConcernedProxies, 'revision'>
 
 export interface Unconfirmed extends OpenAccess {
-  /** `maybe`: it is connected, and of a release that does not confirm. */
+  /** `maybe`: it is down, or is connected and of a release that does not confirm. */
   lacking: 'sidecar' | 'gateway' | 'maybe'
 }
 
-type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'cutOff' | 'left'
+type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left'
 
 const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string]> = {
   overdue: () => [
@@ -34,6 +34,10 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   absent: (_, id) => [
     'is registered, but not connected; if it runs, it follows its last rules',
     `Start or reconnect it. If it is gone for good, run at its agent: isthmus services deregister --id ${id}`,
+  ],
+  down: (_, id) => [
+    'is down; if it starts while no server answers, it follows its cached rules',
+    `Start it. If it is gone for good, run at its agent: isthmus services deregister --id ${id}`,
   ],
   cutOff: node => [
     'has no connection to a server; if it runs, it follows its last rules',
@@ -117,9 +121,10 @@ export async function confirmChange(
       note({ ...proxy, node, proxyId: `${proxy.service}${proxy.kind === 'sidecar' ? '-sidecar-proxy' : ''}` }, 'left')
   }
   const isCutOff = (node: string) => isNodeLost([tables.checkOf(node, livenessId) ?? []].flat())
-  for (const { node, service } of instances().filter(mayBeRunning)) {
+  for (const { node, service, checks } of instances().filter(each => isProxy(each.service.kind))) {
     const proxy = proxyNames(node.node, service)
-    if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : 'absent')
+    // Nothing updates the checks of a node that is cut off.
+    if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : isDown({ service, checks }) ? 'down' : 'absent')
   }
   // An evicted proxy may retry forever.
   for (const proxy of heard.refused) if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, 'refused')
@@ -137,10 +142,10 @@ export async function confirmChange(
 }
 
 /** Only a check of the proxy itself shows that it is down. Those of its node or its app say nothing about it. */
-export function mayBeRunning({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'>): boolean {
+function isDown({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'>): boolean {
   const isMaintenance = (id: string) => id === nodeMaintenanceId || id.startsWith(serviceMaintenancePrefix)
   const own = checks.filter(each => each.serviceId === service.id && each.type !== 'alias' && !isMaintenance(each.checkId))
-  return isProxy(service.kind) && !own.some(each => each.status === 'critical')
+  return own.some(each => each.status === 'critical')
 }
 
 function described(
@@ -149,7 +154,7 @@ function described(
   tables: EnforcingParts['tables'],
   by: Authorizer,
 ): Unconfirmed {
-  const lacking = reason === 'unable' ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
+  const lacking = reason === 'unable' || reason === 'down' ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
   const registered = tables.serviceOf(node, proxyId)
   const [text, advice] = reasons[reason](shellWord(node), shellWord(registered?.proxy.destinationServiceId || proxyId))
   if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))

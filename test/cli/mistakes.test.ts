@@ -12,7 +12,11 @@ t.test('with an agent that has web and api, and the peering east', async t => {
   const [closed, ...ports] = (await freePorts(4)) as [number, ...number[]]
   const agent = await agentWithHttp({ sidecarPorts: { min: ports[0]!, max: ports.at(-1)! } })
   t.teardown(() => agent.close())
-  const cli = (line: string, stdin?: object) => against(agent.url)(line.split(' '), JSON.stringify(stdin ?? ''))
+  // No sidecar runs here, which every change of access reports (test/e2e/access-reports.test.ts).
+  const cli = async (line: string, stdin?: object) => {
+    const result = await against(agent.url)(line.split(' '), JSON.stringify(stdin ?? ''))
+    return { ...result, stderr: result.stderr.replace(/^Not confirmed: the sidecar of .*\n/gm, '') }
+  }
   const register = (body: object) => call(agent.server.port, '/v1/agent/service/register', { method: 'PUT', body })
   const told = (stdout: string, ...notes: string[]) => ({ code: 0, stdout: `${stdout}\n`, stderr: notes.map(each => `${each}\n`).join('') })
   const Upstreams = [

@@ -8,6 +8,8 @@ import { baseFloor, catalogFloors } from './floors.ts'
 export const partitionsFormat = 4
 /** The first that knows the members of config entries that Consul added after 1.16. */
 export const newerMembersFormat = 5
+/** The first whose records carry a checksum. */
+export const checksumFormat = 6
 
 /** A new format is a row here, and one in the table of formats in ARCHITECTURE.md. */
 export const migrations: readonly Migration[] = [
@@ -22,6 +24,8 @@ export const migrations: readonly Migration[] = [
   { format: partitionsFormat, about: 'admin partitions', entry: entry => entry },
   // Earlier builds would ignore `IgnoreCase` in a denial.
   { format: newerMembersFormat, about: 'members of Consul 1.17 to 1.22', entry: entry => entry },
+  // The engine adds the checksums; values stay as they are.
+  { format: checksumFormat, about: 'checksums of records', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

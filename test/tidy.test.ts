@@ -123,7 +123,15 @@ const table: Row[] = [
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
-    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/servers', 'src/agent/agentless', 'src/agent/backup/backup-status.ts'],
+    src: [
+      ...everyMesh,
+      'src/wire',
+      'src/agent/catalog',
+      'src/agent/servers',
+      'src/agent/agentless',
+      'src/agent/backup/backup-status.ts',
+      'src/agent/ca/condition.ts',
+    ],
     packages: ['node:*', 'lru-cache'],
     why: 'what proxies report, in memory: knows no store',
   },
@@ -190,7 +198,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/config',
-    src: [...everyMesh, 'src/wire/node-link.ts', 'src/agent/ca/configuration.ts'],
+    src: [...everyMesh, 'src/wire/node-link.ts', 'src/agent/ca/configuration.ts', 'src/agent/ca/issuer-sources.ts'],
     packages: ['node:*', 'zod'],
     why: 'what the operator wrote, in any of its languages, and what its keys mean',
   },

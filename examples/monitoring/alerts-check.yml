@@ -102,6 +102,19 @@ tests:
               summary: The CA root of west expires within 30 days.
               description: Its operator gives the CA a new root with isthmus connect ca set-config.
 
+  - name: CaNeedsAttention
+    interval: 1m
+    input_series:
+      - { series: 'isthmus_ca_problems{datacenter="west"}', values: 1+0x20 }
+    alert_rule_test:
+      - alertname: IsthmusCaNeedsAttention
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: warning, datacenter: west }
+            exp_annotations:
+              summary: The CA of west needs its operator.
+              description: isthmus check names the cause, such as an issuer that is not renewed.
+
   - name: AgentCertificateExpiring, an hour is left
     interval: 10s
     input_series:

@@ -67,6 +67,14 @@ groups:
           summary: 'The CA root of {{ or $labels.peer $labels.datacenter }} expires within 30 days.'
           description: Its operator gives the CA a new root with isthmus connect ca set-config.
 
+      - alert: IsthmusCaNeedsAttention
+        expr: max by (datacenter) (isthmus_ca_problems) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The CA of {{ $labels.datacenter }} needs its operator.'
+          description: isthmus check names the cause, such as an issuer that is not renewed.
+
       - alert: IsthmusAgentCertificateExpiring
         expr: isthmus_agent_tls_cert_expiry_seconds < 43200
         for: 5m

@@ -89,7 +89,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
     writeShared()
     const isNew = rootsOf(ca).some(root => !known.includes(root))
     known = rootsOf(ca)
-    if (isNew) parts.logger.warn({ path: sharedCa }, 'the cluster has a new root: replace every copy of ca.pem within 7 days')
+    if (isNew) parts.logger.warn({ path: sharedCa }, 'the cluster has a new root: replace every copy of ca.pem')
   }
   closing.keep(ca.onRootsChanged(onRootsChanged), each => each.close())
   try {

@@ -26,6 +26,7 @@ import { NodeAccess, type NodeAccessOptions, type PartitionAccessOptions } from 
 import { NodeBalance } from './members/node-balance.ts'
 import { NodeRecords } from './members/node-records.ts'
 import { recordedDenials } from './members/recorded-denials.ts'
+import { rootsCall } from './members/roots-call.ts'
 import { memberMetrics, Roster } from './members/roster.ts'
 import { ServerNodes } from './members/server-nodes.ts'
 import { cutOffMs, serverView } from './members/server-view.ts'
@@ -194,6 +195,7 @@ function servePartition(
       } else await liveness.left(from)
       return asJson({})
     },
+    [nodeApi.roots]: rootsCall(cluster.ca, records, clock),
     ...accessCalls(acl, tables),
     [nodeApi.dns]: (body, from, signal) => {
       names ??= new NameService({ tables, resolver, query, freshness, partitionOf, datacenter, clock })
@@ -210,7 +212,7 @@ function servePartition(
     otherAgentOf: node => liveness.otherAgentOf(node),
     logger,
   }
-  return { records, liveness, access, roster: new Roster({ ...watching, members, liveness, logger }) }
+  return { records, liveness, access, roster: new Roster({ ...watching, members, liveness, records, logger }) }
 }
 
 function nodePortsOf(servers: Servers): string[] {

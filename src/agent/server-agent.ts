@@ -8,6 +8,8 @@ import { Closing } from '../lib/closing.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
+import { activateStagedRoots } from './ca/root-activation.ts'
+import { awaitedParties } from './http/access/roots.ts'
 import { CertificateAuthority } from './ca/authority.ts'
 import { Backup, reportUnfinishedRestore } from './backup/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
@@ -48,7 +50,7 @@ import { leftNodes } from './traffic/left-sidecars.ts'
 import { Traffic } from './traffic/traffic.ts'
 import { WriteFailures } from './traffic/write-failures.ts'
 import { firstAclRecords } from './acl/partition-access.ts'
-import { partitionsFormat } from './catalog/open-store.ts'
+import { checksumFormat, partitionsFormat } from './catalog/open-store.ts'
 import { PartitionRecords } from './catalog/partition-records.ts'
 import { wirePartition } from './partitions/partition-parts.ts'
 import { Partitions } from './partitions/partitions.ts'
@@ -155,7 +157,9 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
         clock,
         logger,
         clusterId: typeof clusterId === 'string' ? clusterId : undefined,
+        provider: config.connect.caProvider,
         initialConfig: config.connect.caConfig,
+        olderServers: () => servers.olderThan(checksumFormat),
       }),
       each => each.close(),
     )
@@ -294,6 +298,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       writes,
       health,
       left: leftWithSidecars,
+      ca,
       backup,
       datacenter,
       clock,
@@ -357,7 +362,9 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       logger,
     }
     closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
-    meshMetrics(metrics, { tables, peerings, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
+    const awaited = (signal: AbortSignal) => awaitedParties(parts, signal)
+    closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }), each => each.close())
+    meshMetrics(metrics, { tables, peerings, ca, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {

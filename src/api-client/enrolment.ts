@@ -3,7 +3,7 @@
  * join token and directory, need no server for that.
  */
 import { randomUUID } from 'node:crypto'
-import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, linkSync, mkdirSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { messageOf } from '../lib/errors.ts'
@@ -12,11 +12,9 @@ import { UserError } from '../lib/user-error.ts'
 import { decodeJoinToken, enrolPath } from '../wire/join-token.ts'
 import { AgentClient } from './client.ts'
 import { doing } from './errors.ts'
+import { followRoots } from './follow-roots.ts'
 import type { Environment, HttpFlags } from './settings.ts'
 import { readToken } from './token.ts'
-
-/** The former root verifies the servers for days after a rotation. */
-const caRefresh = { firstMs: 100, everyMs: 3_600_000, timeoutMs: 3000 }
 
 type ProxyFlags = HttpFlags & { cacheDir?: string; as?: string; port?: number }
 
@@ -45,18 +43,8 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
     const asking = new AgentClient({ ...flags, token: '' }, context).json<{ AccessorID: string }>('POST', enrolPath, { body })
     replaceFile(accessorFile, `${(await doing(`enrolling as ${services!.join(', ')}`, asking)).AccessorID}\n`, 0o644)
   }
-  followRoots(new AgentClient(flags, context, caRefresh.timeoutMs), caFile, caRefresh.firstMs)
+  const client = new AgentClient(flags, context)
+  void followRoots(() => client.endpoint, caFile, 0o644)
   // So that it restarts during an outage. A program that only makes calls needs the current names.
   return given.as !== undefined && given.port === undefined ? flags : { cacheDir: directory, ...flags }
-}
-
-function followRoots(client: AgentClient, caFile: string, afterMs: number): void {
-  const refresh = async () => {
-    const { Roots } = await client.json<{ Roots: { RootCert: string }[] }>('GET', '/v1/connect/ca/roots')
-    const pems = Roots.map(each => each.RootCert).join('\n')
-    if (pems !== '' && pems !== readFileSync(caFile, 'utf8')) replaceFile(caFile, pems, 0o644)
-  }
-  const again = () => followRoots(client, caFile, caRefresh.everyMs)
-  // The proxy reports an unreachable server.
-  setTimeout(() => void refresh().then(again, again), afterMs).unref()
 }

@@ -4,7 +4,7 @@
  */
 import { createPublicKey, generateKeyPair, sign, type KeyObject } from 'node:crypto'
 import { promisify } from 'node:util'
-import { bits, boolean, decode, encode, explicit, integer, octets, oid, oids, pem, sequence, set, tagged } from './der.ts'
+import { bits, boolean, decode, encode, explicit, integer, nothing, octets, oid, oids, pem, sequence, set, tagged } from './der.ts'
 
 const generate = promisify(generateKeyPair)
 
@@ -24,6 +24,7 @@ export function createCsr(key: KeyObject, uri: string): string {
   const extension = sequence(oid(oids.subjectAltName), boolean(true), octets(san))
   const attribute = sequence(oid(oids.extensionRequest), set(sequence(extension)))
   const info = sequence(integer(0), sequence(), decode(spki)!, explicit(tags.attributes, attribute))
+  const algorithm = key.asymmetricKeyType === 'rsa' ? sequence(oid(oids.rsaWithSha256), nothing()) : sequence(oid(oids.ecdsaWithSha256))
   const signature = sign('sha256', encode(info), key)
-  return pem('CERTIFICATE REQUEST', encode(sequence(info, sequence(oid(oids.ecdsaWithSha256)), bits(signature))))
+  return pem('CERTIFICATE REQUEST', encode(sequence(info, algorithm, bits(signature))))
 }

@@ -12,6 +12,12 @@ export interface Validity {
 
 export const lookEveryMs = 15_000
 
+/** Certificates are valid from this long before they are issued, so that machines whose clock is behind accept them. */
+export const backdateMs = 3_600_000
+/** Certificates are renewed at least this long before they expire, so that machines whose clock is 30 minutes ahead never see them expire. */
+const renewalLeadMs = 35 * 60_000
+const shortestUseMs = 120_000
+
 /** What is wrong with the certificate, to append to its name, such as `expired at 2026-…`; undefined while it is valid. */
 export function outOfDate({ validAfterMs, validBeforeMs }: Validity, nowMs: number): string | undefined {
   if (nowMs >= validBeforeMs) return `expired at ${new Date(validBeforeMs).toISOString()}`
@@ -23,9 +29,13 @@ export function untilRenewal(validity: Validity, renewAtMs: number, nowMs: numbe
   return outOfDate(validity, nowMs) === undefined ? Math.max(0, renewAtMs - nowMs) : 0
 }
 
-/** The time at which this share of its lifetime has passed. */
-export function pointOfLife({ validAfterMs, validBeforeMs }: Validity, share: number): number {
-  return validAfterMs + (validBeforeMs - validAfterMs) * share
+/**
+ * When to renew a certificate: after `share` of its lifetime, or earlier if it is short. Pass `receivedMs` for one that was just issued. It is then used
+ * for a while in any case, or a host whose clock is ahead would renew without pause.
+ */
+export function renewalTime({ validAfterMs, validBeforeMs }: Validity, share: number, receivedMs?: number): number {
+  const dueMs = Math.min(validAfterMs + (validBeforeMs - validAfterMs) * share, validBeforeMs - renewalLeadMs)
+  return receivedMs === undefined ? dueMs : Math.max(dueMs, receivedMs + Math.min(shortestUseMs, (validBeforeMs - receivedMs) / 4))
 }
 
 export interface DueTimer extends Timer {

@@ -3,6 +3,7 @@
  * HTTP/2 over it. Without a certificate it can only ask to join. With the certificate that it got then, it reports its services, and opens
  * tunnels: each carries HTTP/1.1 requests of its own clients, which the server answers like those that reach its HTTP API.
  */
+import { hash } from 'node:crypto'
 import * as z from 'zod'
 import { HealthCheck } from '../mesh/check.ts'
 import { Node } from '../mesh/node.ts'
@@ -29,6 +30,8 @@ export const nodeApi = {
   proof: '/proof',
   /** POST RenewRequest -> JoinReply: a new certificate for the node of the present one. */
   renew: '/renew',
+  /** POST KnownRoots -> KnownRoots: reports the roots of the agent, and returns those of the cluster when they differ, or after `rootsWaitMs`. */
+  roots: '/roots',
   /** PUT NodeSet -> NodeSetReply. */
   records: '/records',
   /** POST LeaveRequest -> {}: the node leaves, and its services with it. */
@@ -157,3 +160,18 @@ export const NodeSetReply = z.object({
   index: z.number().int(),
 })
 export type NodeSetReply = z.infer<typeof NodeSetReply>
+
+export const KnownRoots = z.object({ digest: z.string().max(64) })
+export const rootsWaitMs = 600_000
+
+/** Identifies a set of root certificates, whatever their order and line breaks. */
+export function rootsDigest(pems: readonly string[]): string {
+  return hash(
+    'sha256',
+    pems
+      .map(pem => pem.replaceAll(/\s/g, ''))
+      .sort()
+      .join(),
+    'hex',
+  ).slice(0, 16)
+}

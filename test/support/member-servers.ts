@@ -82,7 +82,7 @@ export async function memberServers(t: Test, names: readonly string[]): Promise<
     const disconnected: string[] = []
     const disconnect = (node: string) => void disconnected.push(node)
     const liveness = new Liveness({ members, records, view, disconnect, clock, logger })
-    const roster = new Roster({ members, liveness, view, disconnect, logger })
+    const roster = new Roster({ members, liveness, records, view, disconnect, logger })
     const end = () => {
       alive.delete(id)
       liveness.close()

@@ -33,8 +33,8 @@ function recordsOfNodes(entries: Iterable<Stored>, prefix: string, member: strin
   const nodes = new Set<string>()
   for (const { key, value } of entries) {
     if (!keyInPartition(key).startsWith(prefix)) continue
-    const name = (JSON.parse(Buffer.from(value).toString()) as Record<string, unknown>)[member]
-    if (typeof name === 'string') nodes.add(`${placeOf(key)?.partition}/${keys.node(name).split('/')[1]!}`)
+    const { [member]: name, isAbsent } = JSON.parse(Buffer.from(value).toString()) as Record<string, unknown>
+    if (typeof name === 'string' && !isAbsent) nodes.add(`${placeOf(key)?.partition}/${keys.node(name).split('/')[1]!}`)
   }
   return key => {
     const [kind = '', node = ''] = keyInPartition(key).split('/', 2)

@@ -1,44 +1,29 @@
-/**
- * The certificate authority of a cluster: creates and rotates roots, signs leaves, and keeps each root until the last leaf it signed has
- * expired. Keys never leave this folder. Everything is stored before it is used, so several servers with one store act as one CA.
- */
-import { createPublicKey, randomUUID, type KeyObject } from 'node:crypto'
+/** The certificate authority of a cluster: signs leaves with the root or issuer that `RootKeeper` keeps. Keys never leave this folder. */
+import { createPublicKey, type KeyObject } from 'node:crypto'
 import { isIP } from 'node:net'
-import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
-import { MeshError, messageOf } from '../../lib/errors.ts'
-import type { Logger } from '../../lib/log.ts'
+import { systemClock, type Clock } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
 import { RecentMap } from '../../lib/recent-map.ts'
 import { TokenBucket } from '../../lib/token-bucket.ts'
+import { backdateMs } from '../../lib/validity.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../../mesh/spiffe.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
-import { actingAs } from '../audit/actor.ts'
-import { keys } from '../catalog/keys.ts'
 import type { CaRoot, Reading, Tables } from '../catalog/tables.ts'
-import type { Op, Store, Watch } from '../store/store.ts'
-import {
-  configurationWith,
-  putConfiguration,
-  putKey,
-  putLedger,
-  putRoot,
-  readConfigurationRecord,
-  readKey,
-  readLedger,
-  readRoots,
-  SerialNumbers,
-  type StoredConfiguration,
-} from './ca-records.ts'
+import type { Store } from '../store/store.ts'
+import { isSupplied, readLedger, readState, type CaState } from './ca-records.ts'
 import { leafCertificate, newPrivateKey, privateKeyPem, serialText, type Signer, type Validity } from './certificate.ts'
-import { readConfiguration, readSettings, type CaConfiguration, type CaSettings } from './configuration.ts'
+import type { CaCondition } from './condition.ts'
+import type { CaConfiguration } from './configuration.ts'
 import { readSigningRequest } from './csr.ts'
+import { ensureRoot } from './first-root.ts'
+import { signerLifeMs } from './issuer-renewal.ts'
 import { LeafCache } from './leaf-cache.ts'
-import { RootRenewal } from './root-renewal.ts'
-import { checkRoot, clusterIdOf, isActive, isSamePem, type ImportedRoot, readImportedRoot } from './imported-root.ts'
-import { crossSign, crossSignedValidity, newRoot, signerOf, validIntermediates } from './root.ts'
+import { RootKeeper, type RootKeeperOptions } from './root-keeper.ts'
+import { chainOf, signerOf, signingEndMs, type SigningRoot } from './root.ts'
 
 export interface SignedLeaf {
-  /** The leaf, then the intermediates that lead to older roots. */
+  /** The leaf, then the chain of its issuer and the cross-certificates that lead to former roots. */
   certPem: string
   /** Colon-separated hex, as the API prints it. */
   serialNumber: string
@@ -54,92 +39,95 @@ export interface OwnLeaf extends SignedLeaf {
   privateKeyPem: string
 }
 
-export interface CertificateAuthorityOptions {
-  store: Store
-  /** For new roots that no client asked for, and to remove old ones. Default: `store`. */
-  leaderStore?: Store
-  /** This server is the leader. Default: it always is. */
-  isLeading?: () => boolean
-  tables: Tables
-  datacenter: string
-  clock?: Clock
-  logger: Logger
-  /** The UUID in the trust domain of a new cluster. Default: random. */
-  clusterId?: string
-  /** `ca_config` of the agent's configuration, used when the cluster is created. */
-  initialConfig?: Record<string, unknown>
+/** Defaults are those of a server that is alone. */
+export interface CertificateAuthorityOptions
+  extends
+    Pick<RootKeeperOptions, 'store' | 'tables' | 'datacenter' | 'logger'>,
+    Partial<Omit<RootKeeperOptions, 'store' | 'tables' | 'datacenter' | 'logger' | 'onChange'>> {
   random?: () => number
 }
 
-interface State {
-  configuration: StoredConfiguration
-  settings: CaSettings
-  active: CaRoot
+interface Signing {
+  root: CaRoot
   signer: Signer
-  rootIds: string
+  endMs: number
 }
 
-/** Leaves are valid from one minute ago, for hosts whose clock is behind. */
-const backdateMs = 60_000
-/** Limited, because every handshake carries them. */
-const maxIntermediates = 4
-const pruneEveryMs = 3_600_000
-/** A rotated-out root is kept this long after its last leaf expired, for hosts whose clock is behind. */
-const pruneSlackMs = 3_600_000
+/** A leaf expires this much before its lifetime is over, as in Consul. */
+const shorteningMs = 60_000
 
 export class CertificateAuthority {
   /** This start has created the cluster's id and first root. */
   readonly isNew: boolean
+  /** Who the staged root waits for. Only the leading server knows it (root-activation.ts). */
+  awaited: readonly string[] = []
+  readonly #keeper: RootKeeper
   readonly #store: Store
-  readonly #leaderStore: Store
-  readonly #isLeading: () => boolean
   readonly #tables: Tables
   /** The host names in the certificates of this server. */
   readonly #serverNames = new Set<string>()
   readonly #datacenter: string
   readonly #clock: Clock
-  readonly #logger: Logger
-  readonly #serials: SerialNumbers
   readonly #random: () => number
-  /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
   /** By SPIFFE ID, in monotonic ms. */
   readonly #signedAtMs = new RecentMap<number>()
+  /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
   readonly #partitions = new Map<string, { rate?: TokenBucket; leaves: LeafCache }>()
-  readonly #renewal: RootRenewal
   readonly #listeners = new Set<() => void>()
-  #state: State
-  #watch: Watch | undefined
-  #pruning: Timer | undefined
-  #closed = false
-  /** Runs changes of the roots one after another. */
-  #changes: Promise<unknown> = Promise.resolve()
-  #reloads: Promise<unknown> = Promise.resolve()
+  /** Parsed once for each state. */
+  readonly #signings = new WeakMap<SigningRoot, Signing>()
 
-  private constructor(options: CertificateAuthorityOptions, state: State, isNew: boolean) {
+  private constructor(options: CertificateAuthorityOptions, state: CaState, { revision, isNew }: { revision: number; isNew: boolean }) {
+    const { store, leaderStore = store, isLeading = () => true, olderServers = () => [], clock = systemClock, logger } = options
     this.isNew = isNew
-    this.#store = options.store
-    this.#leaderStore = options.leaderStore ?? options.store
-    this.#isLeading = options.isLeading ?? (() => true)
+    this.#store = store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
-    this.#clock = options.clock ?? systemClock
-    this.#logger = options.logger
-    this.#state = state
-    this.#serials = new SerialNumbers(options.store)
+    this.#clock = clock
     this.#random = options.random ?? Math.random
     this.#of(defaultPartition)
-    this.#renewal = new RootRenewal({ clock: this.#clock, logger: options.logger, rotate: () => this.rotate(), isLeading: this.#isLeading })
-    this.#renewal.follow(state.active, state.settings.leafTtlMs)
+    const onChange = (before: CaState) => {
+      const ids = ({ roots }: CaState) => roots.map(root => `${root.id} ${root.active} ${root.isStaged}`).join()
+      const [root, previous] = [this.#state.active.root.id, before.active.root.id]
+      if (ids(before) === ids(this.#state)) return
+      if (root !== previous) logger.info({ root, previous }, 'the CA signs with a new root')
+      // A cached leaf of a dropped root must not be served again.
+      const isDrop = this.droppedRoots !== (before.configuration.droppedRootIds?.length ?? 0)
+      if (root !== previous || isDrop) for (const { leaves } of this.#partitions.values()) leaves.rootChanged(isDrop)
+      for (const listener of this.#listeners) listener()
+    }
+    this.#keeper = new RootKeeper({ ...options, leaderStore, isLeading, olderServers, clock, onChange }, state, revision)
   }
 
   /** Opens the CA; creates the cluster's id and first root if there are none. */
   static async open(options: CertificateAuthorityOptions): Promise<CertificateAuthority> {
-    const { revision, isNew } = await createCluster(options)
-    const ca = new CertificateAuthority(options, await readState(options.store), isNew)
-    await options.tables.reached(revision)
-    ca.#follow(revision)
-    await ca.#prune()
-    return ca
+    const made = await ensureRoot({ ...options, clock: options.clock ?? systemClock })
+    const state = await readState(options.store)
+    await options.tables.reached(made.revision)
+    return new CertificateAuthority(options, state, made)
+  }
+
+  get #state(): CaState {
+    return this.#keeper.state
+  }
+
+  /** The number of roots that were ever dropped as compromised. */
+  get droppedRoots(): number {
+    return this.#state.configuration.droppedRootIds?.length ?? 0
+  }
+
+  get condition(): CaCondition {
+    const { configuration, settings, active } = this.#state
+    return {
+      provider: configuration.provider,
+      isSupplied: isSupplied(this.#state),
+      hasIssuer: active.root.issuerChain !== undefined,
+      signingEndMs: this.#signingOf(active).endMs,
+      lastThirdMs: signerLifeMs(active.root, 2 / 3, configuration.provider === 'vault'),
+      leafTtlMs: settings.leafTtlMs,
+      sourceProblem: this.#keeper.issuer.problem,
+      awaited: this.awaited,
+    }
   }
 
   get leafTtlMs(): number {
@@ -153,53 +141,34 @@ export class CertificateAuthority {
 
   roots(): Reading<{ activeRootId: string; trustDomain: string; roots: CaRoot[] }> {
     const { value, index, topics } = this.#tables.caRoots()
-    const activeRootId = value.roots.find(root => root.active)?.id ?? this.#state.active.id
+    const activeRootId = value.roots.find(root => root.active)?.id ?? this.#state.active.root.id
     return { value: { activeRootId, trustDomain: this.trustDomain, roots: value.roots }, index, topics }
   }
 
   configuration(): CaConfiguration {
-    const { clusterId: _, implied = [], ...configuration } = this.#state.configuration
+    const { clusterId: _, droppedRootIds: _dropped, implied = [], ...configuration } = this.#state.configuration
+    const staged = this.#state.staged?.root.id
     return {
       ...configuration,
+      state: staged === undefined ? null : { StagedRootID: staged, Awaited: this.awaited.join(', ') },
       config: Object.fromEntries(Object.entries(configuration.config).filter(([name]) => !implied.includes(name))),
     }
   }
 
-  /**
-   * Applies a configuration from the API. A new key, root certificate or key type creates a new root; new lifetimes apply to the next
-   * certificates. A configuration that names the active root certificate keeps that root; one without a root certificate makes the CA
-   * create its own.
-   */
   setConfiguration(input: unknown): Promise<void> {
-    const { configuration: wanted, privateKey, rootCert, implied } = readConfiguration(input)
-    return this.#change(async () => {
-      const { configuration, active } = this.#state
-      const keeps = privateKey === '' && rootCert !== '' && isSamePem(rootCert, active.rootCert)
-      const own = keeps ? undefined : readImportedRoot(privateKey, rootCert)
-      const settings = readSettings(wanted.config)
-      const { key } = settings
-      const otherKind = key.type !== active.privateKeyType || key.bits !== active.privateKeyBits
-      const rotates = own ? !isActive(own, active) : !keeps && (otherKind || configuration.config['RootCert'] !== undefined)
-      const rotation = rotates ? await this.#rotation(settings, own) : { root: active, compare: [], ops: [] }
-      const next = configurationWith(wanted, own || keeps ? rotation.root : undefined, configuration.clusterId)
-      return {
-        compare: [{ key: keys.caConfiguration(), modRevision: configuration.modifyIndex }, ...rotation.compare],
-        ops: [putConfiguration({ ...next, implied }), ...rotation.ops],
-      }
-    })
+    return this.#keeper.setConfiguration(input)
   }
 
-  /** Creates a new root. The old root cross-signs it for a week, so that peers that do not know the new root yet accept its leaves. */
   rotate(): Promise<void> {
-    return this.#change(async () => {
-      const { configuration, settings } = this.#state
-      const { compare, ops } = await this.#rotation(settings)
-      const next = configurationWith(configuration, undefined, configuration.clusterId)
-      return {
-        compare: [{ key: keys.caConfiguration(), modRevision: configuration.modifyIndex }, ...compare],
-        ops: [putConfiguration(next), ...ops],
-      }
-    }, this.#leaderStore)
+    return this.#keeper.rotate()
+  }
+
+  activate(stagedId: string): Promise<void> {
+    return this.#keeper.activate(stagedId)
+  }
+
+  dropRoots(isActiveToo: boolean, isDryRun?: boolean): Promise<CaRoot[]> {
+    return this.#keeper.drop(isActiveToo, isDryRun)
   }
 
   /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
@@ -232,10 +201,9 @@ export class CertificateAuthority {
 
   /** When a certificate that is signed now would be valid. */
   get nextValidity(): Validity {
-    const { settings, active } = this.#state
     // Certificates store whole seconds.
-    const notBeforeMs = Math.floor(this.#clock.nowMs() / 1000) * 1000 - backdateMs
-    return { notBeforeMs, notAfterMs: Math.min(notBeforeMs + settings.leafTtlMs, Date.parse(active.notAfter)) }
+    const nowMs = Math.floor(this.#clock.nowMs() / 1000) * 1000
+    return { notBeforeMs: nowMs - backdateMs, notAfterMs: Math.min(nowMs - shorteningMs + this.leafTtlMs, this.#signing.endMs) }
   }
 
   /** When the last of the leaf certificates that were signed so far expires, also if their lifetime has been lowered since. */
@@ -280,10 +248,7 @@ export class CertificateAuthority {
   }
 
   close(): void {
-    this.#closed = true
-    this.#watch?.close()
-    this.#pruning?.cancel()
-    this.#renewal.close()
+    this.#keeper.close()
     for (const { leaves } of this.#partitions.values()) leaves.close()
     this.#listeners.clear()
   }
@@ -319,14 +284,35 @@ export class CertificateAuthority {
     return { ...leaf, privateKeyPem: privateKeyPem(key) }
   }
 
+  /** A staged root signs while the active one has expired. That is not stored, because the clock may be wrong. */
+  get #signing(): Signing {
+    const { active, staged } = this.#state
+    const signing = this.#signingOf(active)
+    return staged && signing.endMs <= this.#clock.nowMs() ? this.#signingOf(staged) : signing
+  }
+
+  #signingOf(of: SigningRoot): Signing {
+    if (!this.#signings.has(of)) this.#signings.set(of, { root: of.root, signer: signerOf(of), endMs: signingEndMs(of.root) })
+    return this.#signings.get(of)!
+  }
+
   async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[] }): Promise<SignedLeaf> {
-    const { active, signer } = this.#state
+    const hasExpired = () => this.#signing.endMs <= this.#clock.nowMs()
+    // The server was off, or a backup was restored.
+    if (hasExpired()) await this.#keeper.issuer.look()
+    const { root, signer, endMs } = this.#signing
+    // A server needs its certificate to start, even an invalid one.
+    if (hasExpired() && request.spiffeId !== serverId(this.trustDomain, this.#datacenter))
+      throw new MeshError(
+        'unavailable',
+        `the CA expired at ${new Date(endMs).toISOString()}, unless the clock of the server is wrong; see isthmus check`,
+      )
     const validity = this.nextValidity
-    const { serial, revision } = await this.#serials.take(active.id, validity.notAfterMs, true)
+    const { serial, revision } = await this.#keeper.serials.take(root.id, validity.notAfterMs, true)
     const leaf = leafCertificate({ ...request, serial, signer, validity })
     await this.#tables.reached(revision)
     return {
-      certPem: leaf + validIntermediates(active, this.#clock.nowMs()).join(''),
+      certPem: leaf + chainOf(root, this.#clock.nowMs()).join(''),
       serialNumber: serialText(serial),
       uri: request.spiffeId,
       validAfterMs: validity.notBeforeMs,
@@ -334,185 +320,4 @@ export class CertificateAuthority {
       index: revision,
     }
   }
-
-  // ---- roots
-
-  async #rotation(
-    settings: CaSettings,
-    own?: ImportedRoot,
-  ): Promise<{ root: CaRoot; compare: { key: string; modRevision: number }[]; ops: Op[] }> {
-    const { active, configuration, signer } = this.#state
-    const { serial } = await this.#serials.take()
-    if (own?.rootCert !== undefined) checkRoot(own.rootCert, this.trustDomain, settings.leafTtlMs, this.#clock.nowMs())
-    const made = await newRoot({ clusterId: configuration.clusterId, serial, settings, nowMs: this.#clock.nowMs(), own })
-    // The old root is needed until the certificate it signs here expires.
-    const validity = crossSignedValidity(active, this.#clock.nowMs())
-    const { serial: crossSerial } = await this.#serials.take(active.id, validity.notAfterMs)
-    const intermediate = crossSign({ root: made.root, key: made.key, signer, serial: crossSerial, validity })
-    // Add the older intermediates: a peer that missed several rotations knows an older root only.
-    const intermediateCerts = [intermediate, ...validIntermediates(active, this.#clock.nowMs())].slice(0, maxIntermediates)
-    return {
-      root: made.root,
-      compare: [{ key: keys.caRoot(active.id), modRevision: active.modifyIndex }],
-      ops: [putKey(made.root.id, made.key), putRoot({ ...active, active: false }), putRoot({ ...made.root, intermediateCerts })],
-    }
-  }
-
-  /** Runs one change of configuration or roots. Resolves when this process has applied it. */
-  #change(prepare: () => Promise<{ compare: { key: string; modRevision: number }[]; ops: Op[] }>, store = this.#store): Promise<void> {
-    const run = this.#changes.then(async () => {
-      const { ok, revision } = await store.txn(await prepare())
-      if (!ok) {
-        await this.#reload()
-        throw new MeshError('conflict', 'the CA was changed by another server at the same time; try again')
-      }
-      await this.#tables.reached(revision)
-      await this.#reload()
-    })
-    this.#changes = run.catch(() => undefined)
-    return run
-  }
-
-  /** Reloads one at a time, so that listeners are called once for each change and old data never replaces newer data. */
-  #reload(): Promise<void> {
-    const run = this.#reloads.then(() => this.#readAgain())
-    this.#reloads = run.catch(() => undefined)
-    return run
-  }
-
-  async #readAgain(): Promise<void> {
-    const before = this.#state
-    this.#state = await readState(this.#store)
-    this.#renewal.follow(this.#state.active, this.#state.settings.leafTtlMs)
-    if (before.rootIds === this.#state.rootIds) return
-    if (before.active.id !== this.#state.active.id) {
-      this.#logger.info({ root: this.#state.active.id, previous: before.active.id }, 'the CA signs with a new root')
-      for (const { leaves } of this.#partitions.values()) leaves.rootChanged()
-    }
-    for (const listener of this.#listeners) listener()
-  }
-
-  /** Follows changes that other servers make in the store. */
-  #follow(revision: number): void {
-    const reload = (): void => {
-      this.#reload().catch((error: unknown) =>
-        this.#logger.error({ error: messageOf(error) }, 'reading the CA from the store failed; keeping the previous state'),
-      )
-    }
-    this.#watch = this.#store.watch('ca/', revision, {
-      onBatch: batch => {
-        if (batch.events.some(event => event.key !== keys.caLedger())) reload()
-      },
-      onCompacted: compacted => {
-        reload()
-        if (!this.#closed) this.#follow(Math.max(compacted, this.#store.revision))
-      },
-    })
-  }
-
-  /** Deletes rotated-out roots and their keys once everything they signed has expired. Repeats every hour. */
-  async #prune(): Promise<void> {
-    if (this.#isLeading()) await this.#pruneNow()
-    if (!this.#closed) this.#pruning = this.#clock.after(pruneEveryMs, () => void this.#prune())
-  }
-
-  async #pruneNow(): Promise<void> {
-    try {
-      await this.#changes
-      const { ledger, modRevision } = await readLedger(this.#store)
-      const roots = await readRoots(this.#store)
-      const ended = roots.filter(root => !root.active && (ledger.neededUntilMs[root.id] ?? 0) + pruneSlackMs < this.#clock.nowMs())
-      if (ended.length > 0) {
-        const neededUntilMs = Object.fromEntries(Object.entries(ledger.neededUntilMs).filter(([id]) => !ended.some(root => root.id === id)))
-        const ops = ended.flatMap<Op>(root => [
-          { op: 'delete', key: keys.caRoot(root.id) },
-          { op: 'delete', key: keys.caKey(root.id) },
-        ])
-        // The comparison fails if a server that did not know of the rotation signed a leaf in the meantime.
-        const compare = [{ key: keys.caLedger(), modRevision }]
-        const txn = { compare, ops: [...ops, putLedger({ ...ledger, neededUntilMs })] }
-        await actingAs({ operation: 'ca-root expiry' }, () => this.#leaderStore.txn(txn))
-        await this.#reload()
-      }
-    } catch (error) {
-      this.#logger.error({ error: messageOf(error) }, 'removing expired CA roots failed; retrying in an hour')
-    }
-  }
-}
-
-/** True also without a root of the operator. A configuration that cannot be read must not end the start of a cluster that has a root. */
-function isActiveRoot(config: Record<string, unknown>, active: CaRoot): boolean {
-  try {
-    const { privateKey, rootCert } = readConfiguration({ config })
-    const own = readImportedRoot(privateKey, rootCert)
-    return own === undefined || isActive(own, active)
-  } catch {
-    return false
-  }
-}
-
-/** The cluster's key was lost, and with it that of the root: the cluster keeps its id and gets a new root. */
-async function replaceRoot(
-  { store, clock = systemClock, logger }: CertificateAuthorityOptions,
-  configuration: StoredConfiguration,
-  active: CaRoot,
-): Promise<number> {
-  const { serial } = await new SerialNumbers(store).take()
-  const settings = readSettings(configuration.config)
-  const { root, key } = await newRoot({ clusterId: configuration.clusterId, serial, settings, nowMs: clock.nowMs() })
-  const { revision } = await store.txn({
-    compare: [{ key: keys.caConfiguration(), modRevision: configuration.modifyIndex }],
-    ops: [
-      putConfiguration(configurationWith(configuration, undefined, configuration.clusterId)),
-      putKey(root.id, key),
-      putRoot({ ...active, active: false }),
-      putRoot(root),
-    ],
-  })
-  logger.warn({ root: root.id, previous: active.id }, 'the key of the CA root is lost; the CA has created a new root')
-  return revision
-}
-
-/** Creates the cluster's id, configuration and first root unless they exist. Returns the revision that contains them. */
-async function createCluster(options: CertificateAuthorityOptions): Promise<{ revision: number; isNew: boolean }> {
-  const { store, clock = systemClock, clusterId, initialConfig = {}, logger } = options
-  const stored = await readConfigurationRecord(store)
-  if (stored) {
-    const active = (await readRoots(store)).find(root => root.active)
-    if (active && !(await store.get(keys.caKey(active.id)))) return { revision: await replaceRoot(options, stored, active), isNew: false }
-    if (active && !isActiveRoot(initialConfig, active)) {
-      logger.warn(
-        { root: active.id },
-        'ca_config applies to new clusters only: this one keeps its root; change it with PUT /v1/connect/ca/configuration',
-      )
-    }
-    return { revision: store.revision, isNew: false }
-  }
-  const { configuration, privateKey, rootCert } = readConfiguration({ config: initialConfig })
-  const own = readImportedRoot(privateKey, rootCert)
-  const id = clusterId ?? (own?.rootCert === undefined ? undefined : clusterIdOf(own.rootCert)) ?? randomUUID()
-  const settings = readSettings(configuration.config)
-  if (own?.rootCert !== undefined) checkRoot(own.rootCert, `${id}.consul`, settings.leafTtlMs, clock.nowMs())
-  const { root, key } = await newRoot({ clusterId: id, serial: 1, settings, nowMs: clock.nowMs(), own })
-  const { revision, ok } = await store.txn({
-    compare: [{ key: keys.caConfiguration(), modRevision: 0 }],
-    ops: [
-      putConfiguration(configurationWith(configuration, own && root, id)),
-      putLedger({ lastSerial: 1, neededUntilMs: {} }),
-      putKey(root.id, key),
-      putRoot(root),
-    ],
-  })
-  // Created here or by another server.
-  return { revision, isNew: ok }
-}
-
-async function readState(store: Store): Promise<State> {
-  const configuration = await readConfigurationRecord(store)
-  const roots = await readRoots(store)
-  const active = roots.find(root => root.active)
-  if (!configuration || !active) throw new MeshError('internal', 'the CA has no active root; restore the data directory')
-  const signer = signerOf(active, await readKey(store, active.id))
-  const rootIds = roots.map(root => `${root.id}${root.active ? '*' : ''}`).join(' ')
-  return { configuration, settings: readSettings(configuration.config), active, signer, rootIds }
 }

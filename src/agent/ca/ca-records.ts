@@ -8,13 +8,49 @@ import { keys } from '../catalog/keys.ts'
 import type { Entry, Op, Store } from '../store/store.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import { privateKeyPem, readPrivateKey } from './certificate.ts'
-import type { CaConfiguration } from './configuration.ts'
+import { readSettings, type CaConfiguration, type CaSettings } from './configuration.ts'
+import type { SigningRoot } from './root.ts'
 
 /** -> ca/configuration. The cluster id is created once and never changes. */
 export interface StoredConfiguration extends CaConfiguration {
   clusterId: string
   /** Keys of `config` that a write left out. Reads leave them out, too. */
-  implied?: string[]
+  implied?: string[] | undefined
+  /** Roots that were dropped as compromised. They are never accepted again. */
+  droppedRootIds?: string[] | undefined
+}
+
+export interface CaState {
+  configuration: StoredConfiguration
+  settings: CaSettings
+  roots: CaRoot[]
+  active: SigningRoot
+  staged: SigningRoot | undefined
+  /** The secret members of the provider's configuration. */
+  credentials: Record<string, unknown>
+}
+
+/** True if the operator supplies the CA, or changes it now. Such a CA is never replaced automatically. */
+export function isSupplied({ configuration: { provider, config }, staged }: Pick<CaState, 'configuration' | 'staged'>): boolean {
+  return provider !== 'consul' || config['RootCert'] !== undefined || staged !== undefined
+}
+
+export async function readState(store: Store): Promise<CaState> {
+  // The records are read one by one, so another server may change them in between. Every change also writes the configuration.
+  for (;;) {
+    const configuration = await readConfigurationRecord(store)
+    const roots = await readRoots(store)
+    const withKey = async (root: CaRoot | undefined) => {
+      const key = root && (await readKey(store, root.id))
+      return key && { root, key }
+    }
+    const [active, staged] = [await withKey(roots.find(root => root.active)), await withKey(roots.find(root => root.isStaged))]
+    const secret = await store.get(keys.caCredentials())
+    if ((await readConfigurationRecord(store))?.modifyIndex !== configuration?.modifyIndex) continue
+    if (!configuration || !active) throw new MeshError('internal', 'the CA has no active root with a key; restore the data directory')
+    const credentials = secret ? (parse(secret) as CaState['credentials']) : {}
+    return { configuration, settings: readSettings(configuration.config), roots, active, staged, credentials }
+  }
 }
 
 /** -> ca/ledger. */
@@ -39,10 +75,9 @@ export async function readRoots(store: Store): Promise<CaRoot[]> {
   return entries.map(entry => ({ ...(parse(entry) as CaRoot), createIndex: entry.createRevision, modifyIndex: entry.modRevision }))
 }
 
-export async function readKey(store: Store, rootId: string): Promise<KeyObject> {
+export async function readKey(store: Store, rootId: string): Promise<KeyObject | undefined> {
   const entry = await store.get(keys.caKey(rootId))
-  if (!entry) throw new MeshError('internal', `the CA key of root ${rootId} is missing; restore the data directory or rotate the CA`)
-  return readPrivateKey(Buffer.from(entry.value).toString())
+  return entry && readPrivateKey(Buffer.from(entry.value).toString())
 }
 
 export async function readLedger(store: Store): Promise<{ ledger: Ledger; modRevision: number }> {
@@ -110,9 +145,9 @@ export class SerialNumbers {
 }
 
 /** The configuration to store and show. Of an operator's own root it contains the certificate, never the key. */
-export function configurationWith(configuration: CaConfiguration, own: CaRoot | undefined, clusterId: string): StoredConfiguration {
+export function configurationWith(configuration: StoredConfiguration, own: CaRoot | undefined): StoredConfiguration {
   const { RootCert: _before, ...config } = configuration.config
-  return { ...configuration, config: { ...config, ...(own && { RootCert: own.rootCert }) }, clusterId }
+  return { ...configuration, config: { ...config, ...(own && { RootCert: own.rootCert }) } }
 }
 
 export const putConfiguration = (configuration: StoredConfiguration): Op =>
@@ -123,6 +158,9 @@ export const putKey = (rootId: string, key: KeyObject): Op => ({
   key: keys.caKey(rootId),
   value: Buffer.from(privateKeyPem(key)),
 })
+export const deleteRoot = ({ id }: CaRoot): Op[] => [keys.caRoot(id), keys.caKey(id)].map(key => ({ op: 'delete', key }))
+export const putCredentials = (credentials: CaState['credentials']): Op =>
+  Object.keys(credentials).length > 0 ? put(keys.caCredentials(), credentials) : { op: 'delete', key: keys.caCredentials() }
 export const putLedger = (ledger: Ledger): Op => put(keys.caLedger(), ledger)
 
 function put(key: string, value: unknown): Op {

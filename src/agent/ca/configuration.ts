@@ -1,6 +1,6 @@
 /**
  * The CA's configuration in the form of Consul's API. `config` is the provider's map as given, on top of the defaults; `readSettings`
- * interprets and checks it with Consul's error texts. A stored configuration is valid and never contains a private key.
+ * interprets and checks it with Consul's error texts. A stored configuration is valid and never contains a private key or a credential.
  */
 import * as z from 'zod'
 import { formatDuration, parseDuration } from '../../lib/duration.ts'
@@ -39,14 +39,25 @@ const known = [
   'CSRMaxPerSecond',
   'CSRMaxConcurrent',
   'SkipValidate',
-  'PrivateKey',
-  'RootCert',
 ]
-const wireNames = new Map(known.map(name => [name.toLowerCase(), name]))
+/** The further keys of each provider. */
+const providerKeys: Record<string, readonly string[]> = {
+  consul: ['PrivateKey', 'RootCert'],
+  files: ['AnchorFile', 'CertFile', 'KeyFile'],
+  vault: [
+    ...['Address', 'RootPKIPath', 'IntermediatePKIPath', 'Namespace', 'RootPKINamespace', 'CAFile', 'Token', 'AuthMethod'],
+    ...['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify'],
+  ],
+}
+export const caProviders = Object.keys(providerKeys)
+/** The API shows them as `hiddenValue`. */
+const secretKeys = ['Token', 'AuthMethod']
+export const hiddenValue = 'hidden'
 
 export interface GivenConfiguration {
-  /** Without the key. */
+  /** Without the key, and with `hiddenValue` for credentials. */
   configuration: CaConfiguration
+  credentials: Record<string, unknown>
   /** PEM, empty where none was given. */
   privateKey: string
   rootCert: string
@@ -62,22 +73,30 @@ export function readConfiguration(input: unknown): GivenConfiguration {
     throw new MeshError('bad-request', `Request decode failed: ${path === '' ? '' : `${path}: `}${message}`)
   }
   const { provider, config } = decoded.value
-  if (provider !== 'consul')
+  if (!caProviders.includes(provider))
     throw new MeshError('invalid', `could not initialize provider: unknown CA provider ${JSON.stringify(provider)}`)
-  const merged: Record<string, unknown> = {}
-  for (const [key, value] of Object.entries(config)) {
-    const name = wireNames.get(key.toLowerCase().replaceAll('_', ''))
-    if (name !== undefined) merged[name] = value
-  }
-  const { PrivateKey, RootCert, ...given } = merged
-  const shown = { ...defaultConfig, ...given }
+  const { PrivateKey, RootCert, ...given } = knownMembers(config, [...known, ...providerKeys[provider]!])
+  const secrets = secretKeys.filter(name => given[name])
+  const shown = { ...defaultConfig, ...given, ...Object.fromEntries(secrets.map(name => [name, hiddenValue])) }
   readSettings(shown)
   return {
     configuration: { ...decoded.value, config: shown, state: null, createIndex: 0, modifyIndex: 0 },
+    credentials: Object.fromEntries(secrets.map(name => [name, given[name]])),
     implied: Object.keys(defaultConfig).filter(name => !(name in given)),
     privateKey: pemText('PrivateKey', PrivateKey),
     rootCert: pemText('RootCert', RootCert),
   }
+}
+
+/** Returns the members with these names, which may be written in any case and with underscores. */
+export function knownMembers(object: object, names: readonly string[]): Record<string, unknown> {
+  const spelled = new Map(names.map(name => [name.toLowerCase(), name]))
+  const members = Object.entries(object).map(([key, value]) => [spelled.get(key.toLowerCase().replaceAll('_', '')), value as unknown])
+  return Object.fromEntries(members.filter(([name]) => name !== undefined)) as Record<string, unknown>
+}
+
+export function providerError(problem: string): MeshError {
+  return new MeshError('invalid', `error configuring provider: ${problem}`)
 }
 
 function pemText(name: string, value: unknown): string {
@@ -99,7 +118,7 @@ export function readSettings(config: Record<string, unknown>): CaSettings {
     csrMaxPerSecond: number(config, 'CSRMaxPerSecond', 50),
   }
   const problem = problemOf(settings)
-  if (problem !== undefined) throw new MeshError('invalid', `error configuring provider: ${problem}`)
+  if (problem !== undefined) throw providerError(problem)
   return settings
 }
 

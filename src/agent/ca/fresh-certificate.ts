@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { outOfDate, pointOfLife, untilRenewal, whenDue } from '../../lib/validity.ts'
+import { outOfDate, renewalTime, untilRenewal, whenDue } from '../../lib/validity.ts'
 import type { CertificateAuthority, OwnLeaf } from './authority.ts'
 
 export type ServerCertificate = Pick<OwnLeaf, 'certPem' | 'privateKeyPem' | 'validAfterMs' | 'validBeforeMs'>
@@ -27,7 +27,7 @@ export function keepCertificateFresh(first: ServerCertificate, options: FreshCer
   let timer: Timer | undefined
   let closed = false
   const schedule = (certificate: ServerCertificate) => {
-    const renewAtMs = pointOfLife(certificate, 2 / 3)
+    const renewAtMs = renewalTime(certificate, 2 / 3, clock.nowMs())
     const due = () => {
       const problem = outOfDate(certificate, clock.nowMs())
       if (problem !== undefined)

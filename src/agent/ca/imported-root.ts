@@ -3,9 +3,9 @@
  * cluster signs with a pair that its proxies would refuse. Errors name the member and the next step, and never contain the key.
  */
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
-import { MeshError } from '../../lib/errors.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import { type KeyKind, writtenName } from './certificate.ts'
+import { providerError } from './configuration.ts'
 
 export interface ImportedRoot {
   key: KeyObject
@@ -21,7 +21,7 @@ const clockSkewMs = 60_000
 /** Reads the pair from a configuration; undefined if it contains no key. */
 export function readImportedRoot(keyPem: string, certPem: string): ImportedRoot | undefined {
   if (keyPem === '') {
-    if (certPem !== '') throw refused('must provide a private key when providing a root cert')
+    if (certPem !== '') throw providerError('must provide a private key when providing a root cert')
     return undefined
   }
   const key = readKey(keyPem)
@@ -36,10 +36,10 @@ function readKey(text: string): KeyObject {
     const encrypted = /ENCRYPTED/.test(text)
       ? 'it is encrypted; decrypt it first (openssl pkey -in FILE)'
       : 'give one PEM block PRIVATE KEY'
-    throw refused(`PrivateKey cannot be read: ${encrypted}`)
+    throw providerError(`PrivateKey cannot be read: ${encrypted}`)
   }
   if (kindOfKey(key) === undefined) {
-    throw refused(
+    throw providerError(
       `PrivateKey is of a kind that is not supported; use EC (224, 256, 384 or 521 bits) or RSA of at least ${smallestRsaBits} bits`,
     )
   }
@@ -56,16 +56,16 @@ export function kindOfKey(key: KeyObject): KeyKind | undefined {
 
 function readRoot(text: string, key: KeyObject): string {
   const blocks = text.match(/-----BEGIN CERTIFICATE-----/g)?.length ?? 0
-  if (blocks !== 1) throw refused(`RootCert has ${blocks} PEM blocks CERTIFICATE; give the root certificate alone`)
+  if (blocks !== 1) throw providerError(`RootCert has ${blocks} PEM blocks CERTIFICATE; give the root certificate alone`)
   let certificate: X509Certificate
   try {
     certificate = new X509Certificate(text)
   } catch {
-    throw refused('RootCert cannot be read; give one PEM block CERTIFICATE')
+    throw providerError('RootCert cannot be read; give one PEM block CERTIFICATE')
   }
-  if (!certificate.checkPrivateKey(key)) throw refused('PrivateKey is not the key of RootCert; provide a matching pair')
+  if (!certificate.checkPrivateKey(key)) throw providerError('PrivateKey is not the key of RootCert; provide a matching pair')
   if (!certificate.ca)
-    throw refused('RootCert is not the certificate of a CA; it needs basicConstraints CA:TRUE, and keyCertSign in its keyUsage')
+    throw providerError('RootCert is not the certificate of a CA; it needs basicConstraints CA:TRUE, and keyCertSign in its keyUsage')
   const pem = `${certificate.toString().trimEnd()}\n`
   writtenName(pem)
   return pem
@@ -75,17 +75,16 @@ function readRoot(text: string, key: KeyObject): string {
 export function checkRoot(rootCert: string, trustDomain: string, leafTtlMs: number, nowMs: number): void {
   const certificate = new X509Certificate(rootCert)
   const [from, to] = [certificate.validFrom, certificate.validTo]
-  if (Date.parse(to) <= nowMs) throw refused(`RootCert expired on ${to}; give one that is valid`)
+  if (Date.parse(to) <= nowMs) throw providerError(`RootCert expired on ${to}; give one that is valid`)
   if (Date.parse(from) > nowMs + clockSkewMs)
-    throw refused(`RootCert is not valid before ${from}; wait, or check the clock of this machine`)
-  // The CA replaces a root this long before it expires.
+    throw providerError(`RootCert is not valid before ${from}; wait, or check the clock of this machine`)
   const spareMs = Math.min(3 * leafTtlMs, (Date.parse(to) - Date.parse(from)) / 3)
   if (Date.parse(to) - spareMs <= nowMs)
-    throw refused(`RootCert expires on ${to}, before the leaf certificates that it would sign; give a newer one`)
+    throw providerError(`RootCert expires on ${to}, before the leaf certificates that it would sign; give a newer one`)
   const wanted = `spiffe://${trustDomain}`
   const uris = urisOf(certificate)
   if (uris.length === 1 && uris[0]!.toLowerCase() === wanted) return
-  throw refused(
+  throw providerError(
     `RootCert must name this cluster as its only URI, ${wanted} (openssl req -addext "subjectAltName=URI:${wanted}"); it has ${uris.join(', ') || 'none'}`,
   )
 }
@@ -109,8 +108,4 @@ export function isActive({ key, rootCert }: ImportedRoot, active: CaRoot): boole
 function urisOf(certificate: X509Certificate): string[] {
   const names = (certificate.subjectAltName ?? '').split(', ')
   return names.filter(name => name.startsWith('URI:')).map(name => name.slice('URI:'.length))
-}
-
-function refused(problem: string): MeshError {
-  return new MeshError('invalid', `error configuring provider: ${problem}`)
 }

@@ -4,7 +4,7 @@
  * size is limited, because any name can be requested.
  */
 import type { Clock } from '../../lib/clock.ts'
-import { lookEveryMs, pointOfLife, untilRenewal } from '../../lib/validity.ts'
+import { lookEveryMs, renewalTime, untilRenewal } from '../../lib/validity.ts'
 import type { OwnLeaf } from './authority.ts'
 
 interface Held {
@@ -56,11 +56,11 @@ export class LeafCache {
     }
   }
 
-  /** Makes every leaf due soon, each at a random time. */
-  rootChanged(): void {
+  /** Makes every leaf due: at once, or each at a random time soon. */
+  rootChanged(isUrgent = false): void {
     const nowMs = this.#clock.nowMs()
     for (const held of this.#held.values()) {
-      held.renewAtMs = Math.min(held.renewAtMs, nowMs + this.#random() * leafCacheLimits.rotationJitterMs)
+      held.renewAtMs = Math.min(held.renewAtMs, nowMs + (isUrgent ? 0 : this.#random() * leafCacheLimits.rotationJitterMs))
     }
     this.#wake()
   }
@@ -75,7 +75,7 @@ export class LeafCache {
     try {
       const leaf = await this.#issue(service)
       this.#held.delete(service)
-      this.#held.set(service, { leaf, renewAtMs: pointOfLife(leaf, 0.6 + 0.3 * this.#random()) })
+      this.#held.set(service, { leaf, renewAtMs: renewalTime(leaf, 0.6 + 0.3 * this.#random(), this.#clock.nowMs()) })
       if (this.#held.size > leafCacheLimits.maxServices) this.#held.delete(this.#held.keys().next().value!)
       return leaf
     } finally {

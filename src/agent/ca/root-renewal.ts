@@ -1,25 +1,22 @@
 /**
- * Renews the root automatically: before the active one becomes too old to sign leaves of full lifetime, and at once if it is not valid,
- * because it expired while the machine slept or was created while the clock was ahead.
+ * Renews the built-in root two years before it expires, so that a peer or host that is off for a year returns while the root that it knows is still
+ * valid and cross-signs the new one. A renewal that a wrong clock causes is harmless for the same reason. A clock that is behind causes none.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { outOfDate, whenDue, type Validity } from '../../lib/validity.ts'
+import { whenDue } from '../../lib/validity.ts'
 import { actingAs } from '../audit/actor.ts'
-import type { CaRoot } from '../catalog/tables.ts'
+import { isSupplied, type CaState } from './ca-records.ts'
 
 const retryMs = 60_000
 const lookEveryMs = 60_000
-/** Tolerate a clock that was set back by less than this; it will soon be right again. */
-const smallStepMs = 60_000
-/** A clock before this date is wrong: a machine without a battery-backed clock starts in an earlier year until the network sets it. */
-const surelyWrongBeforeMs = Date.UTC(2026, 0, 1)
+const leadMs = 2 * 365 * 86_400_000
 
 interface RenewalParts {
   clock: Clock
   logger: Logger
-  rotate: () => Promise<void>
+  renew: () => Promise<void>
   /** Another server may be the one that renews. */
   isLeading: () => boolean
 }
@@ -33,20 +30,21 @@ export class RootRenewal {
     this.#parts = parts
   }
 
-  /** Call with every new active root. */
-  follow(root: CaRoot, leafTtlMs: number): void {
-    const { clock, logger, rotate, isLeading } = this.#parts
-    const validity = validityOf(root)
+  /** Call with every new state. */
+  follow(state: CaState): void {
+    const { clock, logger, renew, isLeading } = this.#parts
+    const { id, notAfter } = state.active.root
     const due = () => {
       if (!isLeading()) return void (this.#timer = clock.after(lookEveryMs, due))
-      logger.warn({ root: root.id, problem: outOfDate(validity, clock.nowMs()) ?? 'expires soon' }, 'renewing the CA root')
-      actingAs({ operation: 'ca rotation' }, rotate).catch((error: unknown) => {
+      logger.info({ root: id, notAfter }, 'renewing the CA root')
+      actingAs({ operation: 'ca rotation' }, renew).catch((error: unknown) => {
         logger.error({ error: messageOf(error), retryMs }, 'renewing the CA root failed; retrying')
         if (!this.#closed) this.#timer = clock.after(retryMs, due)
       })
     }
     this.#timer?.cancel()
-    if (!this.#closed) this.#timer = whenDue(clock, () => untilNewRoot(validity, leafTtlMs, clock.nowMs()), due, lookEveryMs)
+    if (!this.#closed && !isSupplied(state))
+      this.#timer = whenDue(clock, () => Math.max(0, rootRenewalMs(state) - clock.nowMs()), due, lookEveryMs)
   }
 
   close(): void {
@@ -55,12 +53,7 @@ export class RootRenewal {
   }
 }
 
-function validityOf({ notBefore, notAfter }: CaRoot): Validity {
-  return { validAfterMs: Date.parse(notBefore), validBeforeMs: Date.parse(notAfter) }
-}
-
-function untilNewRoot({ validAfterMs, validBeforeMs }: Validity, leafTtlMs: number, nowMs: number): number {
-  const earlyMs = validAfterMs - nowMs
-  if (earlyMs > 0) return earlyMs <= smallStepMs || nowMs < surelyWrongBeforeMs ? earlyMs : 0
-  return Math.max(0, validBeforeMs - Math.min(3 * leafTtlMs, (validBeforeMs - validAfterMs) / 3) - nowMs)
+/** When the built-in root is due. */
+export function rootRenewalMs({ active, settings }: CaState): number {
+  return Date.parse(active.root.notAfter) - Math.min(leadMs, settings.rootTtlMs / 2)
 }

@@ -1,5 +1,6 @@
-/** Creates roots, cross-signs them, and selects the intermediates that are still valid. */
+/** Creates roots, cross-signs them, and selects the certificates that are sent with a leaf. */
 import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
+import { backdateMs } from '../../lib/validity.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import {
   caCertificate,
@@ -15,26 +16,29 @@ import {
 import type { CaSettings } from './configuration.ts'
 import { kindOfKey, type ImportedRoot } from './imported-root.ts'
 
-const crossSignedMs = 7 * 24 * 3_600_000
-const backdateMs = 60_000
+/** Roots are valid from this date or earlier, so that one which was created by a clock that is ahead works once the clock is corrected. */
+const latestStartMs = Date.UTC(2026, 0, 1)
 
-/**
- * Creates a root. It is not backdated, because nothing was signed before it existed. An operator's key, or key and certificate, are used as
- * given.
- */
+/** A root with the key that signs its leaves: its own, or that of its issuer. */
+export interface SigningRoot {
+  root: CaRoot
+  key: KeyObject
+}
+
+/** Creates a root. An operator's key, or key and certificate, are used as given. */
 export async function newRoot(options: {
   clusterId: string
   serial: number
   settings: CaSettings
   nowMs: number
   own?: ImportedRoot | undefined
-}): Promise<{ root: CaRoot; key: KeyObject }> {
+}): Promise<SigningRoot> {
   const { clusterId, serial, settings, own } = options
   if (own?.rootCert !== undefined) return { root: rootOf(own.rootCert, own.key, clusterId), key: own.key }
   const key = own?.key ?? (await newPrivateKey(settings.key))
   const commonName = caCommonName(clusterId)
-  const notBeforeMs = seconds(options.nowMs)
-  const validity = { notBeforeMs, notAfterMs: notBeforeMs + settings.rootTtlMs }
+  const nowMs = seconds(options.nowMs)
+  const validity = { notBeforeMs: Math.min(nowMs - backdateMs, latestStartMs), notAfterMs: nowMs + settings.rootTtlMs }
   const publicKey = createPublicKey(key)
   const rootCert = caCertificate({
     serial,
@@ -47,15 +51,15 @@ export async function newRoot(options: {
   return { root: rootOf(rootCert, key, clusterId), key }
 }
 
-function rootOf(rootCert: string, key: KeyObject, clusterId: string): CaRoot {
-  const { serialNumber, validFrom, validTo } = new X509Certificate(rootCert)
+export function rootOf(rootCert: string, key: KeyObject, clusterId: string): CaRoot {
+  const { serialNumber, validFrom, validTo, publicKey } = new X509Certificate(rootCert)
   const { type, bits } = kindOfKey(key)!
   return {
     id: certificateId(rootCert),
     name: 'Consul CA Primary Cert',
     // Foreign serial numbers have up to 160 bits. Consul shows the last 64; a JavaScript number holds 53.
     serialNumber: Number(BigInt.asUintN(53, BigInt(`0x${serialNumber}`))),
-    signingKeyId: colonHex(writtenName(rootCert).keyId ?? keyId(createPublicKey(key))),
+    signingKeyId: colonHex(writtenName(rootCert).keyId ?? keyId(publicKey)),
     externalTrustDomain: clusterId,
     notBefore: date(Date.parse(validFrom)),
     notAfter: date(Date.parse(validTo)),
@@ -73,30 +77,46 @@ export function commonNameOf(root: CaRoot): string {
   return new X509Certificate(root.rootCert).subject.replace(/^CN=/, '')
 }
 
-export function signerOf(root: CaRoot, key: KeyObject): Signer {
-  return { commonName: commonNameOf(root), key, written: writtenName(root.rootCert) }
+export function signerOf({ root, key }: SigningRoot): Signer {
+  return { commonName: commonNameOf(root), key, written: writtenName(root.issuerChain?.[0] ?? root.rootCert) }
 }
 
-/** One week, but not beyond the old root's expiry. */
-export function crossSignedValidity(old: CaRoot, nowMs: number): Validity {
-  const notBeforeMs = seconds(nowMs) - backdateMs
-  return { notBeforeMs, notAfterMs: Math.min(notBeforeMs + crossSignedMs, Date.parse(old.notAfter)) }
+/** When the first certificate between the leaves and their root expires. No leaf is valid for longer. */
+export function signingEndMs({ issuerChain = [], rootCert }: CaRoot): number {
+  return Math.min(...[...issuerChain, rootCert].map(pem => validityOf(pem).notAfterMs))
 }
 
-/** A certificate with the new root's name and key, signed by the old root. */
-export function crossSign(options: { root: CaRoot; key: KeyObject; signer: Signer; serial: number; validity: Validity }): string {
-  const { root, key, ...rest } = options
+export function validityOf(pem: string): Validity {
+  const { validFrom, validTo } = new X509Certificate(pem)
+  return { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) }
+}
+
+/**
+ * A certificate with the new root's name and key, signed by the old root. It starts with the old root, so it also works if the clock is wrong now. It
+ * never outlasts the old root.
+ */
+export function crossSign(root: CaRoot, old: SigningRoot, serial: number, untilMs: number): string {
+  const { notBeforeMs, notAfterMs } = validityOf(old.root.rootCert)
   return caCertificate({
-    ...rest,
+    serial,
+    signer: signerOf(old),
+    validity: { notBeforeMs, notAfterMs: Math.min(seconds(untilMs), notAfterMs) },
     trustDomain: `${root.externalTrustDomain}.consul`,
     subject: writtenName(root.rootCert),
-    publicKey: createPublicKey(key),
+    publicKey: new X509Certificate(root.rootCert).publicKey,
   })
 }
 
-/** Leave out expired intermediates, which make some verifiers refuse the chain. */
-export function validIntermediates(root: CaRoot, nowMs: number): string[] {
-  return (root.intermediateCerts ?? []).filter(pem => Date.parse(new X509Certificate(pem).validTo) > nowMs)
+/** The cross-certificates up to the first that has expired. Some verifiers refuse a chain with an expired one, and those after it lead nowhere. */
+export function validCrossCertificates({ intermediateCerts }: CaRoot, nowMs: number): string[] {
+  const all = intermediateCerts ?? []
+  const expired = all.findIndex(pem => validityOf(pem).notAfterMs <= nowMs)
+  return expired === -1 ? all : all.slice(0, expired)
+}
+
+/** The certificates that follow a leaf. */
+export function chainOf(root: CaRoot, nowMs: number): string[] {
+  return [...(root.issuerChain ?? []), ...validCrossCertificates(root, nowMs)]
 }
 
 function seconds(ms: number): number {

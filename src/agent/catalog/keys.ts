@@ -68,6 +68,8 @@ export const keys = {
   caLedger: () => 'ca/ledger',
   /** -> the CA's private key. Never read by an API. */
   caKey: (id: string) => `ca-key/${part(id)}`,
+  /** -> the credentials for Vault that were set through the API. Never read by an API. */
+  caCredentials: () => 'ca-key/credentials',
   /** -> what this agent runs: ServiceDefinition and CheckDefinition with their state. */
   localService: (node: string, serviceId: string) => `local/${part(node)}/service/${part(serviceId)}`,
   localCheck: (node: string, checkId: string) => `local/${part(node)}/check/${part(checkId)}`,

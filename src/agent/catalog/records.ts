@@ -35,7 +35,12 @@ export interface CaRoot {
   notBefore: string
   notAfter: string
   rootCert: string
+  /** Cross-certificates that lead to former roots, newest first. */
   intermediateCerts: string[] | null
+  /** Only of a company's anchor: the certificate that signs leaves, then its chain. The stored key is then that of the issuer. */
+  issuerChain?: string[] | undefined
+  /** It is trusted already, and becomes active once all peers, hosts and proxies have it. */
+  isStaged?: boolean | undefined
   active: boolean
   privateKeyType: string
   privateKeyBits: number

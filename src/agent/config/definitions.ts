@@ -6,6 +6,7 @@ import { registrationNotes } from '../../mesh/config/registration-notes.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { checkCheck, checkServiceDefinition, definedChecks, isScriptCheck } from '../../mesh/registration.ts'
 import { readConfiguration } from '../ca/configuration.ts'
+import { issuerSource } from '../ca/issuer-sources.ts'
 import { hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
 
@@ -60,11 +61,15 @@ export function checkDefinitions(definitions: Definitions): string[] {
     problems.push(`config_entries.bootstrap[${i}]: ${issues.join('; ')}`)
   }
   try {
-    readConfiguration({ config: connect.caConfig })
+    const given = readConfiguration({ provider: connect.caProvider || 'consul', config: connect.caConfig })
+    issuerSource(given, 'agent')
+    if (given.configuration.config['IntermediatePKIPath'])
+      notes.push("connect.ca_config.intermediate_pki_path has no effect: the issuer's key is kept by the servers, not by Vault")
   } catch (error) {
     const problem = `connect.ca_config: ${messageOf(error)}`
-    // Only a new cluster uses this configuration, so a mistake in it must not keep an existing one from starting.
-    if (hasOwnData(dataDir)) notes.push(`${problem}; this cluster keeps the configuration that it has`)
+    // Only a new cluster uses the configuration of the built-in CA, so a mistake in it must not keep an existing one from starting.
+    if (hasOwnData(dataDir) && ['', 'consul'].includes(connect.caProvider))
+      notes.push(`${problem}; this cluster keeps the configuration that it has`)
     else problems.push(problem)
   }
   if (problems.length > 0) throw new MeshError('invalid', problems.join('\n'))

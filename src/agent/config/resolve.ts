@@ -8,6 +8,7 @@ import { defaultNodePort } from '../../wire/node-link.ts'
 import { aclSettings } from './acl-settings.ts'
 import { checkDefinitions } from './definitions.ts'
 import { advertisedAddress, type HostAddress } from './host-addresses.ts'
+import { caProviders } from '../ca/configuration.ts'
 import { defaultReconnectTimeoutMs, joinKeys, type JoinKey } from './join-keys.ts'
 import { isClient, joinSettings, namedServers, refusePartitionOfServer, type JoinSettings, type ServerAddress } from './join-settings.ts'
 import { hasOwnData } from './own-data.ts'
@@ -133,6 +134,11 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
   // A cluster that has data has an ACL mode of its own, which counts: AccessControl checks it before anything listens. A client asks its servers.
   const startsCluster = !join && !etcd && !hasOwnData(file.dataDir)
   if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
+  if (!['', ...caProviders].includes(file.connect.caProvider))
+    throw new MeshError(
+      'unsupported',
+      `connect.ca_provider ${file.connect.caProvider} is not supported; use one of ${caProviders.join(', ')}`,
+    )
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })
   const httpAddress = (port: number) => (each: string | undefined) =>
     each?.startsWith('unix://')
@@ -203,14 +209,9 @@ function withoutWildcards(file: FileConfig, warnings: string[]): FileConfig {
 }
 
 /** Throws if a setting needs a feature that is not supported, and the agent would be insecure or useless without it. */
-function refuseMissing({ connect, segment, segments }: UnservedConfig): void {
-  const refuse = (text: string) => new MeshError('unsupported', text)
-  const isSegmented = segment || segments?.some(each => each.name)
-  if (isSegmented) throw refuse('segments: network segments are a feature of Consul Enterprise and not supported; leave the key out')
-  const provider = connect?.caProvider ?? ''
-  if (provider !== '' && provider !== 'consul') {
-    throw refuse(`connect.ca_provider ${provider}: only the built-in CA is supported; remove the key`)
-  }
+function refuseMissing({ segment, segments }: UnservedConfig): void {
+  if (segment || segments?.some(each => each.name))
+    throw new MeshError('unsupported', 'segments: network segments are a feature of Consul Enterprise and not supported; leave the key out')
 }
 
 function without<T extends object, Key extends string>(settings: T, keys: Record<Key, unknown>): Omit<T, Key> {

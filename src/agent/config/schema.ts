@@ -139,7 +139,11 @@ export const FileConfig = z.object({
     .object({ enabled: ofServers(z.boolean().default(true), undefined, true), allowPlaintext: ofServers(z.boolean().default(false)) })
     .prefault({}),
   connect: z
-    .object({ enabled: z.boolean().default(true), caConfig: ofServers(z.record(z.string(), z.unknown()).default({})) })
+    .object({
+      enabled: z.boolean().default(true),
+      caProvider: ofServers(z.string().default('consul')),
+      caConfig: ofServers(z.record(z.string(), z.unknown()).default({})),
+    })
     .prefault({}),
   acl: AclConfig.prefault({}),
   /** Applies to calls within this cluster that match no intention. Default: `acl.defaultPolicy`. Calls from peers are denied in any case. */

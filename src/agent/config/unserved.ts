@@ -247,7 +247,6 @@ const besideServed = {
     idleTimeout: noted(span, timing),
   }).optional(),
   connect: block({
-    caProvider: z.string(),
     enableMeshGatewayWanFederation: noted(flag, federation, false),
     testCaLeafRootChangeSpread: noted(span, timing),
   }).optional(),

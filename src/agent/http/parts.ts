@@ -119,6 +119,8 @@ export interface PartitionList {
   readonly isEmpty: boolean
   /** With all that it has, whoever asks. Undefined if it does not exist. */
   get(name: string): AgentParts | undefined
+  /** All but the default one. */
+  all(): Iterable<{ parts: PartitionParts }>
 }
 
 /** The parts of another partition than the default one. Routes of the whole cluster never get them. */

@@ -10,9 +10,8 @@ import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Counter, type Registry } from '../../lib/metrics.ts'
-import { pointOfLife } from '../../lib/validity.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { nodeLinkVersion, type JoinReply, type JoinRequest, type RenewRequest, type ServerProof } from '../../wire/node-link.ts'
 import { refineActor } from '../audit/actor.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
@@ -23,7 +22,7 @@ import type { Tables } from '../catalog/tables.ts'
 import type { Store } from '../store/store.ts'
 import { AttemptLimiter, sourceOf } from './attempt-limiter.ts'
 import type { JoinedNode } from './joined-node.ts'
-import { Member, putMember } from './members.ts'
+import { absenceLimitMs, Member, putMember } from './members.ts'
 import { checkName, nameProblem } from './node-names.ts'
 import { keyDigestOf, Proofs, type JoinChannel, type PartitionProofs, type ProofsOptions } from './proofs.ts'
 
@@ -54,8 +53,6 @@ export const admissionLimits = {
 
 const maxConflicts = 20
 const uuid = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/
-/** Agents renew from this share of a certificate's life on. */
-const renewedFrom = 0.6
 
 export class Admission {
   readonly #options: AdmissionOptions
@@ -160,11 +157,14 @@ export class Admission {
       const id = this.#newId(place, request.nodeId.toLowerCase(), keyDigest)
       const token = proof.kind === 'token' ? await tokens.find(proof.secret, node) : undefined
       const use = token?.use()
-      const onlyName = token?.node ?? this.#proofs.onlyNameOf(request, place)
       const nowMs = this.#options.clock.nowMs()
-      const member = Member.parse({ id, name: node, onlyName, keyDigest, joinToken: token?.id, joinedAt: nowMs, changedAt: nowMs, version })
+      const absent = members.absent(id)
+      if (proof.kind === 'key') checkReturn(absent, node, nowMs)
+      const { onlyName, joinToken } =
+        proof.kind === 'key' ? absent! : { onlyName: token?.node ?? this.#proofs.onlyNameOf(request, place), joinToken: token?.id }
+      const member = Member.parse({ id, name: node, onlyName, keyDigest, joinToken, joinedAt: nowMs, changedAt: nowMs, version })
       const { ok, revision } = await store.txn({
-        compare: [unchanged(keys.member(id), undefined), ...(use ? [use.compare] : [])],
+        compare: [unchanged(keys.member(id), absent), ...(use ? [use.compare] : [])],
         ops: [...putMember(member), { op: 'delete', key: keys.removedNode(id) }, ...(use ? [use.op] : [])],
       })
       await tables.reached(revision)
@@ -176,7 +176,8 @@ export class Admission {
 
   /** The id that the agent brings, if no other node has it. Otherwise one that depends on the key: an agent that asks twice gets it twice. */
   #newId({ tables, members }: PartitionMembers, wanted: string, keyDigest: string): string {
-    const isTaken = () => members.get(wanted) !== undefined || tables.nodes().value.some(({ id }) => id === wanted)
+    const isOfOtherKey = (members.absent(wanted)?.keyDigest ?? keyDigest) !== keyDigest
+    const isTaken = () => isOfOtherKey || members.get(wanted) !== undefined || tables.nodes().value.some(({ id }) => id === wanted)
     if (uuid.test(wanted) && !isTaken()) return wanted
     const hex = hash('sha256', `node ${keyDigest}`, 'hex')
     // Version 8 is for ids of one's own making (RFC 9562, 5.8).
@@ -192,11 +193,12 @@ export class Admission {
     if (reserved !== undefined) throw new MeshError('conflict', reserved)
   }
 
-  /** The certificate would not be valid yet on a host whose clock is behind, and would be renewed without end where it is ahead. */
+  /** The certificate would not be valid by the clock of the host. */
   #checkClock({ node, nowMs }: JoinRequest): void {
-    const { notBeforeMs: validAfterMs, notAfterMs: validBeforeMs } = this.#options.ca.nextValidity
-    const isBehind = nowMs < validAfterMs
-    if (!isBehind && nowMs < pointOfLife({ validAfterMs, validBeforeMs }, renewedFrom)) return
+    const { notBeforeMs, notAfterMs } = this.#options.ca.nextValidity
+    const isBehind = nowMs < notBeforeMs
+    // If the CA has expired, signing fails with a better message.
+    if (!isBehind && (nowMs < notAfterMs || notAfterMs <= this.#options.clock.nowMs())) return
     const off = formatDuration(Math.round(Math.abs(nowMs - this.#options.clock.nowMs()) / 1000) * 1000)
     throw new MeshError(
       'unavailable',
@@ -224,6 +226,15 @@ export class Admission {
       ...(servers && { servers: [...servers] }),
     }
   }
+}
+
+/** Throws unless a node that is no member may return with its key alone. */
+function checkReturn(absent: Member | undefined, name: string, nowMs: number): void {
+  const refused = (why: string) => new MeshError('permission-denied', `${why}; give it a new join token: isthmus join-token create`)
+  if (!absent) throw refused(`the node ${name} was removed from the cluster`)
+  if (absent.changedAt + absenceLimitMs < nowMs)
+    throw refused(`the node ${name} was absent for over a year, unless the clock of the server is wrong`)
+  if (absent.onlyName !== '' && !isSameName(absent.onlyName, name)) throw refused(`this node was admitted as ${absent.onlyName} only`)
 }
 
 function placeInLog({ partition = defaultPartition }: JoinRequest): { partition?: string } {

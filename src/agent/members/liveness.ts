@@ -147,11 +147,11 @@ export class Liveness {
     this.#leaving.set(node.id, afterRunningFor(this.#options.clock, livenessTimes.restartMs, leave))
   }
 
-  /** Its agent has to join again. */
-  async forget(id: string): Promise<void> {
+  /** Its agent has to join again. With `mayReturn`, its key suffices for that. */
+  async forget(id: string, mayReturn = false): Promise<void> {
     this.#rules.left(id)
     this.#addresses.delete(id)
-    await this.#options.records.forget(id)
+    await this.#options.records.forget(id, mayReturn)
   }
 
   close(): void {
@@ -208,8 +208,8 @@ export class Liveness {
     for (const id of forgotten) {
       void this.#once(id, async () => {
         const facts = { node: this.#nameOf(id), after: formatDuration(this.#reconnectTimeoutMs) }
-        await actingAs({ operation: 'node expiry' }, () => this.forget(id))
-        logger.warn(facts, 'a node did not reconnect and was removed; its agent has to join again')
+        await actingAs({ operation: 'node expiry' }, () => this.forget(id, true))
+        logger.warn(facts, 'a node did not reconnect and was removed; unless it was forced to leave, it can return within a year')
       })
     }
   }

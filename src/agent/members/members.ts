@@ -47,10 +47,19 @@ export const Member = z.object({
   isServer: z.boolean().optional(),
   /** Only of a node that has left: the services whose sidecars ran when it was last heard. They may still run, with their last rules. */
   leftSidecars: z.array(z.string()).optional(),
+  /** The digest of the CA's roots that its agent has confirmed last. Agents of earlier releases confirm none. */
+  roots: z.string().optional(),
+  /** The operator has made it leave, so its key admits it no longer once `reconnect_timeout` is over. */
+  isForcedOut: z.boolean().optional(),
+  /** It did not reconnect within `reconnect_timeout`, and is no member any more. Its key admits it again for `absenceLimitMs` after `changedAt`. */
+  isAbsent: z.boolean().optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
 })
 export type Member = z.infer<typeof Member>
+
+/** A year, and some time to spare. */
+export const absenceLimitMs = 400 * 86_400_000
 
 /** The topic of all members. */
 export const membersTopic = 'member'
@@ -60,6 +69,8 @@ export class MemberTable implements PrivateTable {
   readonly #records: RecordTable<Member>
   /** Ids by lower-case name. A node that joined again after a loss has another id, so a name may have several. */
   readonly #byName = new Map<string, Set<string>>()
+  /** By id. Only `absent` and `absentNodes` return them. */
+  readonly #absent = new Map<string, Member>()
 
   constructor(topics: Topics) {
     this.#records = new RecordTable(topics, membersTopic)
@@ -70,7 +81,10 @@ export class MemberTable implements PrivateTable {
     const id = change.path[0]!
     const before = this.get(id)
     if (before) this.#unname(before)
-    this.#records.apply(change.value === undefined ? change : { ...change, value: repaired(id, change.value) })
+    const value = change.value === undefined ? undefined : repaired(id, change.value)
+    if (value?.isAbsent) this.#absent.set(id, { ...value, createIndex: change.createIndex, modifyIndex: change.modifyIndex })
+    else this.#absent.delete(id)
+    this.#records.apply({ ...change, value: value?.isAbsent ? undefined : value })
     const after = this.get(id)
     if (!after) return
     const key = nameKey(after.name)
@@ -82,10 +96,20 @@ export class MemberTable implements PrivateTable {
   clear(): void {
     this.#records.clear()
     this.#byName.clear()
+    this.#absent.clear()
   }
 
   get(id: string): Member | undefined {
     return this.#records.get(id).value
+  }
+
+  absent(id: string): Member | undefined {
+    return this.#absent.get(id)
+  }
+
+  /** Former members that may return with their key, including those whose time for that is over. */
+  absentNodes(): Member[] {
+    return [...this.#absent.values()]
   }
 
   /** By id. */

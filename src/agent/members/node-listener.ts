@@ -140,7 +140,7 @@ export class NodeListener {
   }
 
   async #expectsAgents(partitions: readonly ServedPartition[]): Promise<boolean> {
-    if (partitions.some(({ members }) => members.list().value.length > 0)) return true
+    if (partitions.some(({ members }) => members.list().value.length + members.absentNodes().length > 0)) return true
     const lists = await Promise.all(partitions.map(({ tokens }) => tokens.list()))
     return lists.flat().some(each => each.expiresAt > this.#options.clock.nowMs())
   }

@@ -61,7 +61,8 @@ import { UnauthenticatedConnections } from './unauthenticated-connections.ts'
 export interface NodePortOptions extends NodeCallerOptions {
   host: string
   port: number
-  ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged' | 'roots' | 'trustDomain'>
+  ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged' | 'roots' | 'trustDomain'> &
+    Partial<Pick<CertificateAuthority, 'droppedRoots'>>
   join(request: JoinRequest, channel: JoinChannel): Promise<JoinReply>
   prove(channel: JoinChannel): ServerProof
   renew(request: RenewRequest, from: JoinedNode): Promise<JoinReply>
@@ -107,6 +108,8 @@ export const nodePortLimits = {
   strangers: 2000,
   /** Agents ping every two seconds. A host that vanishes closes nothing, so its connection is ended after this silence. */
   silentMs: 5000,
+  /** Connections from before a root was dropped are closed after this time. */
+  droppedRootGraceMs: 15_000,
   /** Requests and tunnels of one agent at a time. */
   streams: 1024,
   joinBytes: 64 * 1024,
@@ -378,6 +381,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     }
   }
 
+  let { droppedRoots } = ca
   const rotation = keepCertificateFresh(first, {
     ca,
     issue: () => ca.issueServerCertificate(),
@@ -385,6 +389,11 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       current = next
       tls.setSecureContext(context())
       trustIntermediates(tls)
+      if (ca.droppedRoots === droppedRoots) return
+      droppedRoots = ca.droppedRoots
+      // The holder of a dropped root's key may have forged the certificate of any open connection. Agents first need theirs to renew.
+      const suspect = [...sessions.keys()]
+      clock.after(nodePortLimits.droppedRootGraceMs, () => suspect.forEach(session => session.destroy()))
     },
     server: 'node',
     clock,

@@ -21,7 +21,7 @@ import type { JoinedNode } from './joined-node.ts'
 import { MemberUpdates } from './member-updates.ts'
 import { checkName, nameProblem } from './node-names.ts'
 import { removalOps } from './returning-nodes.ts'
-import { putMember, type Member, type MemberState, type MemberTable } from './members.ts'
+import { absenceLimitMs, putMember, type Member, type MemberState, type MemberTable } from './members.ts'
 import { SetDifference, type NodeChange } from './set-difference.ts'
 
 export interface NodeRecordsOptions {
@@ -39,6 +39,7 @@ export interface NodeRecordsOptions {
 const maxConflicts = 10
 /** How long changes of members wait for those of other nodes if several servers share the store. */
 const gatherMs = 200
+const keptAbsent = 1000
 
 /** Another server has changed the member since it was judged. */
 class Outdated extends Error {}
@@ -148,14 +149,47 @@ export class NodeRecords {
     return [...new Set(sidecars.map(({ proxy }) => proxy.destinationServiceName ?? ''))]
   }
 
-  /** Removes the member, too. Its agent has to join again, also after this cluster was restored from a later backup. */
-  forget(id: string): Promise<void> {
+  /**
+   * Removes the member, too. Its agent has to join again, also after this cluster was restored from a later backup. With `mayReturn`, its key suffices
+   * for that.
+   */
+  forget(id: string, mayReturn = false): Promise<void> {
     return this.#judge(id, async member => {
-      const { store, catalog, clock } = this.#options
+      const { store, members, catalog, clock } = this.#options
       this.#newest.delete(id)
-      if (!member) return
-      const ops: Op[] = [{ op: 'delete', key: keys.member(id) }, ...(await removalOps(store, id, clock.nowMs()))]
+      const deletion: Op = { op: 'delete', key: keys.member(id) }
+      if (!member) {
+        if (!members.absent(id) || mayReturn) return
+        return void (await catalog.change({ ops: [deletion, ...(await removalOps(store, id, clock.nowMs()))] }))
+      }
+      const changedAt = Math.max(member.changedAt, clock.nowMs())
+      const ops =
+        mayReturn && !member.isForcedOut && !member.isServer
+          ? putMember({ ...member, state: 'left', changedAt, isAbsent: true })
+          : [deletion, ...(await removalOps(store, id, clock.nowMs()))]
       await catalog.change({ deregister: this.#ownNodes(member), ops, compare: this.#conditions(member) })
+      await this.#dropLongAbsent()
+    })
+  }
+
+  /** The records stay while they are few, so that a clock which is ahead deletes none in an ordinary cluster. */
+  async #dropLongAbsent(): Promise<void> {
+    const { store, members, clock } = this.#options
+    const absent = members.absentNodes()
+    const over = absent
+      .slice(0, -keptAbsent)
+      .filter(each => each.changedAt + absenceLimitMs < clock.nowMs())
+      .slice(0, 50)
+    if (over.length === 0) return
+    const compare = over.map(each => unchanged(keys.member(each.id), each))
+    await store.txn({ compare, ops: over.map(each => ({ op: 'delete', key: keys.member(each.id) })) })
+  }
+
+  /** Changes fields of a member that the catalog does not show. */
+  amend(id: string, fields: Pick<Member, 'roots' | 'isForcedOut'>): Promise<void> {
+    return this.#judge(id, async member => {
+      const next = member && { ...member, ...fields }
+      if (next && !isSameRecord(member, next)) await this.#write(member, next, { register: [], deregister: [] })
     })
   }
 
@@ -216,7 +250,7 @@ export class NodeRecords {
 
   #inState(member: Member, state: MemberState): Member {
     if (member.state === state) return member
-    const { leftSidecars: _, ...rest } = member
+    const { leftSidecars: _, isForcedOut: _forced, ...rest } = member
     return { ...rest, state, changedAt: this.#options.clock.nowMs() }
   }
 

@@ -64,7 +64,7 @@ export class Proofs {
       case 'acl':
         break
       case 'key':
-        return checkKey(place?.members.get(nodeId), nodeId, csr, proof.signature, channel)
+        return checkKey(place?.members.get(nodeId) ?? place?.members.absent(nodeId), nodeId, csr, proof.signature, channel)
       case 'none':
         if (this.#options.allowsAnyone()) break
         throw refused(`this cluster admits no agent without a proof; ${otherProofs}, or "encrypt", or "ca_file" and an ACL token`)

@@ -3,9 +3,10 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import type { Liveness } from './liveness.ts'
 import { memberStates, type Member, type MemberTable } from './members.ts'
+import type { NodeRecords } from './node-records.ts'
 import { aloneView, type ServerView } from './server-view.ts'
 
 export interface RosterOptions {
@@ -13,6 +14,7 @@ export interface RosterOptions {
   view?: Pick<ServerView, 'ownId'>
   members: MemberTable
   liveness: Pick<Liveness, 'isConnected' | 'isSilent' | 'left' | 'forget'>
+  records: Pick<NodeRecords, 'amend'>
   /** Ends the connections of a node. */
   disconnect: (id: string) => void
   logger: Logger
@@ -38,6 +40,11 @@ export class Roster {
     return holders.filter(({ id }) => id !== view.ownId).map(shown)
   }
 
+  /** Nodes that were removed for their absence, and that their key admits again. */
+  absent(): Member[] {
+    return this.#options.members.absentNodes()
+  }
+
   isClient(nameOrId: string): boolean {
     const { members } = this.#options
     const member = members.get(nameOrId.toLowerCase()) ?? members.named(nameOrId)[0]
@@ -49,7 +56,9 @@ export class Roster {
    * instead of its name removes it, too: its agent has to join again. Of the name of this server, it removes the former nodes. False if there is no such node.
    */
   async forceLeave(nameOrId: string, prune: boolean): Promise<boolean> {
-    const { view = aloneView, members, liveness, disconnect, logger } = this.#options
+    const { view = aloneView, members, liveness, records, disconnect, logger } = this.#options
+    const absent = this.absent().filter(({ id, name }) => id === nameOrId.toLowerCase() || isSameName(name, nameOrId))
+    for (const { id } of absent) await liveness.forget(id)
     const byId = members.get(nameOrId.toLowerCase())
     const found = byId ? [byId] : members.named(nameOrId).filter(({ id }) => id !== view.ownId)
     const connected = found.find(({ id }) => liveness.isConnected(id))
@@ -67,9 +76,12 @@ export class Roster {
         await liveness.forget(id)
         disconnect(id)
         logger.warn({ node: name, id }, 'a node was removed; its agent has to join again')
-      } else if (state !== 'left') await liveness.left({ id })
+      } else {
+        if (state !== 'left') await liveness.left({ id })
+        await records.amend(id, { isForcedOut: true })
+      }
     }
-    return found.length > 0
+    return found.length + absent.length > 0
   }
 }
 

@@ -72,7 +72,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const snapshots = new Snapshots({ tables, ca, node: '', datacenter, ...defaults, isTemporary, clock, logger })
   const others = cluster.parts.others && askingFor(partition, cluster.parts.others)
   const left = () => leftNodes(roster.list(), writers.lostProxies, ca.leafTtlMs, clock.nowMs())
-  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, datacenter, clock })
+  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, ca, datacenter, clock })
   closing.keep(traffic, each => each.reports.close())
   const names = {
     tables,

@@ -44,6 +44,8 @@ export interface Outbox {
   /** Hashes of what was sent, for digests. */
   resourceDigest: ResourceDigest
   nonce: number
+  /** The nonce of the last trust bundle that was sent. */
+  bundleNonce?: string
   /** Bytes handed to the transport that it has not written yet. */
   unsentBytes: number
   oversized: Map<string, number>
@@ -164,6 +166,7 @@ export function flush(outbox: Outbox): { messages: ReplicationMessage[]; listSen
     if (!fits && url !== typeUrls.service) return true
     const value = fits ? resource.value : noInstances.value
     outbox.nonce += 1
+    if (url === typeUrls.bundle) outbox.bundleNonce = formatNonce(outbox.nonce)
     handOver(outbox, value.length + 2 * url.length + id.length)
     messages.push(upsert(url, id, formatNonce(outbox.nonce), value))
     recordHash(outbox.resourceDigest, url, id, value)

@@ -146,11 +146,10 @@ export class PeerStreams {
   #targets(peering: Peering, secrets: DialerSecrets): Target[] {
     const current = this.#options.tables.peeringById(peering.id) ?? peering
     const { tables } = this.#options
-    // Verify servers against the roots of the trust bundle as well as those of the token. A peering that began in plaintext thus changes to
-    // TLS, as in Consul: addresses received later are TLS addresses.
+    // The record has the roots of the token until a trust bundle replaces them, so a root that the peer has dropped verifies no server. A peering
+    // that began in plaintext thus changes to TLS, as in Consul: addresses received later are TLS addresses.
     const { serverName, addresses } = dialledServers(current)
-    const bundle = serverName === '' ? [] : (tables.trustBundle(peering.name).value?.rootPems ?? [])
-    const caPems = [...new Set([...secrets.tokenCa, ...bundle])]
+    const caPems = serverName === '' ? secrets.tokenCa : (current.peerCaPems ?? secrets.tokenCa)
     const { manualServerAddresses: manual = [], formerServerAddresses: former = [] } = current as StoredPeering
     return [
       ...localGatewayAddresses(tables).map(address => ({ address, serverName, caPems, isLocal: true })),

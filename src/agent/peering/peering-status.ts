@@ -3,6 +3,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/freshness.ts'
 import { hasEnded, type Peering, type StreamStatus } from '../../mesh/peering.ts'
 import { sidecarSuffix } from '../../mesh/service-name.ts'
+import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
 import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, toldFreshness } from './peering-freshness.ts'
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
@@ -50,6 +51,12 @@ export class PeeringStatus {
 
   silentMs(id: string): number | undefined {
     return this.#options.live(id)?.silentMs
+  }
+
+  /** The roots of this cluster that a peer has acknowledged since this server leads, by peering id. */
+  acknowledgedRoots(id: string): string[] {
+    const bundle = this.#options.live(id)?.status?.acknowledgedBundle
+    return bundle ? PeeringTrustBundle.decode(bundle).RootPEMs : []
   }
 
   freshness(peer: string, id: string): Freshness {

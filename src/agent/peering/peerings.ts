@@ -458,6 +458,10 @@ export class Peerings {
   }
 
   /** Time since the last message on the open stream of the peering with this id. */
+  acknowledgedRoots(id: string): string[] {
+    return this.#view.acknowledgedRoots(id)
+  }
+
   silentMs(id: string): number | undefined {
     return this.#view.silentMs(id)
   }

@@ -75,7 +75,8 @@ export class PeeringRecords {
     return commit(this.#store, this.#tables, () => {
       const peering = this.#tables.peering(bundle.peer).value
       const current = this.#tables.trustBundle(bundle.peer).value as (TrustBundle & { modifyIndex: number }) | undefined
-      if (!peering || isSameRecord(current, bundle)) return { result: undefined }
+      if (!peering || (isSameRecord(current, bundle) && String(peering.peerCaPems) === String(bundle.rootPems)))
+        return { result: undefined }
       const keyOfBundle = keys.trustBundle(bundle.peer)
       const keyOfPeering = keys.peering(peering.name)
       return {

@@ -56,6 +56,8 @@ export interface SessionStatus {
   lastRefusal: { atMs: number; url: string; id: string; message: string } | undefined
   /** Why the peer's trust bundle is refused, while it is. */
   refusedBundle: string | undefined
+  /** The last trust bundle of this cluster that the peer has acknowledged, encoded. */
+  acknowledgedBundle?: Uint8Array | undefined
   oversized: Oversized[]
   /** Freshness of what was imported. */
   digestCheck: DigestCheck

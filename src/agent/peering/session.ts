@@ -5,7 +5,7 @@
  */
 import type { ReplicationMessage, ReplicationMessage_Request, ReplicationMessage_Response } from '../../wire/gen/peerstream.ts'
 import { digestHeartbeat, markedHeartbeat, markOpen, digestRequestHeartbeat, readHeartbeat, resendHeartbeat } from '../../wire/freshness.ts'
-import { grpcCodes, heartbeat, subscription, terminated, typeUrls } from '../../wire/peer-stream.ts'
+import { grpcCodes, heartbeat, resourceIds, subscription, terminated, typeUrls } from '../../wire/peer-stream.ts'
 import { audited, begin, compare, idle, nextDigestRequest, overFull, settled, taken } from './digest-check.ts'
 import { clip, enqueue, excess, finish, importQueueSize, isFull, judge, rejection, startNext } from './import-queue.ts'
 import { digestOf } from './resource-digest.ts'
@@ -190,9 +190,11 @@ function receiveRequest(state: SessionState, request: ReplicationMessage_Request
       message: 'peer refused a resource',
       fields: { resourceUrl: url, nonce: clip(request.ResponseNonce), code: request.Error.code, error: message },
     })
-  } else if (state.status.lastNack?.url === request.ResourceURL) {
+  } else {
     // An acknowledgement names only the type of its resource. For types with a single resource, that resource is now accepted.
-    state.status.lastNack = undefined
+    if (state.status.lastNack?.url === request.ResourceURL) state.status.lastNack = undefined
+    if (request.ResourceURL === typeUrls.bundle && request.ResponseNonce === state.outbox.bundleNonce)
+      state.status.acknowledgedBundle = state.outbox.sent[typeUrls.bundle].get(resourceIds.bundle) ?? state.status.acknowledgedBundle
   }
 }
 

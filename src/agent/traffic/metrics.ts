@@ -5,6 +5,8 @@ import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import type { Tables } from '../catalog/tables.ts'
+import type { CaCondition } from '../ca/condition.ts'
+import { caProblems } from './ca-problems.ts'
 import { closedUpstreams } from './closed-upstreams.ts'
 import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from './registered-proxies.ts'
 
@@ -17,6 +19,7 @@ export interface MeshPart {
 export interface MeshMetricsOptions extends MeshPart {
   /** The other partitions; `default` is skipped if it is among them. Their series have the label `partition`. */
   partitions?: () => Iterable<MeshPart>
+  ca: { readonly condition: CaCondition }
   clock: Clock
 }
 
@@ -45,6 +48,15 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
   const secondsUntil = (date: string) => Math.floor((Date.parse(date) - options.clock.nowMs()) / 1000)
   gauge('isthmus_ca_root_expiry_seconds', "Seconds until the active root of this cluster's CA expires; negative once it has.", [], () =>
     options.tables.caRoots().value.roots.flatMap(({ active, notAfter }): Series[] => (active ? [[{}, secondsUntil(notAfter)]] : [])),
+  )
+  gauge('isthmus_ca_issuer_expiry_seconds', 'Seconds until the certificate that signs leaves, or one above it, expires.', [], () => [
+    [{}, Math.floor((options.ca.condition.signingEndMs - options.clock.nowMs()) / 1000)],
+  ])
+  gauge(
+    'isthmus_ca_problems',
+    'Problems of the CA that isthmus check reports, such as a supplied CA in the last third of its life.',
+    [],
+    () => [[{}, [...caProblems(options.ca.condition, options.clock.nowMs())].length]],
   )
   gaugeByPartition(
     'isthmus_peering_root_expiry_seconds',

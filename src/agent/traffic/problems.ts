@@ -27,14 +27,11 @@ export const problemLimits = {
   unansweredShare: faultShares.unansweredShare,
   /** A leaf certificate lives at least an hour, and is renewed with more than this left. */
   leafSeconds: 300,
-  rootSeconds: 30 * 86_400,
   /** Two heartbeats are missing. */
   peerSilentSeconds: 35,
 } as const
 
 export interface ClusterFacts {
-  /** Until the active root of the CA expires. */
-  rootSeconds: number | undefined
   /** Services with sidecars are exported, and no gateway is registered. */
   lacksGateway: boolean
 }
@@ -64,9 +61,7 @@ export function expiresSoon({ certificateSeconds }: ProxyCondition): boolean {
   return certificateSeconds !== null && certificateSeconds < problemLimits.leafSeconds
 }
 
-function* ofCluster({ rootSeconds, lacksGateway }: ClusterFacts): Generator<Found> {
-  if (rootSeconds !== undefined && rootSeconds < problemLimits.rootSeconds)
-    yield expiry('The root certificate of the CA', rootSeconds, 'Give the CA a new root: isthmus connect ca set-config')
+function* ofCluster({ lacksGateway }: ClusterFacts): Generator<Found> {
   if (lacksGateway) {
     const text = 'No mesh gateway is registered, so peers cannot call the exported services.'
     yield { kind: 'gateway-down', severity: 'critical', text, advice: 'Start one: isthmus gateway. If one runs, see isthmus acl report.' }

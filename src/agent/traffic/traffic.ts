@@ -29,6 +29,8 @@ import { serverProblems, serverProblemsForTeams, type ServerFacts, type ServersH
 import { trafficRows, type TrafficRows, type TrafficScene } from './traffic-rows.ts'
 import { Taps } from './taps.ts'
 import type { WriteFailures } from './write-failures.ts'
+import type { CaCondition } from '../ca/condition.ts'
+import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
 import { unenforcedProblems } from './unenforced-problems.ts'
 
@@ -41,6 +43,7 @@ export interface TrafficOptions {
   /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
   left: () => Promise<LeftNode[]>
+  ca: { readonly condition: CaCondition }
   /** Only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   datacenter: string
@@ -61,6 +64,7 @@ interface Round {
   servers: ServerFacts
   left: LeftNode[]
   backup: BackupStatus | undefined
+  ca: CaCondition
   /** By authorizer. */
   views: LRUCache<string, View>
   /** By authorizer and selection. */
@@ -171,6 +175,7 @@ export class Traffic {
         servers: { ownNode: servers.own.node, health, silent, writeFailures },
         left,
         backup,
+        ca: this.#options.ca.condition,
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
       }
@@ -193,15 +198,18 @@ function cachedView(round: Round, by: Authorizer): View {
   return round.views.get(by.id)!
 }
 
-function viewOf({ scene, servers, left, backup }: Round, by: Authorizer): View {
+function viewOf({ scene, servers, left, backup, ca }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
+  const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
   const problems = problemsOf(rows, clusterFacts(scene, by), [
     ...ofServers,
     ...clockProblems(scene.heard, scene.nowMs, by),
     ...dormantProblems(scene.tables, by),
     ...ofBackups,
+    ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
+    ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...leftSidecarProblems(left, by),
     ...unenforcedProblems(scene.tables, by, scene.heard),
   ])
@@ -217,10 +225,8 @@ function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {
   return upstreams.reduce((sum, each) => sum + (each.requests || each.connections), requests || connections)
 }
 
-function clusterFacts({ tables, peerings, nowMs }: TrafficScene, by: Authorizer): ClusterFacts {
-  const root = tables.caRoots().value.roots.find(({ active }) => active)
+function clusterFacts({ tables, peerings }: TrafficScene, by: Authorizer): ClusterFacts {
   return {
-    rootSeconds: root && (Date.parse(root.notAfter) - nowMs) / 1000,
     lacksGateway:
       by.allows('peering', 'read') && tables.gateways().value.length === 0 && peerings.some(each => exportsSidecars(each, tables)),
   }

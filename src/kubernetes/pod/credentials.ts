@@ -6,6 +6,7 @@ import { existsSync, readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
+import { followRoots } from '../../api-client/follow-roots.ts'
 import { readText } from '../../api-client/internal-client.ts'
 import { requestAgent } from '../../api-client/request.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
@@ -42,12 +43,11 @@ export class Credentials {
       })
     }
     setInterval(() => void this.#refresh().catch(warn), refreshMs).unref()
+    void followRoots(() => this.server, caFile, 0o600)
   }
 
   async #refresh(): Promise<void> {
     await this.#call('/v1/acl/token/self').catch((error: unknown) => (isDenied(error) ? this.#login() : Promise.reject(error)))
-    const { Roots } = await this.#call<{ Roots: { RootCert: string }[] }>('/v1/agent/connect/ca/roots')
-    if (Roots.length > 0) replaceFile(caFile, Roots.map(each => each.RootCert).join('\n'), 0o600)
   }
 
   async #login(): Promise<void> {

@@ -8,7 +8,7 @@ import { Backoff } from '../../lib/backoff.ts'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { outOfDate, pointOfLife, untilRenewal, whenDue, type DueTimer } from '../../lib/validity.ts'
+import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '../../lib/validity.ts'
 import { decode, encode } from '../../lib/shape.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { partitionOfId } from '../../mesh/spiffe.ts'
@@ -186,7 +186,7 @@ export class Leaf {
     const before = this.#identity
     const isSooner =
       before === undefined || before.uri !== this.#uri || before.validAfterMs <= nowMs || identity.validAfterMs < before.validAfterMs
-    if (problem === undefined || (nowMs < identity.validBeforeMs && !this.#isUsable() && isSooner)) this.#apply(identity)
+    if (problem === undefined || (nowMs < identity.validBeforeMs && !this.#isUsable() && isSooner)) this.#apply(identity, nowMs)
     if (problem !== undefined)
       throw new MeshError('unavailable', `the agent signed a leaf that ${problem}: set the clock of this host, or the agent's`)
   }
@@ -209,11 +209,11 @@ export class Leaf {
     return identity
   }
 
-  #apply(identity: ProxyIdentity): void {
+  #apply(identity: ProxyIdentity, receivedMs?: number): void {
     if (this.#abort.signal.aborted) return
     this.#identity = identity
     this.#renewalWanted = false
-    this.#renewAtMs = pointOfLife(identity, 0.6 + 0.3 * this.#random())
+    this.#renewAtMs = renewalTime(identity, 0.6 + 0.3 * this.#random(), receivedMs)
     this.#watchUntil(identity, this.#renewAtMs)
     this.#options.onLeaf(identity)
   }

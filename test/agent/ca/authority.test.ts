@@ -11,12 +11,15 @@ import { encode } from '../../../src/lib/shape.ts'
 import { apiId, certificatesOf, csr, openCa, scratch, textOf, trustDomain, verifies } from './scene.ts'
 
 const hourMs = 3_600_000
+const dayMs = 24 * hourMs
+/** A leaf is valid from an hour before it is issued, until a minute before its lifetime is over. */
+const backdatingMs = hourMs - 60_000
 const golden = (file: string): string[] => certificatesOf(readFileSync(`test/golden/ca/${file}`, 'utf8'))
 const keyMatches = (leaf: { certPem: string; privateKeyPem: string }): boolean =>
   new X509Certificate(leaf.certPem).checkPrivateKey(createPrivateKey(leaf.privateKeyPem))
 
 void t.test('a new cluster has one root, whose text is that of a Consul root', async t => {
-  const { ca, dir } = await openCa(t)
+  const { ca, dir, clock } = await openCa(t)
   const { activeRootId, roots, trustDomain: domain } = ca.roots().value
   t.equal(roots.length, 1)
   t.equal(domain, trustDomain)
@@ -40,7 +43,7 @@ void t.test('a new cluster has one root, whose text is that of a Consul root', a
   t.ok(createIndex > 0 && modifyIndex >= createIndex)
   t.match(signingKeyId, /^(?:[0-9a-f]{2}:){31}[0-9a-f]{2}$/)
   t.match(notBefore, /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$/)
-  t.equal(Date.parse(notAfter) - Date.parse(notBefore), 87_600 * hourMs)
+  t.equal(Date.parse(notAfter), clock.nowMs() - (clock.nowMs() % 1000) + 87_600 * hourMs)
 })
 
 void t.test('a new cluster takes ca_config as files write it, and keeps what it has later', async t => {
@@ -55,7 +58,7 @@ void t.test('a new cluster takes ca_config as files write it, and keeps what it 
     const ca = await CertificateAuthority.open({ store, tables, datacenter: 'dc1', logger, initialConfig: config })
     t.equal(ca.configuration().config['LeafCertTTL'], '24h')
     const leaf = await ca.issueLeaf('api')
-    t.equal(leaf.validBeforeMs - leaf.validAfterMs, 24 * hourMs)
+    t.equal(leaf.validBeforeMs - leaf.validAfterMs, 24 * hourMs + backdatingMs)
     ca.close()
   }
 })
@@ -72,7 +75,10 @@ void t.test('leaves and the server certificate are valid to openssl, their text 
   t.notOk(verifies(dir, root, server.certPem, '-verify_hostname', 'server.dc2.peering.example'))
   t.ok(keyMatches(leaf) && keyMatches(server))
   t.same([leaf.serialNumber, leaf.uri, server.serialNumber], ['02', apiId, '03'])
-  t.same([leaf.validBeforeMs - leaf.validAfterMs, clock.nowMs() - leaf.validAfterMs - (clock.nowMs() % 1000)], [72 * hourMs, 60_000])
+  t.same(
+    [leaf.validBeforeMs - leaf.validAfterMs, clock.nowMs() - leaf.validAfterMs - (clock.nowMs() % 1000)],
+    [72 * hourMs + backdatingMs, hourMs],
+  )
 })
 
 void t.test('a name cannot forge an identity', async t => {
@@ -111,7 +117,8 @@ void t.test('a rotation changes who signs, keeps the old root, and the chain lea
   t.same(none, [])
   t.same(active.intermediateCerts, [intermediate])
   const { validFrom, validTo, subject, issuer } = new X509Certificate(intermediate!)
-  t.equal(Date.parse(validTo) - Date.parse(validFrom), 7 * 24 * hourMs)
+  t.equal(Date.parse(validFrom), Date.parse(old.notBefore), 'the cross-certificate starts with the old root')
+  t.equal(Math.round((Date.parse(validTo) - Date.now()) / dayMs), 400, 'and lasts for over a year')
   t.same([subject, issuer], [new X509Certificate(active.rootCert).subject, new X509Certificate(old.rootCert).subject])
 })
 
@@ -121,7 +128,7 @@ void t.test('a change to RSA rotates, as in the recorded rotation, and back; a c
   await ca.setConfiguration({ Provider: 'consul', Config: { LeafCertTTL: '1h' }, ForceWithoutCrossSigning: true })
   t.equal(ca.roots().value.activeRootId, first)
   const short = await ca.issueLeaf('api')
-  t.equal(short.validBeforeMs - short.validAfterMs, hourMs)
+  t.equal(short.validBeforeMs - short.validAfterMs, hourMs + backdatingMs)
   await ca.setConfiguration({ Provider: 'consul', Config: { private_key_type: 'rsa', PrivateKeyBits: 2048 } })
   const rsa = ca.roots().value.roots.find(root => root.active)!
   t.same([rsa.privateKeyType, rsa.privateKeyBits, ca.roots().value.roots.length], ['rsa', 2048, 2])
@@ -159,7 +166,7 @@ void t.test('an intermediate that has ended is no longer sent, and no leaf outli
   const { ca, clock } = await openCa(t)
   await ca.rotate()
   t.equal(certificatesOf((await ca.issueServerCertificate()).certPem).length, 2)
-  await clock.advance(8 * 24 * hourMs)
+  clock.setWallClock(clock.nowMs() + 401 * dayMs)
   t.equal(certificatesOf((await ca.issueServerCertificate()).certPem).length, 1)
   const root = ca.roots().value.roots.find(each => each.active)!
   clock.setWallClock(Date.parse(root.notAfter) - hourMs)
@@ -173,7 +180,7 @@ void t.test("a service's leaf is the same one until 60 to 90 % of its life, and 
   ] as const) {
     const { ca, clock } = await openCa(t, { random: () => random })
     const first = await ca.issueLeaf('api')
-    const dueMs = first.validAfterMs + share * 72 * hourMs
+    const dueMs = first.validAfterMs + share * (72 * hourMs + backdatingMs)
     await clock.advance(dueMs - clock.nowMs() - 2000)
     t.equal(await ca.issueLeaf('api'), first)
     await clock.advance(4000)
@@ -342,12 +349,86 @@ void t.test('a root and the leaves held here are replaced when the clock says so
 
   clock.setWallClock(Date.parse(root.notAfter) + hourMs)
   await settled('a root that has expired is replaced', () => active().id !== root.id)
-  const ahead = active()
-  clock.setWallClock(Date.parse(ahead.notBefore) - 96 * hourMs)
-  await settled('and one that is not valid yet', () => active().id !== ahead.id)
-  t.ok(Date.parse(active().notBefore) <= clock.nowMs())
-  const last = active()
-  clock.setWallClock(0)
-  await clock.advance(60_000)
-  t.equal(active().id, last.id, 'but not by a clock that nothing has set yet')
+})
+
+void t.test('a wrong clock locks nobody out', async t => {
+  for (const offDays of [-5000, -30, 9 * 365, 4000]) {
+    const { ca, clock, dir } = await openCa(t)
+    const [known, before] = [ca.roots().value.roots[0]!, await ca.issueServerCertificate()]
+    const changed = new Promise<void>(resolve => ca.onRootsChanged(resolve))
+    clock.setWallClock(Date.now() + offDays * dayMs)
+    await clock.advance(61_000)
+    if (offDays > 0) await changed
+    else t.equal(ca.roots().value.activeRootId, known.id, `${offDays} days: the root is kept`)
+    await clock.advance(5 * hourMs)
+    clock.setWallClock(Date.now())
+    const bundle = ca.roots().value.roots.map(root => root.rootCert)
+    const after = await ca.issueServerCertificate()
+    t.ok(verifies(dir, known.rootCert, after.certPem), `${offDays} days: a peer that knows the first root accepts new leaves`)
+    t.ok(verifies(dir, bundle.join(''), after.certPem), 'the cluster accepts them')
+    t.ok(verifies(dir, bundle.join(''), before.certPem), 'earlier leaves stay trusted')
+  }
+})
+
+void t.test('a cluster that was created by a clock that was ahead works once the clock is corrected', async t => {
+  const { ca, clock, dir } = await openCa(t, { nowMs: Date.now() + 900 * dayMs })
+  clock.setWallClock(Date.now())
+  t.ok(verifies(dir, ca.roots().value.roots[0]!.rootCert, (await ca.issueServerCertificate()).certPem))
+})
+
+void t.test('a peer that left just before a renewal of the root accepts the leaves of a year later', async t => {
+  const { ca, clock, dir } = await openCa(t)
+  const known = ca.roots().value.roots[0]!
+  const changed = new Promise<void>(resolve => ca.onRootsChanged(resolve))
+  clock.setWallClock(Date.parse(known.notAfter) - 731 * dayMs)
+  await clock.advance(61_000)
+  t.equal(ca.roots().value.activeRootId, known.id, 'the root is not due yet')
+  clock.setWallClock(clock.nowMs() + 2 * dayMs)
+  await clock.advance(61_000)
+  await changed
+  clock.setWallClock(clock.nowMs() + 700 * dayMs)
+  t.ok(verifies(dir, known.rootCert, (await ca.issueServerCertificate()).certPem, '-attime', String(Math.floor(clock.nowMs() / 1000))))
+})
+
+void t.test('with 30 minutes of skew in either direction, the leaf in use is always valid, even one of an hour', async t => {
+  for (const LeafCertTTL of ['1h', '72h']) {
+    const { ca, clock } = await openCa(t, { random: () => 0.999 })
+    await ca.setConfiguration({ Config: { LeafCertTTL } })
+    const first = await ca.issueLeaf('api')
+    t.ok(first.validAfterMs < clock.nowMs() - hourMs / 2, `${LeafCertTTL}: a new leaf is valid for a clock that is behind`)
+    t.ok(first.validBeforeMs < clock.nowMs() + ca.leafTtlMs, 'it is not extended')
+    clock.setWallClock(first.validBeforeMs - hourMs / 2)
+    t.not(await ca.issueLeaf('api'), first, 'it is replaced before it expires for a clock that is ahead')
+  }
+})
+
+void t.test('ForceWithoutCrossSigning changes the root without a cross-certificate, once', async t => {
+  const { ca, dir } = await openCa(t)
+  const old = ca.roots().value.roots[0]!
+  await ca.setConfiguration({ Config: { PrivateKeyBits: 384 }, ForceWithoutCrossSigning: true })
+  t.notOk(verifies(dir, old.rootCert, (await ca.issueLeaf('api')).certPem), 'the old root does not vouch for new leaves')
+  t.equal(ca.roots().value.roots.length, 2, 'its leaves stay trusted')
+  t.notOk(ca.configuration().forceWithoutCrossSigning, 'a configuration that is written back does not force again')
+})
+
+void t.test('dropping roots removes them with their keys and cross-certificates at once', async t => {
+  const { ca, store, dir } = await openCa(t)
+  const ids = () => ca.roots().value.roots.map(root => root.id)
+  const [first, cached] = [ids(), await ca.issueLeaf('api')]
+  await ca.rotate()
+  t.same(
+    (await ca.dropRoots(false, true)).map(root => root.id),
+    first,
+    'a dry run names the former root',
+  )
+  t.equal(ids().length, 2, 'and keeps it')
+  await ca.dropRoots(false)
+  const [second] = ca.roots().value.roots
+  t.same(ids(), [ca.roots().value.activeRootId], 'only the active root is left')
+  const leaf = await ca.issueLeaf('api')
+  t.not(leaf, cached, 'no cached leaf of the dropped root is served')
+  t.equal(certificatesOf(leaf.certPem).length, 1, 'no cross-certificate is sent')
+  await ca.dropRoots(true)
+  t.notOk(verifies(dir, second!.rootCert, (await ca.issueLeaf('api')).certPem), 'the dropped active root vouches for nothing')
+  t.equal((await store.list('ca-key/')).entries.length, 1, 'one key is left')
 })

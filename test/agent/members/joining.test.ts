@@ -254,7 +254,7 @@ void t.test('an agent of another datacenter, and one whose clock is off, learn w
     await t.rejects(joins('app-1', { token: text }, { file }), { code: 'unavailable', isFinal: false, message })
   }
   await clockOff(-2 * hourMs, /the clock of app-1 is 2h0m0s behind that of the server, .* NTP/)
-  await clockOff(60 * hourMs, /the clock of app-1 is 60h0m0s ahead of that of the server/)
+  await clockOff(80 * hourMs, /the clock of app-1 is 80h0m0s ahead of that of the server/)
   t.equal((await tokens.list())[0]!.used, 0)
 })
 

@@ -52,7 +52,7 @@ function rowsOf(service: string, kind: 'sidecar' | 'mesh-gateway', given: Partia
 }
 
 const textsForWeb = (...services: ServiceRows[]) =>
-  problemsOf({ services, peers: [] }, { rootSeconds: undefined, lacksGateway: false }, [])
+  problemsOf({ services, peers: [] }, { lacksGateway: false }, [])
     .filter(each => each.service === 'web')
     .map(each => each.text)
 

@@ -1,7 +1,7 @@
 /**
  * Keeps this host's agent a node of its cluster: joins where it has not yet, and renews the certificate between 60 and 90 % of its life by the
- * wall clock. Each new certificate brings the present roots. An agent whose certificate has expired, or whose node was removed, joins again with
- * what the operator has given it.
+ * wall clock, and when the cluster's roots change. Each new certificate brings the present roots. An agent whose certificate has expired joins again
+ * with its key, and one whose node was removed with what the operator has given it.
  */
 import { createPrivateKey, type KeyObject } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
@@ -11,9 +11,9 @@ import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { createCsr } from '../../../lib/signing-request.ts'
-import { outOfDate, pointOfLife, untilRenewal, whenDue, type DueTimer } from '../../../lib/validity.ts'
+import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '../../../lib/validity.ts'
 import { defaultPartition } from '../../../mesh/partition-name.ts'
-import { type Greeting, JoinReply, nodeApi, type RenewRequest } from '../../../wire/node-link.ts'
+import { type Greeting, JoinReply, KnownRoots, nodeApi, type RenewRequest, rootsDigest, rootsWaitMs } from '../../../wire/node-link.ts'
 import type { ServerAddress } from './dial.ts'
 import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
 import { addressOf, givenTo, join, JoinError, namedBy, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
@@ -43,11 +43,10 @@ export interface MembershipOptions {
   signal?: AbortSignal
 }
 
-/**
- * Longer certificates are renewed as if they lived this long. A new root is signed by the former one for a week only, and an agent learns of it
- * with its next certificate.
- */
+/** Longer certificates are renewed as if they lived this long, because servers of earlier releases do not announce new roots. */
 const longestLifeMs = 72 * 3_600_000
+/** Spreads the renewals of all hosts after a change of the roots. */
+const rootChangeJitterMs = 2000
 const renewalRetry = { firstMs: 2000, maxMs: 60_000, jitter: 0.5 } as const
 
 export class Membership implements SeenServers {
@@ -66,7 +65,7 @@ export class Membership implements SeenServers {
   #retry: Timer | undefined
   #isRenewing = false
   #isRefused = false
-  #closed = false
+  readonly #closing = new AbortController()
 
   private constructor(options: MembershipOptions, file: IdentityFile, identity: Identity) {
     this.#options = options
@@ -136,6 +135,7 @@ export class Membership implements SeenServers {
   /** Renews the certificate over this link. */
   follow(link: MemberLink): void {
     this.#link = link
+    void this.#followRoots(link)
   }
 
   /** Called after each change of the identity. Present connections go on with the former one. */
@@ -161,18 +161,36 @@ export class Membership implements SeenServers {
   }
 
   close(): void {
-    this.#closed = true
+    this.#closing.abort()
     this.#due?.cancel()
     this.#retry?.cancel()
     this.#listeners.clear()
   }
 
-  #schedule(): void {
+  /** Each call reports the roots that this host has, and returns when the cluster has others. */
+  async #followRoots(link: MemberLink): Promise<void> {
+    const { clock, random = Math.random } = this.#options
+    const { signal } = this.#closing
+    while (!signal.aborted) {
+      const own = { digest: rootsDigest(this.#identity.roots) }
+      try {
+        const answer = await link.call(nodeApi.roots, Buffer.from(JSON.stringify(own)), { signal, timeoutMs: 2 * rootsWaitMs })
+        if (KnownRoots.parse(JSON.parse(answer.toString('utf8'))).digest === own.digest) continue
+        await pause(clock, (0.1 + random()) * rootChangeJitterMs, signal)
+        if (this.#retry === undefined && rootsDigest(this.#identity.roots) === own.digest) await this.#renew()
+      } catch (error) {
+        if (signal.aborted) return
+        await pause(clock, error instanceof MeshError && error.code === 'unsupported' ? rootsWaitMs : renewalRetry.firstMs, signal)
+      }
+    }
+  }
+
+  #schedule(receivedMs?: number): void {
     const { clock, random = Math.random } = this.#options
     const validity = validityOf(this.#identity)
     const { validAfterMs, validBeforeMs } = validity
     const life = { validAfterMs, validBeforeMs: Math.min(validBeforeMs, validAfterMs + longestLifeMs) }
-    const renewAtMs = pointOfLife(life, 0.6 + 0.3 * random())
+    const renewAtMs = renewalTime(life, 0.6 + 0.3 * random(), receivedMs)
     this.#due?.cancel()
     this.#due = whenDue(
       clock,
@@ -182,21 +200,21 @@ export class Membership implements SeenServers {
   }
 
   async #renew(): Promise<void> {
-    if (this.#isRenewing || this.#closed) return
+    if (this.#isRenewing || this.#closing.signal.aborted) return
     const { clock, logger } = this.#options
     this.#isRenewing = true
     this.#retry?.cancel()
     this.#retry = undefined
     try {
       const identity = await this.#newIdentity()
-      if (this.#closed) return
+      if (this.#closing.signal.aborted) return
       const wasRefused = this.#isRefused
       const living = identity.living ?? this.#identity.living
       this.#identity = { ...identity, generation: this.generation, ...(living && { living }) }
       this.#isRefused = false
       this.#backoff.reset()
       this.#keep(this.#identity)
-      this.#schedule()
+      this.#schedule(clock.nowMs())
       for (const listener of this.#listeners) listener()
       // The server judges a certificate when the connection begins.
       if (wasRefused) this.#link?.renew()
@@ -204,7 +222,7 @@ export class Membership implements SeenServers {
       const expired = outOfDate(validityOf(this.#identity), clock.nowMs())
       const facts = { error: messageOf(error), ...(expired !== undefined && { certificate: expired }) }
       logger[expired === undefined ? 'warn' : 'error'](facts, 'renewing the certificate of this node failed; trying again')
-      if (!this.#closed) this.#retry = clock.after(this.#backoff.nextMs(), () => void this.#renew())
+      if (!this.#closing.signal.aborted) this.#retry = clock.after(this.#backoff.nextMs(), () => void this.#renew())
     } finally {
       this.#isRenewing = false
     }

@@ -118,7 +118,7 @@ export function admittedBy(
   const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
   return {
     tokens: all.filter(each => each.description === enrolledDescription(id)),
-    nodes: call.agent.roster.list().filter(each => each.joinToken === id),
+    nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }
 

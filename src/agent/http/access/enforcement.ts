@@ -20,6 +20,8 @@ export type Concerned = Omit<ConcernedProxies, 'revision'>
 export interface Unconfirmed extends OpenAccess {
   /** `maybe`: it is down, or is connected and of a release that does not confirm. */
   lacking: 'sidecar' | 'gateway' | 'maybe'
+  /** Names the proxy, as `Text` begins. */
+  subject?: string
 }
 
 type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left'
@@ -165,9 +167,6 @@ function described(
     }
   // It may be registered with the agent of another host.
   const address = registered?.address && registered.address !== tables.node(node).value?.address ? ` (at ${registered.address})` : ''
-  return {
-    Text: `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address} ${text}.`,
-    Advice: advice,
-    lacking,
-  }
+  const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
+  return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject }
 }

@@ -12,6 +12,8 @@ import { parseJson } from '../json.ts'
 import { bytes, empty, json, metaHeaders, type Reply } from '../reply.ts'
 import { parseBool } from '../request.ts'
 import type { Call, Route } from '../route.ts'
+import { accessHeaders } from '../../../wire/access-report.ts'
+import { caNotRelayed, caRootRoutes, withRootReport } from './ca-roots.ts'
 import { named, needsNothing, permission } from '../needs.ts'
 
 export function requireConnect(call: Call): void {
@@ -28,7 +30,7 @@ function encodeRoot(root: CaRoot): unknown {
     NotBefore: root.notBefore,
     NotAfter: root.notAfter,
     RootCert: root.rootCert,
-    IntermediateCerts: root.intermediateCerts,
+    IntermediateCerts: root.issuerChain ? [...root.issuerChain, ...(root.intermediateCerts ?? [])] : root.intermediateCerts,
     Active: root.active,
     PrivateKeyType: root.privateKeyType,
     PrivateKeyBits: root.privateKeyBits,
@@ -89,8 +91,8 @@ async function configure(call: Call): Promise<Reply> {
   requireConnect(call)
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decode failed: ${parsed.error}`)
-  await call.agent.ca.setConfiguration(parsed.value)
-  return empty()
+  const report = await withRootReport(call, () => call.agent.ca.setConfiguration(parsed.value))
+  return empty(report && accessHeaders(report))
 }
 
 export const connectRoutes: Route[] = [
@@ -108,6 +110,7 @@ export const connectRoutes: Route[] = [
     needs: permission('operator', 'write'),
     what: 'returns the CA configuration',
     handler: configuration,
+    atLeader: true,
   },
   {
     method: 'PUT',
@@ -116,8 +119,10 @@ export const connectRoutes: Route[] = [
     body: CaConfiguration,
     what: 'changes the CA configuration',
     handler: configure,
-    notRelayed: 'Permission denied: unless ACLs deny by default, the CA is configured on a server; run this command there',
+    atLeader: true,
+    notRelayed: caNotRelayed,
   },
+  ...caRootRoutes,
   {
     method: 'GET',
     path: '/v1/agent/connect/ca/roots',

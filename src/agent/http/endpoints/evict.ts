@@ -56,7 +56,7 @@ async function evict(call: Call): Promise<Reply> {
   if (dryRun) return json({ Removed } satisfies Removal)
 
   const registered = (await Promise.all(nodes.map(node => servicesOn(call, node)))).flat()
-  const members = agent.roster.list().filter(each => nodes.includes(each.name))
+  const members = [...agent.roster.list(), ...agent.roster.absent()].filter(each => nodes.includes(each.name))
   const by = viewerOf(call)
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
   // The evicted proxies themselves are refused, as intended.
@@ -109,7 +109,9 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
   const { agent, unfiltered: tables } = call
   const { tokens } = aclOf(call)
   const nodesOf = (accessors: readonly string[]) => agentless.filter(each => accessors.includes(each.accessorId)).map(each => each.node)
-  const member = agent.roster.list().find(each => isSameName(each.name, name) || each.id === name.toLowerCase())
+  const member = [...agent.roster.list(), ...agent.roster.absent()].find(
+    each => isSameName(each.name, name) || each.id === name.toLowerCase(),
+  )
   if (member?.isServer || isSameName(name, agent.config.nodeName)) throw badRequest(`${name} is a server; to remove one, see isthmus leave`)
   const inCatalog = tables.node(name).value
   const node =

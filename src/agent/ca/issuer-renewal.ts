@@ -1,0 +1,111 @@
+/**
+ * Keeps the issuer of a company's CA fresh, on the leading server. What is due follows from the stored issuer alone, so a leader election renews
+ * nothing. A failure leaves the current issuer in place, and is reported until the source works again.
+ */
+import { Backoff } from '../../lib/backoff.ts'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { backdateMs } from '../../lib/validity.ts'
+import { actingAs } from '../audit/actor.ts'
+import type { CaRoot } from '../catalog/tables.ts'
+import type { IssuerSource } from './issuer.ts'
+import { signingEndMs, validityOf } from './root.ts'
+
+const pollMs = 5000
+const loginEveryMs = 86_400_000
+
+interface RenewalParts {
+  source: () => IssuerSource | undefined
+  /** True if the source must be asked now. */
+  isDue: () => boolean
+  renew: (source: IssuerSource) => Promise<void>
+  isLeading: () => boolean
+  clock: Clock
+  logger: Logger
+}
+
+export class IssuerRenewal {
+  /** Why the last renewal or probe failed. */
+  problem: string | undefined
+  readonly #parts: RenewalParts
+  readonly #backoff = new Backoff({ firstMs: pollMs, maxMs: 600_000, jitter: 0.2 })
+  /** Monotonic. A renewal or login that has failed is not repeated before `#retryMs`, and one that has worked not before `#loginMs`. */
+  #retryMs = 0
+  #loginMs = 0
+  #failure: string | undefined
+  #running: Promise<void> | undefined
+  #timer: Timer | undefined
+  #closed = false
+
+  constructor(parts: RenewalParts) {
+    this.#parts = parts
+  }
+
+  /** Polls until `close`. Later calls do nothing. */
+  start(): void {
+    if (this.#timer || this.#closed) return
+    const poll = async () => {
+      if (this.#parts.isLeading()) await this.look()
+      if (!this.#closed) this.#timer = this.#parts.clock.after(pollMs, () => void poll())
+    }
+    this.#timer = this.#parts.clock.after(0, () => void poll())
+  }
+
+  /** Renews the issuer if it is due. Never rejects. */
+  look(): Promise<void> {
+    return (this.#running ??= this.#look().finally(() => (this.#running = undefined)))
+  }
+
+  /** Call when the source has worked, or has been replaced. */
+  reset(): void {
+    this.#backoff.reset()
+    this.#retryMs = 0
+    this.#loginMs = this.#parts.clock.monotonicMs() + loginEveryMs
+    this.#failure = this.problem = undefined
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#timer?.cancel()
+  }
+
+  async #look(): Promise<void> {
+    const { logger } = this.#parts
+    const before = this.problem
+    try {
+      const source = this.#parts.source()
+      // A sealed or unreachable source fails here, without a backoff that would delay the renewal after its return.
+      await source?.probe?.(false)
+      if (source) await this.#use(source)
+      this.problem = source && this.#failure
+    } catch (error) {
+      this.problem = textOf(error)
+    }
+    if (this.problem === before || this.#closed) return
+    if (this.problem === undefined) logger.info('the source of the CA issuer works again')
+    else logger.warn({ error: this.problem }, 'the CA issuer cannot be renewed; the current one stays in use')
+  }
+
+  async #use(source: IssuerSource): Promise<void> {
+    const { isDue, renew, clock } = this.#parts
+    if (clock.monotonicMs() < this.#retryMs) return
+    try {
+      if (source.isPolled || isDue()) await actingAs({ operation: 'ca-issuer renewal' }, () => renew(source))
+      else if (this.#failure !== undefined || clock.monotonicMs() >= this.#loginMs) await source.probe?.(true)
+      else return
+      this.reset()
+    } catch (error) {
+      this.#failure = textOf(error)
+      if (!source.isPolled) this.#retryMs = clock.monotonicMs() + this.#backoff.nextMs()
+    }
+  }
+}
+
+const textOf = (error: unknown) => messageOf(error).replace('error configuring provider: ', '')
+
+/** The time at which this share of the actual lifetime of a root's signer has passed. Vault may have shortened it, and backdating is no part of it. */
+export function signerLifeMs(root: CaRoot, share: number, isBackdated: boolean): number {
+  const startMs = validityOf(root.issuerChain?.[0] ?? root.rootCert).notBeforeMs + (isBackdated ? backdateMs : 0)
+  return startMs + (signingEndMs(root) - startMs) * share
+}

@@ -1,0 +1,117 @@
+/**
+ * An issuer from the company's PKI: the key and certificate that sign leaves, below a long-lived anchor that peers trust. Nothing is stored before a
+ * trial leaf has passed a real TLS handshake, which catches path lengths, name constraints and key usages.
+ */
+import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
+import { once } from 'node:events'
+import { duplexPair } from 'node:stream'
+import { connect, createServer, type TLSSocket } from 'node:tls'
+import { messageOf } from '../../lib/errors.ts'
+import { certificateBlocks, joinedPems } from '../../lib/pem.ts'
+import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
+import { peeringServerName } from '../../mesh/sni.ts'
+import { serverId } from '../../mesh/spiffe.ts'
+import { leafCertificate, newPrivateKey, privateKeyPem } from './certificate.ts'
+import { providerError, type CaSettings } from './configuration.ts'
+import { kindOfKey } from './imported-root.ts'
+import { chainOf, rootOf, signerOf, type SigningRoot } from './root.ts'
+
+export interface Issuer {
+  key: KeyObject
+  /** PEM: the issuer's certificate, then those above it. */
+  chain: string
+  /** PEM. The first that the chain reaches becomes the cluster's root. */
+  anchors: string
+}
+
+/** Where issuers come from. Errors name the source and the next step, and never contain a secret. */
+export interface IssuerSource {
+  /** The source has its own schedule, so it is read at each poll. Otherwise an issuer is requested at half of the last one's lifetime. */
+  readonly isPolled: boolean
+  fetch(request: { trustDomain: string; settings: CaSettings }): Promise<Issuer>
+  /** Throws if a renewal would fail now. Only a thorough probe uses credentials. */
+  probe?(isThorough: boolean): Promise<void>
+}
+
+/** With the leaf and its cross-certificates, a chain has at most the 8 certificates that proxies read. */
+export const maxIntermediates = 7
+const maxIssuerChain = 5
+
+/** Checks what can be checked without a handshake. */
+export function signingRootOf({ key, chain, anchors }: Issuer, clusterId: string): SigningRoot {
+  const [given, trusted] = [certificatesOf(chain, 'the issuer'), certificatesOf(anchors, 'the anchor')]
+  const issuer = given[0]!
+  if (kindOfKey(key) === undefined) throw providerError('the key of the issuer is neither EC nor RSA of at least 2048 bits; reissue it')
+  if (!issuer.checkPrivateKey(key)) throw providerError("the key does not belong to the issuer's certificate, which must come first")
+  if (!issuer.ca) throw providerError("the issuer's certificate is not that of a CA; it needs basicConstraints CA:TRUE, and keyCertSign")
+  const isSame = (a: X509Certificate, b: X509Certificate) => a.raw.equals(b.raw)
+  const [anchor] = given.flatMap(
+    each => trusted.find(candidate => isSame(each, candidate)) ?? trusted.find(candidate => isIssuedBy(each, candidate)) ?? [],
+  )
+  if (!anchor)
+    throw providerError(
+      `the chain of the issuer ends at ${nameOf(given.at(-1)!.issuer)}, which is not the anchor; add the missing certificates`,
+    )
+  const root = rootOf(pemOf(anchor), key, clusterId)
+  if (isSame(issuer, anchor)) return { root, key }
+  const issuerChain = given.filter(each => !isIssuedBy(each, each)).map(pemOf)
+  if (issuerChain.length > maxIssuerChain)
+    throw providerError(`the chain of the issuer has over ${maxIssuerChain} certificates; shorten it`)
+  return { root: { ...root, issuerChain }, key }
+}
+
+/** Why a party that trusts only `anchor` would refuse the leaves of this root, as a client or as a server. Undefined if it accepts them. */
+export async function handshakeProblem(signing: SigningRoot, anchor: string, datacenter: string): Promise<string | undefined> {
+  const trustDomain = `${signing.root.externalTrustDomain}.consul`
+  const servername = peeringServerName(datacenter, trustDomain)
+  const key = await newPrivateKey({ type: 'ec', bits: 256 })
+  // OpenSSL reads the system clock.
+  const nowMs = Date.now()
+  const leaf = leafCertificate({
+    serial: 1,
+    spiffeId: serverId(trustDomain, datacenter),
+    dnsNames: [servername, 'localhost', '127.0.0.1'],
+    publicKey: createPublicKey(key),
+    signer: signerOf(signing),
+    validity: { notBeforeMs: nowMs - 60_000, notAfterMs: nowMs + 60_000 },
+  })
+  const [near, far] = duplexPair()
+  try {
+    const own = { cert: leaf + chainOf(signing.root, nowMs).join(''), key: privateKeyPem(key), ...trustOnly(anchor) }
+    const server = createServer({ ...own, requestCert: true, rejectUnauthorized: false })
+    trustIntermediates(server)
+    const accepted = new Promise<TLSSocket>((resolve, reject) => server.on('secureConnection', resolve).on('tlsClientError', reject))
+    server.emit('connection', far)
+    const client = connect({ ...own, socket: near, servername }).on('error', () => undefined)
+    const [, socket] = await Promise.all([once(client, 'secureConnect'), accepted])
+    return socket.on('error', () => undefined).authorized ? undefined : String(socket.authorizationError)
+  } catch (error) {
+    return messageOf(error)
+  } finally {
+    near.destroy()
+    far.destroy()
+  }
+}
+
+export async function checkByHandshake(signing: SigningRoot, datacenter: string): Promise<void> {
+  const problem = await handshakeProblem(signing, signing.root.rootCert, datacenter)
+  if (problem !== undefined)
+    throw providerError(
+      `a trial certificate of this CA fails a TLS handshake (${problem}); check its dates, path lengths, key usages and name constraints, and the clock of this server`,
+    )
+}
+
+function certificatesOf(text: string, subject: string): X509Certificate[] {
+  try {
+    const certificates = certificateBlocks(text).map(block => new X509Certificate(block))
+    if (certificates.length > 0) return certificates
+  } catch {
+    // Reported below.
+  }
+  throw providerError(`the certificate of ${subject} cannot be read; give PEM blocks CERTIFICATE`)
+}
+
+const isIssuedBy = (certificate: X509Certificate, issuer: X509Certificate) =>
+  certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey)
+const pemOf = (certificate: X509Certificate) => joinedPems([certificate.toString()])
+const nameOf = (name: string | undefined) => (name ?? '').replaceAll('\n', ', ')

@@ -1,0 +1,81 @@
+/**
+ * Plans the changes of the CA's roots as store operations. A new root takes over at once if the active one can cross-sign it. Otherwise it is staged:
+ * it is trusted first, and signs only when everyone has it.
+ */
+import { MeshError } from '../../lib/errors.ts'
+import type { CaRoot } from '../catalog/tables.ts'
+import type { Op } from '../store/store.ts'
+import { deleteRoot, isSupplied, putKey, putRoot, type CaState, type SerialNumbers } from './ca-records.ts'
+import { providerError } from './configuration.ts'
+import { checkByHandshake, handshakeProblem, maxIntermediates } from './issuer.ts'
+import { crossSign, type SigningRoot } from './root.ts'
+
+export interface ChangeParts {
+  serials: SerialNumbers
+  datacenter: string
+  /** Servers of releases that know no issuers and no staged roots. */
+  olderServers: () => string[]
+}
+
+export interface RootChange {
+  next: SigningRoot
+  /** The operator has supplied `next`, so it is tried in a handshake first. */
+  isForeign: boolean
+  /** Until when the active root vouches for the new one. Undefined: the new one takes over at once, without a cross-certificate. */
+  crossSignsUntilMs: number | undefined
+}
+
+/** A year, and some time to spare. It is limited because every handshake carries the cross-certificate. */
+export const manualCrossSigningMs = 400 * 86_400_000
+export const maxCrossCertificates = 4
+
+export async function changeRoot(state: CaState, { next, isForeign, crossSignsUntilMs }: RootChange, parts: ChangeParts): Promise<Op[]> {
+  const { active, staged, configuration } = state
+  const { root, key } = next
+  if (configuration.droppedRootIds?.includes(root.id))
+    throw providerError(`the root ${root.id} was dropped as compromised, and is never accepted again; use another CA`)
+  if (isForeign) await checkByHandshake(next, parts.datacenter)
+  if (root.issuerChain) requireNewServers(parts, 'an issuer below an anchor')
+  const ops = [...(staged?.root.id === root.id ? [] : cancelStaging(state)), putKey(root.id, key)]
+  if (root.id === active.root.id) return [...ops, putRoot({ ...root, intermediateCerts: active.root.intermediateCerts })]
+  if (crossSignsUntilMs === undefined) return [...ops, ...activation(state, root)]
+  // An issuer expires too soon to vouch for a root, and its anchor's key is not here.
+  if (!active.root.issuerChain) {
+    const cross = crossSign(root, active, (await parts.serials.take()).serial, crossSignsUntilMs)
+    // The older ones stay for those that have missed several changes. Expired ones stay too, because the clock may be wrong.
+    const room = Math.min(maxCrossCertificates, maxIntermediates - (root.issuerChain?.length ?? 0))
+    const crossSigned = { ...root, intermediateCerts: [cross, ...(active.root.intermediateCerts ?? [])].slice(0, room) }
+    const isBuiltIn = !isForeign && !isSupplied(state)
+    if (isBuiltIn || (await handshakeProblem({ root: crossSigned, key }, active.root.rootCert, parts.datacenter)) === undefined)
+      return [...ops, ...activation(state, crossSigned)]
+  }
+  requireNewServers(parts, 'a new root that the active one may not cross-sign, unless ForceWithoutCrossSigning is set')
+  return [...ops, putRoot({ ...root, active: false, isStaged: true })]
+}
+
+export function activation({ active }: CaState, root: CaRoot): Op[] {
+  return [putRoot({ ...active.root, active: false }), putRoot({ ...root, active: true, isStaged: undefined })]
+}
+
+/** The staged root becomes a former one, and is removed like those. */
+export function cancelStaging({ staged }: CaState): Op[] {
+  return staged ? [putRoot({ ...staged.root, isStaged: undefined })] : []
+}
+
+/**
+ * Makes `kept` the only root, without cross-certificates. Former roots always go together: the holder of one's key could use its public
+ * cross-certificate to pass for the root before it.
+ */
+export function dropRoots({ roots }: CaState, kept: CaRoot, staged?: CaRoot): { ops: Op[]; dropped: CaRoot[] } {
+  const dropped = roots.filter(({ id }) => id !== kept.id && id !== staged?.id)
+  return {
+    ops: [...dropped.flatMap(deleteRoot), putRoot({ ...kept, active: true, isStaged: undefined, intermediateCerts: null })],
+    dropped,
+  }
+}
+
+function requireNewServers({ olderServers }: ChangeParts, feature: string): void {
+  const older = olderServers()
+  if (older.length > 0)
+    throw new MeshError('unsupported', `upgrade the servers ${older.join(', ')} first: their release cannot use ${feature}`)
+}

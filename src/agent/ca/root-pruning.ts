@@ -1,0 +1,61 @@
+/** Deletes former roots and their keys once every leaf that they signed has expired. */
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { actingAs } from '../audit/actor.ts'
+import { keys } from '../catalog/keys.ts'
+import type { Store } from '../store/store.ts'
+import { deleteRoot, putLedger, readLedger, readRoots } from './ca-records.ts'
+
+const everyMs = 3_600_000
+/** A root is kept this long after its last leaf expired, for hosts whose clock is behind. */
+const slackMs = 3_600_000
+const longestProofMs = 86_400_000
+
+interface PruningParts {
+  store: Store
+  leaderStore: Store
+  isLeading: () => boolean
+  leafTtlMs: () => number
+  clock: Clock
+  logger: Logger
+}
+
+export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, logger }: PruningParts): Timer {
+  /** When this process first saw each former root (monotonic). The wall clock alone deletes nothing, because it may be ahead. */
+  let seenMs = new Map<string, number>()
+  let timer: Timer
+  let isOver = false
+  const prune = async () => {
+    const { ledger, modRevision } = await readLedger(store)
+    const former = (await readRoots(store)).filter(root => !root.active && !root.isStaged)
+    seenMs = new Map(former.map(({ id }) => [id, seenMs.get(id) ?? clock.monotonicMs()]))
+    const ended = former.filter(
+      ({ id }) =>
+        (ledger.neededUntilMs[id] ?? 0) + slackMs < clock.nowMs() &&
+        seenMs.get(id)! + Math.min(leafTtlMs(), longestProofMs) <= clock.monotonicMs(),
+    )
+    if (ended.length === 0 || !isLeading()) return
+    const neededUntilMs = Object.fromEntries(Object.entries(ledger.neededUntilMs).filter(([id]) => !ended.some(root => root.id === id)))
+    // The comparisons fail if a server has signed a leaf in the meantime, or the operator has returned to one of these roots.
+    const compare = [
+      { key: keys.caLedger(), modRevision },
+      ...ended.map(root => ({ key: keys.caRoot(root.id), modRevision: root.modifyIndex })),
+    ]
+    const ops = [...ended.flatMap(deleteRoot), putLedger({ ...ledger, neededUntilMs })]
+    await actingAs({ operation: 'ca-root expiry' }, () => leaderStore.txn({ compare, ops }))
+  }
+  const run = async () => {
+    await prune().catch((error: unknown) =>
+      logger.error({ error: messageOf(error) }, 'removing expired CA roots failed; retrying in an hour'),
+    )
+    if (!isOver) timer = clock.after(everyMs, () => void run())
+  }
+  timer = clock.after(everyMs, () => void run())
+  return {
+    cancel() {
+      isOver = true
+      timer.cancel()
+    },
+  }
+}

@@ -1,0 +1,143 @@
+/**
+ * Gets issuers from the PKI engine of Vault, with the settings of Consul's provider. The key is made here; Vault only signs it. Each renewal logs in
+ * again and rereads the credential files, so no token is renewed or kept.
+ */
+import { once } from 'node:events'
+import { readFile } from 'node:fs/promises'
+import type { IncomingMessage } from 'node:http'
+import * as z from 'zod'
+import { egressRequest } from '../../lib/dial/egress-request.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import { joinedPems } from '../../lib/pem.ts'
+import { readLimited } from '../../lib/read-limited.ts'
+import { createCsr } from '../../lib/signing-request.ts'
+import { backdateMs } from '../../lib/validity.ts'
+import { signingId } from '../../mesh/spiffe.ts'
+import { caCommonName, newPrivateKey } from './certificate.ts'
+import { hiddenValue, knownMembers, providerError } from './configuration.ts'
+import type { IssuerSource } from './issuer.ts'
+
+const timeoutMs = 10_000
+const maxResponseBytes = 1024 * 1024
+const accountTokenFile = '/var/run/secrets/kubernetes.io/serviceaccount/token'
+const unsupported = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
+
+const Login = z.object({ auth: z.object({ client_token: z.string() }) })
+const Signed = z.object({
+  data: z.object({ certificate: z.string(), issuing_ca: z.string(), ca_chain: z.array(z.string()).nullish() }),
+})
+const Refusal = z.object({ errors: z.array(z.string()) })
+
+/** `origin`: whoever may call the API must not be able to send a file of the server to an address of their choice. */
+export function vaultSource(config: Record<string, unknown>, origin: 'agent' | 'api'): IssuerSource {
+  const env = origin === 'agent' ? process.env : {}
+  const address = text(config['Address']) || (env['VAULT_ADDR'] ?? '')
+  const mount = pathOf(config['RootPKIPath'])
+  const refused = unsupported.filter(name => config[name])
+  if (!/^https?:\/\//.test(address) || !URL.canParse(address))
+    throw providerError('the provider vault needs an Address such as https://vault.example:8200')
+  if (mount === '') throw providerError('the provider vault needs RootPKIPath, the mount of the CA that signs for this cluster')
+  if (refused.length > 0)
+    throw providerError(`${refused.join(', ')}: not supported; verify Vault with CAFile, and log in with Token or AuthMethod`)
+  const method = config['AuthMethod'] ? authMethod(config['AuthMethod'], origin) : undefined
+  const token = text(config['Token']) || (method ? '' : (env['VAULT_TOKEN'] ?? ''))
+  if (token === hiddenValue) throw providerError('give Token again, because Address has changed')
+  if ((token === '') === (method === undefined)) throw providerError('the provider vault needs either Token or AuthMethod')
+
+  const call = async (path: string, body?: object, headers: Record<string, string> = {}, accepted = [200]): Promise<unknown> => {
+    try {
+      const ca = config['CAFile'] ? await readFile(text(config['CAFile']), 'utf8') : undefined
+      const given = Object.fromEntries(Object.entries(headers).filter(([, value]) => value !== ''))
+      const options = { method: body ? 'POST' : 'GET', headers: given, ca, signal: AbortSignal.timeout(timeoutMs), leavesCluster: true }
+      const request = await egressRequest(new URL(`${address.replace(/\/+$/, '')}/v1/${path}`), options)
+      try {
+        const [response] = (await once(request.end(body && JSON.stringify(body)), 'response')) as [IncomingMessage]
+        const json = parsed(await readLimited(response, maxResponseBytes))
+        if (accepted.includes(response.statusCode!)) return json
+        const why = (json as { sealed?: unknown } | undefined)?.sealed ? 'Vault is sealed' : Refusal.safeParse(json).data?.errors.join('; ')
+        throw new Error(`status ${response.statusCode}${why ? `: ${why.replaceAll(/\s+/g, ' ').trim().slice(0, 300)}` : ''}`)
+      } finally {
+        request.on('error', () => undefined).destroy()
+      }
+    } catch (error) {
+      throw new MeshError('unavailable', `Vault at ${new URL(address).origin}, ${path.split('?')[0]}: ${messageOf(error)}`, {
+        cause: error,
+      })
+    }
+  }
+  const expected = <T>(schema: z.ZodType<T>, response: unknown): T => {
+    const read = schema.safeParse(response)
+    if (!read.success) throw providerError('the response is not that of Vault; check Address, RootPKIPath and MountPath')
+    return read.data
+  }
+  const sign = async (body: object, accepted?: number[]) => {
+    const namespace = text(config['Namespace'])
+    const login = method && (await call(`auth/${method.mount}/login`, await method.body(), { 'X-Vault-Namespace': namespace }))
+    const headers = {
+      'X-Vault-Token': method ? expected(Login, login).auth.client_token : token,
+      'X-Vault-Namespace': text(config['RootPKINamespace']) || namespace,
+    }
+    return call(`${mount}/root/sign-intermediate`, body, headers, accepted)
+  }
+
+  return {
+    isPolled: false,
+    async fetch({ trustDomain, settings }) {
+      const key = await newPrivateKey(settings.key)
+      const response = await sign({
+        csr: createCsr(key, signingId(trustDomain)),
+        common_name: caCommonName(trustDomain),
+        exclude_cn_from_sans: true,
+        uri_sans: signingId(trustDomain),
+        max_path_length: 0,
+        ttl: `${Math.floor(settings.intermediateTtlMs / 1000)}s`,
+        not_before_duration: `${backdateMs / 1000}s`,
+      })
+      const { certificate, issuing_ca: anchors, ca_chain: above } = expected(Signed, response).data
+      return { key, anchors, chain: joinedPems([...new Set([certificate, ...(above ?? [])].map(pem => pem.trim()))]) }
+    },
+    async probe(isThorough) {
+      // Vault checks the permission before it refuses the empty request with 400.
+      if (isThorough) await sign({}, [400])
+      else await call('sys/health?standbyok=true&perfstandbyok=true')
+    },
+  }
+}
+
+function authMethod(given: unknown, origin: 'agent' | 'api'): { mount: string; body: () => Promise<object> } {
+  if (given === hiddenValue) throw providerError('give AuthMethod again, because Address has changed')
+  const { Type: type, MountPath, Params } = knownMembers(block(given), ['Type', 'MountPath', 'Params'])
+  const params = block(Params)
+  const secret = (name: string, fileKey: string, defaultFile = '') => {
+    const [value, file] = [text(params[name]), text(params[fileKey]) || defaultFile]
+    if (value !== '' || file === '') return () => Promise.resolve(value)
+    if (origin === 'api')
+      throw providerError(`a credential file can only be named in the agent's connect.ca_config; set the provider there, or give ${name}`)
+    return async () => (await readFile(file, 'utf8')).trim()
+  }
+  const mount = pathOf(MountPath) || text(type)
+  if (type === 'approle') {
+    const [role, id] = [secret('role_id', 'role_id_file_path'), secret('secret_id', 'secret_id_file_path')]
+    return { mount, body: async () => ({ role_id: await role(), secret_id: await id() }) }
+  }
+  if (type !== 'kubernetes') throw providerError(`AuthMethod.Type ${JSON.stringify(type)} is not supported; use approle or kubernetes`)
+  const jwt = secret('jwt', 'token_path', accountTokenFile)
+  return { mount, body: async () => ({ role: text(params['role']), jwt: await jwt() }) }
+}
+
+const text = (value: unknown) => (typeof value === 'string' ? value.trim() : '')
+const pathOf = (value: unknown) => text(value).split('/').filter(Boolean).map(encodeURIComponent).join('/')
+
+/** HCL gives a block as a list of one object. */
+function block(value: unknown): Record<string, unknown> {
+  const [first] = [value].flat() as unknown[]
+  return typeof first === 'object' && first !== null ? (first as Record<string, unknown>) : {}
+}
+
+function parsed(body: Buffer): unknown {
+  try {
+    return JSON.parse(body.toString())
+  } catch {
+    return undefined
+  }
+}

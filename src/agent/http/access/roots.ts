@@ -1,0 +1,126 @@
+/** Finds the peers, hosts and proxies of all partitions that lack the CA's current roots, and says what that means for each. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { shellWord } from '../../../lib/shell-word.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { hasEnded } from '../../../mesh/peering.ts'
+import type { AccessReport } from '../../../wire/access-report.ts'
+import { rootsDigest } from '../../../wire/node-link.ts'
+import { maxCrossCertificates } from '../../ca/root-changes.ts'
+import { validCrossCertificates, validityOf } from '../../ca/root.ts'
+import { isDialer } from '../../peering/peer-streams.ts'
+import type { AgentParts, PartitionParts } from '../parts.ts'
+import { confirmChange, type Unconfirmed } from './enforcement.ts'
+import { reportOf } from './report.ts'
+
+/** A peer or a host. */
+interface Party {
+  /** Such as `the peer east`. */
+  name: string
+  isConnected: boolean
+  hasRoots: boolean
+  /** It verifies this cluster's servers before it can learn new roots. A peer that this cluster dials does not. */
+  dialsUs: boolean
+  /** A staged root does not wait for an unused token, or for a host that was removed for its absence. */
+  isAwaited: boolean
+  /** How to bring it back once it is locked out. */
+  repair: string
+}
+
+/** Time for the connected ones to confirm. Hosts renew their certificates first. */
+const patienceMs = 10_000
+
+function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
+  return [cluster, ...Array.from(cluster.partitions?.all() ?? [], each => each.parts)]
+}
+
+function partiesOf(cluster: AgentParts): Party[] {
+  const current = rootsDigest(cluster.ca.roots().value.roots.map(root => root.rootCert))
+  return partitionsOf(cluster).flatMap(({ tables: { partitionName }, peerings, roster }) => {
+    const [where, flag] =
+      partitionName === defaultPartition ? ['', ''] : [` of the partition ${partitionName}`, ` --partition ${partitionName}`]
+    const peers = peerings.list().value.filter(each => !hasEnded(each))
+    const hosts = [...roster.list(), ...roster.absent()].filter(each => !each.isServer && !each.isForcedOut)
+    return [
+      ...peers.map(each => ({
+        name: `the peer ${each.name}${where}`,
+        isConnected: each.state === 'ACTIVE',
+        hasRoots: rootsDigest(peerings.acknowledgedRoots(each.id)) === current,
+        dialsUs: !isDialer(each),
+        // The state is PENDING also after a restart, until the peer reconnects.
+        isAwaited: each.state !== 'PENDING' || each.remote.datacenter !== '',
+        repair: `a new token: isthmus peering generate-token --name ${shellWord(each.name)}${flag}`,
+      })),
+      ...hosts.map(each => ({
+        name: `the host ${each.name}${where}`,
+        isConnected: each.state === 'alive',
+        hasRoots: each.roots === current,
+        dialsUs: true,
+        isAwaited: !each.isAbsent,
+        repair: `a new join token: isthmus join-token create${flag}`,
+      })),
+    ]
+  })
+}
+
+async function confirmProxies(cluster: AgentParts, signal: AbortSignal): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
+  const all = await Promise.all(
+    partitionsOf(cluster).map(parts => confirmChange(parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal)),
+  )
+  return { confirmed: all.reduce((sum, each) => sum + each.confirmed, 0), unconfirmed: all.flatMap(each => each.unconfirmed) }
+}
+
+/** Who a staged root waits for. Proxies are asked only once the others have it. One that is down gets the roots when it starts. */
+export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): Promise<string[]> {
+  const parties = partiesOf(cluster).filter(each => each.isAwaited && !each.hasRoots)
+  if (parties.length > 0) return parties.map(each => each.name)
+  const { unconfirmed } = await confirmProxies(cluster, signal)
+  return unconfirmed.filter(each => each.lacking !== 'maybe').map(each => each.subject ?? each.Text)
+}
+
+/** Who would miss a change of the roots now. */
+export function absentParties(cluster: AgentParts): string[] {
+  return partiesOf(cluster)
+    .filter(each => !each.isConnected)
+    .map(each => each.name)
+}
+
+/** Call it after the roots have changed. With `isDrop`, whoever lacks the new roots still trusts a compromised one. */
+export async function reportRoots(cluster: AgentParts, isDrop: boolean, nowMs: number, signal: AbortSignal): Promise<AccessReport> {
+  const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots)
+  const endMs = performance.now() + patienceMs
+  const proxies = await confirmProxies(cluster, signal)
+  while (lacking().some(each => each.isConnected) && performance.now() < endMs && !signal.aborted) await delay(100)
+
+  const { roots } = cluster.ca.roots().value
+  const isStaged = roots.some(root => root.isStaged) && !isDrop
+  const crosses = validCrossCertificates(
+    roots.find(root => root.active)!,
+    nowMs,
+  )
+  const until = crosses.length > 0 && new Date(Math.min(...crosses.map(pem => validityOf(pem).notAfterMs))).toISOString().slice(0, 10)
+  const unlessOlder = crosses.length >= maxCrossCertificates ? `, or if it has missed over ${maxCrossCertificates} changes of the root` : ''
+  const adviceFor = ({ dialsUs, isAwaited, repair }: Party) => {
+    if (isStaged && isAwaited) return 'The new root becomes active once it has; isthmus connect ca get-config shows who is awaited.'
+    if (!dialsUs) return 'It gets them when this cluster reaches it again.'
+    if (isStaged) return `It is locked out once the new root is active, and then needs ${repair}`
+    return until
+      ? `It is locked out unless it reconnects before ${until}${unlessOlder}, and then needs ${repair}`
+      : `It is locked out, and needs ${repair}`
+  }
+  const parties = lacking().map((party): Unconfirmed => ({
+    Text: `${party.name} ${party.isConnected ? 'has not confirmed' : 'is not connected, and lacks'} the new roots${isDrop ? ', so it still trusts the dropped one' : ''}.`,
+    Advice: adviceFor(party),
+    lacking: party.isAwaited ? 'gateway' : 'maybe',
+  }))
+  const copies = {
+    Text: `copies of ca.pem, unused peering and join tokens, and enrolled workloads that are off ${isDrop ? 'still trust the dropped root' : 'lack the new root'}.`,
+    Advice: `They stop working ${isStaged ? 'when it becomes active' : until ? `on ${until}` : 'now'}: copy data_dir/ca.pem again, and create new tokens.`,
+  }
+  const backups = {
+    Text: 'a server that is restored from an earlier backup trusts the dropped root again.',
+    Advice: 'Save a new one: isthmus snapshot save FILE',
+  }
+  const report = reportOf(proxies.confirmed, [...parties, ...proxies.unconfirmed], isDrop ? [copies, backups] : [])
+  return isDrop ? report : { ...report, Unconfirmed: [...report.Unconfirmed, copies] }
+}

@@ -1,0 +1,61 @@
+/** Reports a CA that needs its operator. A supplied CA is never replaced automatically, so it expires if these problems are ignored. */
+import { X509Certificate } from 'node:crypto'
+import { LRUCache } from 'lru-cache'
+import { shortTime } from '../../mesh/traffic-summary.ts'
+import type { CaCondition } from '../ca/condition.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { Found } from './problems.ts'
+
+const maxNamed = 5
+
+const adviceOf: Record<string, string> = {
+  consul: 'Give the next CA: isthmus connect ca set-config',
+  files: 'Renew the files of connect.ca_config.',
+  vault: 'Check Vault, and the expiry of its CA; then run isthmus connect ca rotate.',
+}
+
+export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
+  const { signingEndMs, sourceProblem, awaited } = ca
+  const leftMs = signingEndMs - nowMs
+  const subject = ca.hasIssuer ? 'The issuer of the CA' : 'The root certificate of the CA'
+  const advice = ca.isSupplied ? adviceOf[ca.provider]! : 'It is renewed automatically; see the log and the clock of the leading server.'
+  const expiring = { kind: 'certificate-expiring', advice } as const
+  if (leftMs <= 0)
+    yield { kind: 'certificate-expired', severity: 'critical', text: `${subject} expired ${shortTime(-leftMs)} ago.`, advice }
+  else if (ca.isSupplied && leftMs < ca.leafTtlMs) {
+    const text = `${subject} expires in ${shortTime(leftMs)}, so new certificates are shorter than LeafCertTTL.`
+    yield { ...expiring, severity: 'critical', text, advice: `${advice} If it is meant to be this short, lower LeafCertTTL.` }
+  } else if (ca.isSupplied && nowMs > ca.lastThirdMs) yield { ...expiring, text: `${subject} expires in ${shortTime(leftMs)}.` }
+  if (sourceProblem !== undefined) {
+    const text = `The issuer of the CA cannot be renewed: ${sourceProblem}.`
+    yield { kind: 'certificate-source', text, advice: `The current one signs for another ${shortTime(Math.max(0, leftMs))}.` }
+  }
+  if (awaited.length > 0) {
+    const more = awaited.length > maxNamed ? ` and ${awaited.length - maxNamed} more` : ''
+    yield {
+      kind: 'certificate-staged',
+      text: `The new root of the CA waits for ${awaited.slice(0, maxNamed).join(', ')}${more}.`,
+      advice: 'Reconnect, upgrade or remove them. To go on without them: isthmus connect ca set-config --force-without-cross-signing',
+    }
+  }
+}
+
+/** Parsing is expensive, and every summary sees the same roots. */
+const publicKeys = new LRUCache<string, string>({
+  max: 4096,
+  memoMethod: pem => new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'der' }).toString('base64'),
+})
+
+/** Whatever is below an anchor can issue the identities of every cluster that uses it. */
+export function* sharedAnchorProblems(tables: Tables): Generator<Found> {
+  const own = new Set(tables.caRoots().value.roots.map(root => publicKeys.memo(root.rootCert)))
+  for (const { peer, rootPems } of tables.trustBundles().value) {
+    if (!rootPems.some(pem => own.has(publicKeys.memo(pem)))) continue
+    yield {
+      kind: 'certificate-shared',
+      peer,
+      text: `Peer ${peer} uses the same CA anchor as this cluster, so each can issue the identities of the other.`,
+      advice: 'Give each cluster an anchor of its own.',
+    }
+  }
+}

@@ -1,0 +1,45 @@
+/**
+ * Keeps a file equal to the cluster's roots, for proxies that verify the servers by it. It uses a blocking query, because only a connection that is
+ * already open can bring a root that no former one cross-signs.
+ */
+import { readFileSync } from 'node:fs'
+import { setTimeout as delay } from 'node:timers/promises'
+import { Backoff } from '../lib/backoff.ts'
+import { replaceFile } from '../lib/replace-file.ts'
+import type { AgentAddress } from '../lib/agent-address.ts'
+import { readLimited } from '../lib/read-limited.ts'
+import { once } from 'node:events'
+import type { IncomingMessage } from 'node:http'
+import { requestAgent } from './request.ts'
+
+const waitSeconds = 60
+const maxBytes = 1024 * 1024
+
+/** Runs for the life of the process, and does not keep it alive. */
+export async function followRoots(server: () => AgentAddress, caFile: string, mode: number): Promise<never> {
+  const backoff = new Backoff({ firstMs: 250, maxMs: 5000, jitter: 0.5 })
+  for (let index = '0'; ;) {
+    try {
+      // The roots are public, and a refused token must not keep them from a proxy that will get another one.
+      const request = requestAgent(
+        { ...server(), token: '', tokenFile: undefined },
+        {
+          path: `/v1/connect/ca/roots?index=${index}&wait=${waitSeconds}s`,
+          headers: { connection: 'close' },
+          signal: AbortSignal.timeout(2000 * waitSeconds),
+        },
+      )
+      request.on('socket', socket => socket.unref()).on('error', () => undefined)
+      const [response] = (await once(request.end(), 'response')) as [IncomingMessage]
+      const { Roots } = JSON.parse((await readLimited(response, maxBytes)).toString()) as { Roots: { RootCert: string }[] }
+      const pems = Roots.map(each => each.RootCert).join('\n')
+      if (pems !== '' && pems !== readFileSync(caFile, 'utf8')) replaceFile(caFile, pems, mode)
+      index = String(Number(response.headers['x-consul-index']) || 0)
+      if (index !== '0') backoff.reset()
+    } catch {
+      // The proxy reports an unreachable server. One that was restored may have a lower index.
+      index = '0'
+    }
+    if (index === '0') await delay(backoff.nextMs(), undefined, { ref: false })
+  }
+}

@@ -1,0 +1,21 @@
+/** The routes that change the CA's roots on request. */
+import * as z from 'zod'
+import type { AccessReport } from './access-report.ts'
+
+/** POST RotateRequest -> RootChange. */
+export const rotatePath = '/v1/isthmus/ca/rotate'
+export const RotateRequest = z.object({ dryRun: z.boolean().optional() })
+
+/** POST DropRequest -> RootChange. Former roots are always dropped; `active` adds the one that signs now. */
+export const dropRootsPath = '/v1/isthmus/ca/drop-roots'
+export const DropRequest = z.object({ active: z.boolean(), dryRun: z.boolean().optional() })
+
+export interface RootChange {
+  ActiveRootID: string
+  /** Ids of roots. */
+  Dropped: string[]
+  /** Only after a dry run: the peers and hosts that would miss the change. */
+  Absent?: string[]
+  /** Absent unless the roots have changed. */
+  Access?: AccessReport | undefined
+}

@@ -1,0 +1,177 @@
+/** A CA that the company supplies, as one certificate or as an issuer in files below an anchor. */
+import { X509Certificate } from 'node:crypto'
+import { writeFileSync } from 'node:fs'
+import t, { type Test } from 'tap'
+import { CertificateAuthority, type CertificateAuthorityOptions } from '../../../src/agent/ca/authority.ts'
+import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
+import { caProblems } from '../../../src/agent/traffic/ca-problems.ts'
+import { silentLogger } from '../../../src/lib/log.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
+import { until } from '../../support/until.ts'
+import { companyCa, writeIssuer, type CompanyCa } from './company-pki.ts'
+import { certificatesOf, clusterId, scratch, trustDomain, verifies } from './scene.ts'
+
+const dayMs = 86_400_000
+const uri = `subjectAltName=URI:spiffe://${trustDomain}`
+
+async function scene(t: Test) {
+  const [dir, clock, logger] = [scratch(t), new FakeClock(Date.now() + 30_000), silentLogger()]
+  const store = await openEmbeddedStore({ dir: undefined, logger, clock })
+  const tables = await Tables.open(store)
+  t.teardown(() => (tables.close(), store.close()))
+  let ca: CertificateAuthority
+  t.teardown(() => ca?.close())
+  const open = async (options: Partial<CertificateAuthorityOptions> = {}) => {
+    ca?.close()
+    return (ca = await CertificateAuthority.open({ store, tables, datacenter: 'dc1', clock, logger, clusterId, ...options }))
+  }
+  const polled = (what: string, holds: () => unknown) => until(what, async () => (await clock.advance(5000), Boolean(await holds())))
+  const chain = async () => (await ca.issueServerCertificate()).certPem
+  const problems = () => [...caProblems(ca.condition, clock.nowMs())].map(each => `${each.severity ?? 'warning'}: ${each.text}`)
+  const roots = () => ca.roots().value.roots
+  return { dir, clock, store, open, polled, chain, problems, roots, corp: companyCa(dir, 'corp', { days: 3000 }) }
+}
+
+const supplied = ({ key, cert }: CompanyCa, more = {}) => ({ Config: { PrivateKey: key, RootCert: cert }, ...more })
+
+void t.test('a supplied CA is never replaced; the operator is warned, and then it expires', async t => {
+  const { dir, clock, open, corp, problems, roots } = await scene(t)
+  const ca = await open({ initialConfig: supplied(companyCa(dir, 'mesh', { parent: corp, extensions: [uri] })).Config })
+  const on = async (day: number) => (clock.setWallClock(Date.now() + day * dayMs), await clock.advance(120_000), problems())
+  t.same(await on(240), [], 'nothing is reported while a third of its life remains')
+  t.match(await on(250), [/^warning: The root certificate of the CA expires in/])
+  t.match(await on(363), [/^critical: .* new certificates are shorter than LeafCertTTL/])
+  t.match(await on(366), [/^critical: The root certificate of the CA expired/])
+  await t.rejects(ca.issueLeaf('api'), { message: /the CA expired at/ })
+  await t.rejects(ca.rotate(), { message: /never replaced automatically/ })
+  t.equal(roots().length, 1, 'no root was added')
+})
+
+void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', async t => {
+  const { dir, open, corp, chain, roots } = await scene(t)
+  const [first, second] = ['first', 'second'].map(name => companyCa(dir, name, { parent: corp, pathLength: 0, extensions: [uri] }))
+  const ca = await open({ initialConfig: supplied(first!).Config })
+  await ca.setConfiguration(supplied(second!))
+  const staged = () => roots().find(root => root.isStaged)
+  t.equal(staged()?.rootCert, second!.cert, 'the successor is in the trust bundle')
+  t.equal(ca.configuration().state?.['StagedRootID'], staged()!.id)
+  t.ok(verifies(dir, first!.cert, await chain(), '-partial_chain'), 'the first one still signs')
+
+  await ca.setConfiguration({ Config: { RootCert: first!.cert } })
+  t.equal(staged(), undefined, 'naming the active root cancels the change')
+  await ca.setConfiguration(supplied(second!))
+  await ca.setConfiguration({ Config: ca.configuration().config, ForceWithoutCrossSigning: true })
+  t.ok(verifies(dir, second!.cert, await chain(), '-partial_chain'), 'forcing activates it')
+  t.equal(certificatesOf(await chain()).length, 1, 'without a cross-certificate')
+
+  const older = await open({ olderServers: () => ['old-1'] })
+  await t.rejects(older.setConfiguration({ Config: {} }), { message: /upgrade the servers old-1 first/ })
+})
+
+void t.test('an issuer from files signs, and is renewed without a change of the trust bundle', async t => {
+  const { dir, open, corp, polled, chain, problems, roots } = await scene(t)
+  const anchor = companyCa(dir, 'anchor', { parent: corp, days: 1000 })
+  const middle = companyCa(dir, 'middle', { parent: anchor, days: 2 })
+  const files = writeIssuer(dir, anchor, companyCa(dir, 'one', { parent: middle, pathLength: 0, days: 30 }), middle, anchor, corp)
+  const ca = await open({ provider: 'files', initialConfig: files })
+  let changes = 0
+  ca.onRootsChanged(() => (changes += 1))
+  t.same(
+    roots().map(root => root.rootCert),
+    [anchor.cert],
+    'the anchor is the only root',
+  )
+  t.ok(verifies(dir, anchor.cert, await chain(), '-partial_chain'), 'openssl accepts the chain with the anchor alone')
+  t.ok(verifies(dir, corp.cert, await chain()), "and with the company's root")
+  t.equal((await ca.issueLeaf('api')).validBeforeMs, Date.parse(new X509Certificate(middle.cert).validTo), 'a leaf ends with its chain')
+
+  const two = companyCa(dir, 'two', { parent: anchor, pathLength: 0, days: 30 })
+  writeFileSync(files.cert_file, two.cert)
+  await polled('the mismatch is reported', () => problems().some(each => /key does not belong/.test(each)))
+  t.ok(verifies(dir, corp.cert, await chain()), 'half of a renewal keeps the old issuer')
+  writeFileSync(files.key_file, two.key)
+  await polled('the new issuer signs', async () => (await chain()).includes(two.cert))
+  await polled('no problem is left', () => problems().length === 0)
+  t.equal(changes, 0, 'the roots have not changed')
+})
+
+void t.test('an issuer that TLS would refuse is not stored', async t => {
+  const { dir, open, corp, polled, chain, problems } = await scene(t)
+  const good = companyCa(dir, 'good', { parent: corp })
+  await open({ provider: 'files', initialConfig: writeIssuer(dir, corp, good) })
+  const leafOnly = companyCa(dir, 'leaf-only', { parent: corp, pathLength: 0 })
+  const below = (name: string, ...extensions: string[]) => companyCa(dir, name, { parent: corp, extensions })
+  const cases: [RegExp, CompanyCa, ...CompanyCa[]][] = [
+    [/path length/i, companyCa(dir, 'deep', { parent: leafOnly }), leafOnly],
+    [/permitted subtree/i, below('constrained', 'nameConstraints=critical,permitted;DNS:corp.example')],
+    [/INVALID_PURPOSE/, below('servers-only', 'extendedKeyUsage=serverAuth')],
+    [/ends at .*CN=stranger, which is not the anchor/, companyCa(dir, 'stranger')],
+  ]
+  for (const [reason, ...given] of cases) {
+    writeIssuer(dir, corp, ...given)
+    await polled(`${given[0].name} is refused: ${reason}`, () => reason.test(problems().join()))
+    t.ok((await chain()).includes(good.cert), `${given[0].name}: the old issuer stays`)
+  }
+})
+
+void t.test('a running cluster moves to an anchor under a cross-certificate, and to the next one by staging', async t => {
+  const { dir, clock, open, corp, polled, chain, roots, problems } = await scene(t)
+  const builtIn = (await open()).roots().value.roots[0]!
+  const files = writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp, pathLength: 0, days: 30 }))
+  const ca = await open({ provider: 'files', initialConfig: files })
+  await polled('the anchor is active', () => ca.roots().value.activeRootId !== builtIn.id)
+  t.ok(verifies(dir, builtIn.rootCert, await chain()), 'a peer that knows only the former root accepts the leaves')
+  t.equal(ca.configuration().provider, 'files')
+
+  const next = companyCa(dir, 'next')
+  writeIssuer(dir, next, companyCa(dir, 'two', { parent: next, pathLength: 0, days: 90 }))
+  await polled('the next anchor is staged', () => roots().some(root => root.isStaged))
+  t.ok(verifies(dir, corp.cert, await chain()), 'the old issuer still signs')
+  const nowMs = clock.nowMs()
+  clock.setWallClock(nowMs + 40 * dayMs)
+  t.ok(verifies(dir, next.cert, await chain(), '-no_check_time'), 'once it has expired, the staged one does')
+  clock.setWallClock(nowMs)
+  t.ok(verifies(dir, corp.cert, await chain()), 'which a corrected clock undoes')
+
+  await ca.dropRoots(true)
+  t.same(
+    roots().map(root => root.rootCert),
+    [next.cert],
+    'dropping the active root activates the staged one',
+  )
+  writeIssuer(dir, corp, companyCa(dir, 'stale', { parent: corp }))
+  await polled('a dropped anchor does not return with stale files', () => /dropped as compromised/.test(problems().join()))
+})
+
+void t.test('the API cannot name files of the server', async t => {
+  const { dir, open, corp } = await scene(t)
+  const files = writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp }))
+  const builtIn = await open()
+  await t.rejects(builtIn.setConfiguration({ Provider: 'files', Config: files }), { message: /cannot be set through the API/ })
+  const vault = { Address: 'http://127.0.0.1:1', RootPKIPath: 'pki' }
+  for (const AuthMethod of [{ Type: 'kubernetes' }, { Type: 'approle', Params: { role_id_file_path: files.key_file } }])
+    await t.rejects(builtIn.setConfiguration({ Provider: 'vault', Config: { ...vault, AuthMethod } }), {
+      message: /credential file can only/,
+    })
+
+  const ca = await open({ provider: 'files', initialConfig: files })
+  await ca.rotate()
+  const { provider: Provider, config } = ca.configuration()
+  await t.rejects(ca.setConfiguration({ Provider, Config: { ...config, KeyFile: 'other' } }), { message: /KeyFile cannot be set/ })
+  await t.rejects(ca.setConfiguration({ Config: {} }), { message: /Provider cannot be set/ })
+  await ca.setConfiguration({ Provider, Config: { ...config, LeafCertTTL: '2h' } })
+  t.equal(ca.leafTtlMs, 7_200_000, 'lifetimes can be changed')
+})
+
+void t.test("the company's CA outlives a lost key and a server without its settings", async t => {
+  const { dir, store, open, corp, polled, chain, problems, roots } = await scene(t)
+  const options = { provider: 'files', initialConfig: writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp })) }
+  await open(options)
+  await store.txn({ ops: (await store.list('ca-key/')).entries.map(({ key }) => ({ op: 'delete', key })) })
+  await open(options)
+  t.ok(verifies(dir, corp.cert, await chain()), 'the key is read again')
+  await open()
+  await polled('the missing settings are reported', () => /uses the provider files, but this server does not/.test(problems().join()))
+  t.equal(roots().length, 1, 'no other root was made')
+})

@@ -123,7 +123,7 @@ export class CertificateAuthority {
       isSupplied: isSupplied(this.#state),
       hasIssuer: active.root.issuerChain !== undefined,
       signingEndMs: this.#signingOf(active).endMs,
-      lastThirdMs: signerLifeMs(active.root, 2 / 3, configuration.provider === 'vault'),
+      lastThirdMs: signerLifeMs(active.root, 2 / 3),
       leafTtlMs: settings.leafTtlMs,
       sourceProblem: this.#keeper.issuer.problem,
       awaited: this.awaited,

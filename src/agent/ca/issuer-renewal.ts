@@ -6,7 +6,6 @@ import { Backoff } from '../../lib/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { backdateMs } from '../../lib/validity.ts'
 import { actingAs } from '../audit/actor.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import type { IssuerSource } from './issuer.ts'
@@ -105,7 +104,7 @@ export class IssuerRenewal {
 const textOf = (error: unknown) => messageOf(error).replace('error configuring provider: ', '')
 
 /** The time at which this share of the actual lifetime of a root's signer has passed. Vault may have shortened it, and backdating is no part of it. */
-export function signerLifeMs(root: CaRoot, share: number, isBackdated: boolean): number {
-  const startMs = validityOf(root.issuerChain?.[0] ?? root.rootCert).notBeforeMs + (isBackdated ? backdateMs : 0)
+export function signerLifeMs(root: CaRoot, share: number): number {
+  const startMs = validityOf(root.issuerChain?.[0] ?? root.rootCert).notBeforeMs + (root.issuerBackdatedMs ?? 0)
   return startMs + (signingEndMs(root) - startMs) * share
 }

@@ -22,6 +22,8 @@ export interface Issuer {
   chain: string
   /** PEM. The first that the chain reaches becomes the cluster's root. */
   anchors: string
+  /** How long before its creation it is valid, if that was requested. */
+  backdatedMs?: number
 }
 
 /** Where issuers come from. Errors name the source and the next step, and never contain a secret. */
@@ -38,7 +40,7 @@ export const maxIntermediates = 7
 const maxIssuerChain = 5
 
 /** Checks what can be checked without a handshake. */
-export function signingRootOf({ key, chain, anchors }: Issuer, clusterId: string): SigningRoot {
+export function signingRootOf({ key, chain, anchors, backdatedMs }: Issuer, clusterId: string): SigningRoot {
   const [given, trusted] = [certificatesOf(chain, 'the issuer'), certificatesOf(anchors, 'the anchor')]
   const issuer = given[0]!
   if (kindOfKey(key) === undefined) throw providerError('the key of the issuer is neither EC nor RSA of at least 2048 bits; reissue it')
@@ -57,7 +59,7 @@ export function signingRootOf({ key, chain, anchors }: Issuer, clusterId: string
   const issuerChain = given.filter(each => !isIssuedBy(each, each)).map(pemOf)
   if (issuerChain.length > maxIssuerChain)
     throw providerError(`the chain of the issuer has over ${maxIssuerChain} certificates; shorten it`)
-  return { root: { ...root, issuerChain }, key }
+  return { root: { ...root, issuerChain, issuerBackdatedMs: backdatedMs }, key }
 }
 
 /** Why a party that trusts only `anchor` would refuse the leaves of this root, as a client or as a server. Undefined if it accepts them. */

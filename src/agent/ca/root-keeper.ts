@@ -210,7 +210,7 @@ export class RootKeeper {
 
   #isIssuerDue(): boolean {
     const { configuration, active, staged } = this.#state
-    return this.#hasMoved(configuration) || this.#options.clock.nowMs() >= signerLifeMs((staged ?? active).root, 0.5, true)
+    return this.#hasMoved(configuration) || this.#options.clock.nowMs() >= signerLifeMs((staged ?? active).root, 0.5)
   }
 
   /** Asks the source before the change, so that a slow one does not hold up others. */

@@ -18,6 +18,8 @@ import { hiddenValue, knownMembers, providerError } from './configuration.ts'
 import type { IssuerSource } from './issuer.ts'
 
 const timeoutMs = 10_000
+/** Vault's default. */
+const vaultBackdateMs = 30_000
 const maxResponseBytes = 1024 * 1024
 const accountTokenFile = '/var/run/secrets/kubernetes.io/serviceaccount/token'
 const unsupported = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
@@ -84,17 +86,23 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
     isPolled: false,
     async fetch({ trustDomain, settings }) {
       const key = await newPrivateKey(settings.key)
-      const response = await sign({
+      const request = {
         csr: createCsr(key, signingId(trustDomain)),
         common_name: caCommonName(trustDomain),
         exclude_cn_from_sans: true,
         uri_sans: signingId(trustDomain),
         max_path_length: 0,
         ttl: `${Math.floor(settings.intermediateTtlMs / 1000)}s`,
-        not_before_duration: `${backdateMs / 1000}s`,
+      }
+      let backdatedMs = backdateMs
+      const response = await sign({ ...request, not_before_duration: `${backdateMs / 1000}s` }).catch((error: unknown) => {
+        // Vault refuses to backdate beyond the start of a CA that is new itself, and has no error code for that.
+        if (!messageOf(error).includes("notBefore before signer's")) throw error
+        backdatedMs = vaultBackdateMs
+        return sign(request)
       })
       const { certificate, issuing_ca: anchors, ca_chain: above } = expected(Signed, response).data
-      return { key, anchors, chain: joinedPems([...new Set([certificate, ...(above ?? [])].map(pem => pem.trim()))]) }
+      return { key, anchors, backdatedMs, chain: joinedPems([...new Set([certificate, ...(above ?? [])].map(pem => pem.trim()))]) }
     },
     async probe(isThorough) {
       // Vault checks the permission before it refuses the empty request with 400.

@@ -39,6 +39,8 @@ export interface CaRoot {
   intermediateCerts: string[] | null
   /** Only of a company's anchor: the certificate that signs leaves, then its chain. The stored key is then that of the issuer. */
   issuerChain?: string[] | undefined
+  /** How long before its creation the issuer is valid, if that was requested. */
+  issuerBackdatedMs?: number | undefined
   /** It is trusted already, and becomes active once all peers, hosts and proxies have it. */
   isStaged?: boolean | undefined
   active: boolean

@@ -67,13 +67,14 @@ export class Side {
     this.carrier = name === 'isthmus' ? ours(cluster as ClusterProcess) : envoys(cluster, grpc)
   }
 
-  static async start(name: Side['name']): Promise<Side> {
+  /** `config` applies to an agent of ours. */
+  static async start(name: Side['name'], config: Record<string, unknown> = {}): Promise<Side> {
     const [grpc] = (await freePorts(1)) as [number]
     const cluster = await (name === 'Consul'
       ? ConsulProcess.start('omega')
       : name === 'Envoys'
-        ? ClusterProcess.start('omega', {}, { grpc })
-        : ClusterProcess.start('alpha'))
+        ? ClusterProcess.start('omega', config, { grpc })
+        : ClusterProcess.start('alpha', config))
     const side = new Side(
       name,
       cluster,

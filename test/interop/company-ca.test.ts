@@ -11,7 +11,7 @@ import { bothActive, patienceMs, Side } from './live/side.ts'
 t.setTimeout(900_000)
 
 for (const [own, partner] of [
-  ['Envoys', 'isthmus'],
+  ['Envoys', 'Envoys'],
   ['isthmus', 'Consul'],
 ] as const) {
   const missing = envoyBin === undefined ? 'there is no Envoy' : partner === 'Consul' && consulBin === undefined && 'CONSUL_BIN is not set'

@@ -10,6 +10,10 @@ clusterDomain: cluster.local
 # Admin partitions by namespace, for namespaces that repeat service names: {staging: staging}
 partitions: {}
 
+ca:
+  # A Secret with an issuer of your company's CA, as cert-manager writes it: tls.crt, tls.key, and the anchor in ca.crt.
+  existingSecret: ''
+
 server:
   # Default: 1, or 3 with etcd.
   replicas: null

@@ -3,6 +3,7 @@
  * resources are reused until a revision touches their inputs. So a health flip costs reading one service and encoding one instance, however
  * many are exported.
  */
+import { selfIssued } from '../../lib/self-issued.ts'
 import { isSameName, sidecarSuffix } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { externalSni } from '../../mesh/sni.ts'
@@ -345,6 +346,6 @@ function encodeNodes(nodes: WireInstance[]): Uint8Array {
 function encodeBundle(trustDomain: string, roots: { rootCert: string }[], partition: string): Uint8Array {
   const ExportedPartition = otherPartition(partition, defaultPartition)
   return PeeringTrustBundle.encode(
-    PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs: roots.map(root => root.rootCert), ExportedPartition }),
+    PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs: roots.map(root => selfIssued(root.rootCert)), ExportedPartition }),
   ).finish()
 }

@@ -1,4 +1,5 @@
 /** The TLS of an Envoy. Certificates and roots are secrets of their own, so that a renewal closes no connection. */
+import { selfIssued } from '../../lib/self-issued.ts'
 import { noTlsLimits, type TlsLimits } from '../config/mesh-tls.ts'
 import type { EdgeCertificate } from '../edge/listener.ts'
 import type { RootsPlan } from '../plan/plan.ts'
@@ -47,7 +48,7 @@ export function addCallerRoots(into: Configuration, name: string, roots: readonl
     return []
   })
   const make = () => {
-    const trust_domains = trusted.map(each => ({ name: each.trustDomain, trust_bundle: bundle(each) }))
+    const trust_domains = trusted.map(each => ({ name: each.trustDomain, trust_bundle: bundle({ pems: each.pems.map(selfIssued) }) }))
     const validator = extension('envoy.tls.cert_validator.spiffe', 'transport_sockets.tls.v3.SPIFFECertValidatorConfig', { trust_domains })
     return { name, validation_context: { custom_validator_config: validator } }
   }

@@ -7,6 +7,7 @@ import { Tables } from '../../../src/agent/catalog/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { caProblems } from '../../../src/agent/traffic/ca-problems.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { selfIssued } from '../../../src/lib/self-issued.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { until } from '../../support/until.ts'
 import { companyCa, writeIssuer, type CompanyCa } from './company-pki.ts'
@@ -174,4 +175,23 @@ void t.test("the company's CA outlives a lost key and a server without its setti
   await open()
   await polled('the missing settings are reported', () => /uses the provider files, but this server does not/.test(problems().join()))
   t.equal(roots().length, 1, 'no other root was made')
+})
+
+void t.test('the self-issued form of an anchor verifies what the anchor does, and nothing else', t => {
+  const dir = scratch(t)
+  const corp = companyCa(dir, 'corp')
+  const anchor = companyCa(dir, 'anchor', { parent: corp, pathLength: 1 })
+  const below = companyCa(dir, 'below', { parent: anchor })
+  const deep = companyCa(dir, 'deep', { parent: below })
+  const trusted = selfIssued(anchor.cert)
+  t.notOk(verifies(dir, anchor.cert, below.cert), 'a verifier without partial chains refuses the anchor itself')
+  t.ok(verifies(dir, trusted, below.cert), 'and accepts this form')
+  t.notOk(verifies(dir, trusted, companyCa(dir, 'sibling', { parent: corp }).cert), 'other CAs of the company stay untrusted')
+  t.notOk(
+    verifies(dir, trusted, companyCa(dir, 'too-deep', { parent: deep }).cert + deep.cert + below.cert),
+    'the path length still applies',
+  )
+  for (const text of [corp.cert, '', anchor.cert.slice(0, 100) + anchor.cert.slice(165), anchor.cert + corp.cert])
+    t.equal(selfIssued(text), text)
+  t.end()
 })

@@ -12,6 +12,11 @@
 {{- $_ := set $settings "meshGateway" .Values.meshGateway.enabled }}
 {{- $_ = set $settings "transparentProxy" .Values.sidecar.transparentProxy }}
 {{- $_ = set $settings "resources" (.Values.sidecar.resources | default dict) }}
+{{- $config := deepCopy .Values.server.config }}
+{{- if (.Values.ca).existingSecret }}
+{{- $files := dict "anchor_file" "/etc/isthmus-ca/ca.crt" "cert_file" "/etc/isthmus-ca/tls.crt" "key_file" "/etc/isthmus-ca/tls.key" }}
+{{- $config = merge $config (dict "connect" (dict "ca_provider" "files" "ca_config" $files)) }}
+{{- end }}
 # The server adds ca.pem and gateway-address.
 apiVersion: v1
 kind: ConfigMap
@@ -24,7 +29,7 @@ apiVersion: v1
 kind: Secret
 metadata: { name: isthmus-config, namespace: {{ .Release.Namespace | quote }} }
 data:
-  agent.json: {{ toJson .Values.server.config | b64enc }}
+  agent.json: {{ toJson $config | b64enc }}
 ---
 # The namespace that owns each service name. It is kept like the server's volume, whose intentions refer to these names.
 apiVersion: v1

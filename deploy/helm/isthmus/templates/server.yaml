@@ -79,7 +79,14 @@ spec:
             - { name: data, mountPath: /data }
             - { name: config, mountPath: /etc/isthmus, readOnly: true }
             - { name: tmp, mountPath: /tmp }
+            {{- if (.Values.ca).existingSecret }}
+            # Without subPath, or renewals would not arrive.
+            - { name: ca, mountPath: /etc/isthmus-ca, readOnly: true }
+            {{- end }}
       volumes:
+        {{- with (.Values.ca).existingSecret }}
+        - { name: ca, secret: { secretName: {{ quote . }} } }
+        {{- end }}
         - { name: tmp, emptyDir: { medium: Memory } }
         - name: config
           projected:

@@ -1,5 +1,6 @@
 /** Finds the peers, hosts and proxies of all partitions that lack the CA's current roots, and says what that means for each. */
 import { setTimeout as delay } from 'node:timers/promises'
+import { selfIssued } from '../../../lib/self-issued.ts'
 import { shellWord } from '../../../lib/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { defaultPartition } from '../../../mesh/partition-name.ts'
@@ -35,7 +36,8 @@ function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
 }
 
 function partiesOf(cluster: AgentParts): Party[] {
-  const current = rootsDigest(cluster.ca.roots().value.roots.map(root => root.rootCert))
+  const roots = cluster.ca.roots().value.roots.map(root => root.rootCert)
+  const [current, exported] = [rootsDigest(roots), rootsDigest(roots.map(selfIssued))]
   return partitionsOf(cluster).flatMap(({ tables: { partitionName }, peerings, roster }) => {
     const [where, flag] =
       partitionName === defaultPartition ? ['', ''] : [` of the partition ${partitionName}`, ` --partition ${partitionName}`]
@@ -45,7 +47,7 @@ function partiesOf(cluster: AgentParts): Party[] {
       ...peers.map(each => ({
         name: `the peer ${each.name}${where}`,
         isConnected: each.state === 'ACTIVE',
-        hasRoots: rootsDigest(peerings.acknowledgedRoots(each.id)) === current,
+        hasRoots: rootsDigest(peerings.acknowledgedRoots(each.id)) === exported,
         dialsUs: !isDialer(each),
         // The state is PENDING also after a restart, until the peer reconnects.
         isAwaited: each.state !== 'PENDING' || each.remote.datacenter !== '',

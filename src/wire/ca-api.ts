@@ -12,6 +12,8 @@ export const DropRequest = z.object({ active: z.boolean(), dryRun: z.boolean().o
 
 export interface RootChange {
   ActiveRootID: string
+  /** It becomes active once everyone has it. */
+  StagedRootID?: string | undefined
   /** Ids of roots. */
   Dropped: string[]
   /** Only after a dry run: the peers and hosts that would miss the change. */

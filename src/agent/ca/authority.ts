@@ -20,7 +20,7 @@ import { ensureRoot } from './first-root.ts'
 import { signerLifeMs } from './issuer-renewal.ts'
 import { LeafCache } from './leaf-cache.ts'
 import { RootKeeper, type RootKeeperOptions } from './root-keeper.ts'
-import { chainOf, signerOf, signingEndMs, type SigningRoot } from './root.ts'
+import { chainOf, signerOf, signingEndMs, validityOf, type SigningRoot } from './root.ts'
 
 export interface SignedLeaf {
   /** The leaf, then the chain of its issuer and the cross-certificates that lead to former roots. */
@@ -121,7 +121,7 @@ export class CertificateAuthority {
     return {
       provider: configuration.provider,
       isSupplied: isSupplied(this.#state),
-      hasIssuer: active.root.issuerChain !== undefined,
+      anchor: active.root.issuerChain && validityOf(active.root.rootCert),
       signingEndMs: this.#signingOf(active).endMs,
       lastThirdMs: signerLifeMs(active.root, 2 / 3),
       leafTtlMs: settings.leafTtlMs,

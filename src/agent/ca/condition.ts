@@ -2,7 +2,8 @@
 export interface CaCondition {
   provider: string
   isSupplied: boolean
-  hasIssuer: boolean
+  /** Only if an issuer signs below it. */
+  anchor: { notBeforeMs: number; notAfterMs: number } | undefined
   /** When the certificate that signs leaves, or one above it, expires; and when a third of its life remains. */
   signingEndMs: number
   lastThirdMs: number

@@ -15,9 +15,9 @@ const adviceOf: Record<string, string> = {
 }
 
 export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
-  const { signingEndMs, sourceProblem, awaited } = ca
+  const { signingEndMs, anchor, sourceProblem, awaited } = ca
   const leftMs = signingEndMs - nowMs
-  const subject = ca.hasIssuer ? 'The issuer of the CA' : 'The root certificate of the CA'
+  const subject = anchor ? 'The issuer of the CA' : 'The root certificate of the CA'
   const advice = ca.isSupplied ? adviceOf[ca.provider]! : 'It is renewed automatically; see the log and the clock of the leading server.'
   const expiring = { kind: 'certificate-expiring', advice } as const
   if (leftMs <= 0)
@@ -26,6 +26,10 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     const text = `${subject} expires in ${shortTime(leftMs)}, so new certificates are shorter than LeafCertTTL.`
     yield { ...expiring, severity: 'critical', text, advice: `${advice} If it is meant to be this short, lower LeafCertTTL.` }
   } else if (ca.isSupplied && nowMs > ca.lastThirdMs) yield { ...expiring, text: `${subject} expires in ${shortTime(leftMs)}.` }
+  if (anchor && nowMs < anchor.notAfterMs && anchor.notAfterMs - nowMs < (anchor.notAfterMs - anchor.notBeforeMs) / 3) {
+    const text = `The anchor of the CA expires in ${shortTime(anchor.notAfterMs - nowMs)}.`
+    yield { ...expiring, text, advice: 'Give the CA a new anchor in time: it becomes active only once every peer has it.' }
+  }
   if (sourceProblem !== undefined) {
     const text = `The issuer of the CA cannot be renewed: ${sourceProblem}.`
     yield { kind: 'certificate-source', text, advice: `The current one signs for another ${shortTime(Math.max(0, leftMs))}.` }

@@ -1,6 +1,6 @@
 /**
  * Reads the certificates of a TLS connection. Node's `getPeerX509Certificate` never frees the issuers that were sent with the leaf, 4 KiB each, so it is
- * called only if neither the roots nor the intermediates that this leaf presented earlier vouch for it. `getPeerCertificate(true)` is no substitute: it
+ * called only if neither the roots nor the intermediates that this leaf, or another one of its issuer, presented earlier vouch for it. `getPeerCertificate(true)` is no substitute: it
  * follows only one path, and continues it in the local trust store.
  */
 import type { X509Certificate } from 'node:crypto'
@@ -15,6 +15,8 @@ const maxChain = 8
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
 /** By the fingerprint of a leaf, trusted or not. They are verified again at each use. */
 const knownIssuers = new LRUCache<string, X509Certificate[]>({ max: 4096 })
+/** By the issuer's name, from the last trusted leaf. With a company's CA, every new leaf would otherwise leak. */
+const issuersByName = new LRUCache<string, X509Certificate[]>({ max: 4096 })
 /** Leaves that were rejected with the issuers that they had presented before. They expire, because a peer may repair its chain and keep its leaf. */
 const rejectedUntilMs = new LRUCache<string, number>({ max: 4096 })
 const rereadMs = 60_000
@@ -34,7 +36,9 @@ export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnTyp
     // Leaves with the same issuers share one copy.
     knownIssuers.set(leaf, readBundle(presented.slice(1).map(String)))
   }
-  return authenticate(presented, rootsOf, Date.now())
+  const result = authenticate(presented, rootsOf, Date.now())
+  if (result.ok && presented.length > 1) issuersByName.set(presented[0]!.issuer, knownIssuers.get(leaf)!)
+  return result
 }
 
 /** What has been read of the chain so far, leaf first. It outlives the connection. Empty if the peer sent no certificate. */
@@ -42,7 +46,7 @@ export function knownChain(socket: TLSSocket): X509Certificate[] {
   const known = chains.get(socket)
   if (known) return known.chain
   const leaf = peerLeaf(socket)
-  const chain = leaf ? [leaf, ...(knownIssuers.get(leaf.fingerprint256) ?? [])] : []
+  const chain = leaf ? [leaf, ...(knownIssuers.get(leaf.fingerprint256) ?? issuersByName.get(leaf.issuer) ?? [])] : []
   chains.set(socket, { chain, isPresented: false })
   return chain
 }

@@ -95,6 +95,7 @@ void t.test('an issuer from files signs, and is renewed without a change of the 
   await polled('the new issuer signs', async () => (await chain()).includes(two.cert))
   await polled('no problem is left', () => problems().length === 0)
   t.equal(changes, 0, 'the roots have not changed')
+  t.match([...caProblems(ca.condition, Date.now() + 700 * dayMs)].at(-1), { text: /^The anchor of the CA expires in/ }, 'in its last third')
 })
 
 void t.test('an issuer that TLS would refuse is not stored', async t => {

@@ -42,11 +42,15 @@ t.test('the issuers of a leaf are read only when they are needed', async t => {
   t.same(await handshake([indirect, lower, upper], root), ['true 1'])
   t.same(await handshake([indirect, lower, upper], root, otherRoot), ['true 0', 'false 1'])
 
+  const sibling = await mint.leaf(lower, { san: `URI:${uri}` })
+  t.same(await handshake([sibling, lower, upper], root, otherRoot), ['true 0', 'false 1'], 'a new leaf of a known issuer needs no read')
+
   let nowMs = performance.now()
   t.capture(performance, 'now', () => nowMs)
-  const rejected = await mint.leaf(lower, { san: `URI:${uri}` })
-  for (const seen of ['false 1', 'false 1', 'false 0']) t.same(await handshake([rejected, lower], root), [seen])
-  t.same(await handshake([rejected, lower], upper), ['true 0'], 'a new root applies at once')
+  const other = await mint.leaf(upper, { san: `URI:spiffe://${trustDomain}`, ca: true })
+  const rejected = await mint.leaf(other, { san: `URI:${uri}` })
+  for (const seen of ['false 1', 'false 1', 'false 0']) t.same(await handshake([rejected, other], root), [seen])
+  t.same(await handshake([rejected, other], upper), ['true 0'], 'a new root applies at once')
   nowMs += 60_000
-  t.same(await handshake([rejected, lower, upper], root), ['true 1'], 'a repaired chain within a minute')
+  t.same(await handshake([rejected, other, upper], root), ['true 1'], 'a repaired chain within a minute')
 })

@@ -22,7 +22,13 @@ export async function withRootReport(call: Call, change: () => Promise<void>): P
 }
 
 function reply({ agent }: Call, change: Partial<RootChange>): Reply {
-  return json({ ActiveRootID: agent.ca.roots().value.activeRootId, Dropped: [], ...change } satisfies RootChange)
+  const { activeRootId, roots } = agent.ca.roots().value
+  return json({
+    ActiveRootID: activeRootId,
+    StagedRootID: roots.find(root => root.isStaged)?.id,
+    Dropped: [],
+    ...change,
+  } satisfies RootChange)
 }
 
 async function rotate(call: Call): Promise<Reply> {

@@ -52,6 +52,7 @@ async function setConfig({
 
 async function rotate(call: AgentCall<{ dryRun?: boolean }>): Promise<void> {
   const change = await doing('rotating the CA', call.client.json<RootChange>('POST', rotatePath, { body: { DryRun: call.flags.dryRun } }))
+  if (!change.Absent && !change.Access) say(call.context, "The issuer is up to date with your company's CA.")
   print(call, change)
 }
 
@@ -64,9 +65,10 @@ async function dropRoots(call: AgentCall<{ all?: boolean; former?: boolean; dryR
     throw new UserError('The roots are dropped here, but not everyone has followed. Take the steps above.')
 }
 
-function print(call: AgentCall<object>, { ActiveRootID, Dropped, Absent, Access }: RootChange): void {
+function print(call: AgentCall<object>, { ActiveRootID, StagedRootID, Dropped, Absent, Access }: RootChange): void {
   const lines = [
     ...Dropped.map(id => `${Absent ? 'Would drop' : 'Dropped'} the root ${id}`),
+    ...(StagedRootID ? [`The root ${StagedRootID} is staged, and becomes active once everyone has it.`] : []),
     ...(Absent ?? []).map(name => `Would miss the change: ${name}`),
   ]
   say(call.context, [...lines, Absent ? 'Dry run: nothing was changed.' : `The active root is ${ActiveRootID}`].join('\n'))

@@ -96,7 +96,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
 
   /** Lets the callers of this service leave, and writes what is still to be logged. The app can make calls afterwards. */
   async leave(limitMs: number): Promise<void> {
-    const hasCallers = this.metrics.gauges.open.get('inbound')!() > 0
+    const hasCallers = this.connections.size('inbound') > 0
     await this.endInbound(hasCallers ? limitMs : 0)
     await this.recorder.flush()
   }

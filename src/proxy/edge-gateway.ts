@@ -23,6 +23,7 @@ import { Upstreams } from './outbound/upstreams.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import { Listener } from './sockets/listener.ts'
 import { LoadBalancers } from './sockets/load-balancers.ts'
+import { RebindingListener } from './sockets/rebinding-listener.ts'
 
 export const edgeLimits = {
   /** Unless MaxInboundConnections says otherwise. */
@@ -50,10 +51,13 @@ class EdgeGateway extends ProxyBase {
   readonly #upstreams: Upstreams
   readonly #ports = new Map<number, OpenPort>()
   readonly #services = new Map<string, EdgeService>()
-  readonly #clients = new Set<Socket>()
   readonly #keys: ProviderKeys
   #tokens: JwtVerifier | undefined
-  #health: { listener: Listener; address: string } | undefined
+  readonly #healthChecks = this.connections.group<Socket>('expose')
+  readonly #health = new RebindingListener(
+    at =>
+      new Listener({ at, purpose: 'health', logger: this.logger, sockets: this.sockets, onConnection: socket => this.#serveCheck(socket) }),
+  )
   #plan: SidecarPlan | undefined
   /** The first attempt to bind each port and to load each certificate of the first plan is over. */
   #applied = false
@@ -63,7 +67,7 @@ class EdgeGateway extends ProxyBase {
 
   constructor(options: EdgeGatewayOptions) {
     super('gateway', options)
-    const { metrics, recorder, logger, sockets } = this
+    const { metrics, recorder, logger, sockets, connections } = this
     const http1 = { ...defaultHttp1Limits, headTimeoutMs: edgeLimits.headTimeoutMs, ...options.limits }
     const http2 = { ...defaultHttp2Limits, ...options.limits }
     const onChange = () => {
@@ -85,6 +89,7 @@ class EdgeGateway extends ProxyBase {
       recorder,
       logger,
       sockets,
+      connections,
       balancers: new LoadBalancers(logger, options.proxyProtocolFrom),
       failures: new FailureLog(logger),
       certificates: new Certificates({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange }),
@@ -92,14 +97,12 @@ class EdgeGateway extends ProxyBase {
       service: name => this.#services.get(name) ?? this.#addService(name),
       tokens: () => this.#tokens,
       isDraining: () => this.#isDraining,
-      admit: socket => {
+      admit: () => {
         accepted.count += 1
-        if (this.#clients.size >= (this.#plan!.self.maxInboundConnections || edgeLimits.connections)) return false
-        this.#clients.add(socket.once('close', () => this.#clients.delete(socket)))
-        return true
+        return connections.size('outbound') < (this.#plan!.self.maxInboundConnections || edgeLimits.connections)
       },
     }
-    metrics.gauges.open.set('outbound', () => this.#clients.size)
+    connections.report('outbound')
   }
 
   protected view(): unknown {
@@ -115,13 +118,12 @@ class EdgeGateway extends ProxyBase {
 
   protected startDrain(): void {
     this.#isEnding = true
-    for (const port of this.#ports.values()) port.drain()
   }
 
   protected closeServers(): void {
-    this.#health?.listener.close()
+    this.#health.close()
     for (const port of [...this.#ports.values(), ...this.#closedPorts]) port.cut()
-    for (const socket of this.#clients) socket.destroy()
+    this.#healthChecks.cut()
     this.#owner.certificates.close()
     this.#keys.close()
     this.#upstreams.close()
@@ -199,38 +201,36 @@ class EdgeGateway extends ProxyBase {
       open.close()
       this.#closedPorts.push(open)
     }
-    this.#listenForChecks(port === 0 || planned.has(port) ? undefined : self.listen)
+    const healthTried = this.#health.moveTo(port === 0 || planned.has(port) ? undefined : self.listen)
     for (const listener of listeners) {
       const open = this.#ports.get(listener.port)
       if (open) open.update(listener)
       else this.#ports.set(listener.port, new OpenPort(address, listener, this.#owner))
       if (self.draining) open?.drain()
     }
-    await Promise.all([...this.#ports.values(), ...(this.#health ? [this.#health] : [])].map(each => each.listener.firstAttempt()))
+    await Promise.all([healthTried, ...[...this.#ports.values()].map(each => each.listener.firstAttempt())])
   }
 
-  #listenForChecks(at: { address: string; port: number } | undefined): void {
-    const address = JSON.stringify(at)
-    if (address === this.#health?.address) return
-    this.#health?.listener.close()
+  #serveCheck(socket: Socket): void {
     const open = (): Refused => ({
       ok: false,
       reason: 'ok',
       ...(this.#trouble ? { status: 503, body: `${this.#trouble}\n` } : { status: 200, body: 'ready\n' }),
     })
-    const onConnection = (socket: Socket) => {
-      socket.on('error', () => {})
-      socket.setTimeout(edgeLimits.headTimeoutMs, () => socket.destroy()).unref()
-      const { balancers, limits } = this.#owner
-      const proceed = () => {
-        serveHttp1(socket, { open, finished: () => {} }, limits.http1)
-        socket.prependOnceListener('data', (first: Buffer) => balancers.diagnose(socket, first))
+    socket.on('error', () => {})
+    socket.setTimeout(edgeLimits.headTimeoutMs, () => socket.destroy()).unref()
+    this.#healthChecks.add(socket)
+    const { balancers, limits } = this.#owner
+    const proceed = () => {
+      const served = serveHttp1(socket, { open, finished: () => {} }, limits.http1)
+      const drain = () => {
+        served.drain()
+        // A load balancer may keep its connection between checks, which must not delay a restart.
+        if (socket.bytesWritten > 0) served.closeWhenIdle?.()
       }
-      balancers.readHeader(socket, { timeoutMs: limits.handshakeMs, isOptional: true, proceed, refuse: () => socket.destroy() })
+      this.#healthChecks.add(socket, { reauthorize() {}, drain })
+      socket.prependOnceListener('data', (first: Buffer) => balancers.diagnose(socket, first))
     }
-    this.#health = at && {
-      address,
-      listener: new Listener({ at, purpose: 'health', logger: this.logger, sockets: this.sockets, onConnection }),
-    }
+    balancers.readHeader(socket, { timeoutMs: limits.handshakeMs, isOptional: true, proceed, refuse: () => socket.destroy() })
   }
 }

@@ -44,6 +44,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       recorder,
       logger,
       sockets,
+      connections: this.connections,
       ledger: this.ledger,
       reportWay,
       hasWorkers,

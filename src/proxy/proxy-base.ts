@@ -13,6 +13,7 @@ import { whileAlive } from '../lib/while-alive.ts'
 import { drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
+import { ConnectionRegistry, type Door } from './io/connection-set.ts'
 import { Ledger } from './quotas/ledger.ts'
 import { connectionLimit, withInboundLimit } from './shared/connection-limit.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
@@ -106,6 +107,7 @@ export abstract class ProxyBase implements RunningProxy {
   protected readonly recorder: Recorder
   protected readonly control: Control
   protected readonly sockets: ListeningSockets
+  protected readonly connections: ConnectionRegistry
   protected readonly ledger: Ledger
   protected closed = false
   readonly #admin: ProxyOptions['admin']
@@ -127,6 +129,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.logger = options.logger
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
+    this.connections = new ConnectionRegistry(this.metrics.gauges.open)
     this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
     this.ledger = new Ledger(options.sockets?.siblings)
@@ -155,6 +158,7 @@ export abstract class ProxyBase implements RunningProxy {
   /** What is missing until the proxy is ready, besides a plan. */
   protected abstract missing(): string[]
   protected abstract view(): unknown
+  /** Drains what the registry of connections cannot, such as the callers of a TLS server. */
   protected abstract startDrain(): void
   protected abstract closeServers(): void
 
@@ -228,23 +232,24 @@ export abstract class ProxyBase implements RunningProxy {
   }
 
   drain(limitMs: number = drainTimes.drainMs): Promise<void> {
+    this.connections.drain()
     this.startDrain()
     return this.stopAccepting(() => this.sockets.stop(), limitMs)
   }
 
   /** Calls `stop` when clients have left or had time to, then waits for the connections that are still open. */
-  protected async stopAccepting(stop: () => void, limitMs: number, direction?: string): Promise<void> {
+  protected async stopAccepting(stop: () => void, limitMs: number, doors?: readonly Door[]): Promise<void> {
     const beganMs = performance.now()
     this.#draining = true
     const accepting = Math.min(limitMs * drainTimes.acceptShare, drainTimes.acceptMs)
-    await this.#waitUntilIdle(beganMs + accepting, drainTimes.quietMs, direction)
+    await this.connections.whenIdle({ limitMs: accepting, quietMs: drainTimes.quietMs, doors })
     stop()
-    await this.#waitUntilIdle(beganMs + limitMs, 0, direction)
+    await this.connections.whenIdle({ limitMs: beganMs + limitMs - performance.now(), doors })
     if (limitMs > 0 && !this.closed) this.#warnOfCutCallers()
   }
 
   #warnOfCutCallers(): void {
-    const open = this.metrics.gauges.open.get('inbound')?.() ?? 0
+    const open = this.connections.size('inbound')
     const self = this.control.plan?.self
     if (open === 0 || self?.kind !== 'sidecar' || self.protocol !== 'tcp') return
     const text =
@@ -252,24 +257,25 @@ export abstract class ProxyBase implements RunningProxy {
     this.logger.warn({ open }, text)
   }
 
-  /** Like `drain`, for connections of one direction only. The others go on. */
-  protected async drainOnly(direction: string, start: () => void, limitMs: number): Promise<void> {
+  /** Like `drain`, for the connections of some doors. The others go on, and no port is closed. */
+  protected async drainOnly(doors: readonly Door[], limitMs: number): Promise<void> {
     this.#draining = true
-    start()
-    await this.#waitUntilIdle(performance.now() + limitMs, drainTimes.quietMs, direction)
+    this.connections.drain(doors)
+    await this.connections.whenIdle({ limitMs, quietMs: drainTimes.quietMs, doors })
   }
 
   async handOver(limitMs: number = drainTimes.handOverMs): Promise<void> {
     this.#handedOver = true
     this.sockets.handOver()
     this.#outlets.handOver()
+    this.connections.drain()
     this.startDrain()
-    await this.#waitUntilIdle(performance.now() + limitMs, 0)
+    await this.idle(limitMs)
   }
 
   /** Resolves when no connection is open, or after `limitMs`. */
   idle(limitMs: number): Promise<void> {
-    return this.#waitUntilIdle(performance.now() + limitMs, 0)
+    return this.connections.whenIdle({ limitMs })
   }
 
   async close(): Promise<void> {
@@ -371,17 +377,5 @@ export abstract class ProxyBase implements RunningProxy {
     const settings = { service, proxyId, datacenter, metrics }
     if (this.#source?.outlets) this.#source.outlets(settings)
     else this.#outlets.apply(settings)
-  }
-
-  /** Waits until no connection has been open for `quietMs`, or until `endsMs`. */
-  async #waitUntilIdle(endsMs: number, quietMs: number, direction?: string): Promise<void> {
-    const counted = [...this.metrics.gauges.open].filter(([name]) => direction === undefined || name === direction)
-    const open = () => counted.reduce((sum, [, read]) => sum + read(), 0)
-    let lastMs = performance.now()
-    for (let nowMs = lastMs; nowMs < endsMs; nowMs = performance.now()) {
-      if (open() > 0) lastMs = nowMs
-      else if (nowMs - lastMs >= quietMs) return
-      await new Promise(resolve => setTimeout(resolve, drainTimes.pollMs))
-    }
   }
 }

@@ -21,6 +21,7 @@ import { Inbound } from './inbound/inbound.ts'
 import { drainTimes } from './drain-times.ts'
 import { ProviderKeys } from './keys/provider-keys.ts'
 import { Listener } from './sockets/listener.ts'
+import { RebindingListener } from './sockets/rebinding-listener.ts'
 import type { Via } from './telemetry/metrics.ts'
 import { Outbound, type UpstreamPort } from './outbound/outbound.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy, type SharedOptions } from './proxy-base.ts'
@@ -57,6 +58,9 @@ export interface AppLink {
   countOutbound: (via: Via) => void
 }
 
+/** The connections whose requests go to the app. */
+const doorsToApp = ['inbound', 'expose'] as const
+
 export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly resolver: NameResolver
   readonly #byName: ByNameParts
@@ -74,11 +78,16 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #awaitsKeys = false
   /** The first attempt to bind each port of the first plan is over. */
   #applied = false
-  #publicListener: { listener: Listener; address: string } | undefined
+  readonly #publicListener = new RebindingListener(at => {
+    const onConnection = (socket: Socket) => void (this.#capture?.takesPlaintext(socket) || this.#inbound.accept(socket))
+    const listener = new Listener({ at, purpose: 'public', logger: this.logger, sockets: this.sockets, onConnection })
+    listener.whenListening(() => this.checkReady())
+    return listener
+  })
 
   constructor(options: SidecarOptions & SharedOptions, link?: AppLink) {
     super('sidecar', { ...options, kind: 'sidecar' })
-    const { metrics, recorder, logger, sockets } = this
+    const { metrics, recorder, logger, sockets, connections } = this
     const limits = options.limits ? { limits: options.limits } : {}
     // One for each kind of connection, so that a session's pings do not wait behind thousands of clients.
     const newShare = () => options.shared && new CpuShare()
@@ -88,6 +97,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       recorder,
       logger,
       ...limits,
+      connections: connections.group('inbound'),
       ledger: this.ledger,
       refusesCallers: options.refusesCallers,
       callerShare: newShare(),
@@ -100,6 +110,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       recorder,
       logger,
       sockets,
+      connections,
       ...limits,
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
@@ -111,7 +122,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
-    this.#expose = new Expose(logger, sockets, {}, cpuShare)
+    this.#expose = new Expose(logger, sockets, {}, cpuShare, connections)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()
@@ -130,7 +141,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   port(name: string): number | undefined {
-    return name === 'public' ? this.#publicListener?.listener.port : (this.#nameListeners.port(name) ?? this.#outbound.port(name))
+    return name === 'public' ? this.#publicListener.current?.port : (this.#nameListeners.port(name) ?? this.#outbound.port(name))
   }
 
   /** Replaces the ports for calls by name. Open connections stay. */
@@ -145,7 +156,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   drainInbound(limitMs: number = drainTimes.drainMs): Promise<void> {
-    return this.drainOnly('inbound', () => this.#inbound.drain(), limitMs)
+    this.#inbound.drain()
+    return this.drainOnly(doorsToApp, limitMs)
   }
 
   protected get upstreamPorts(): Iterable<UpstreamPort> {
@@ -156,7 +168,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   endInbound(limitMs: number): Promise<void> {
     this.#awaitsKeys = false
     this.#inbound.drain()
-    return this.stopAccepting(() => this.#publicListener?.listener.close(), limitMs, 'inbound')
+    this.connections.drain(doorsToApp)
+    return this.stopAccepting(() => this.#publicListener.close(), limitMs, doorsToApp)
   }
 
   protected view(): unknown {
@@ -166,19 +179,18 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   protected missing(): string[] {
     if (!this.#binding) return ['no leaf certificate from the agent yet']
     if (this.#awaitsKeys) return ['loading the keys of jwt-providers']
-    if (!this.#isClientOnly && !this.#publicListener?.listener.listening) return ['the public port is not bound']
+    if (!this.#isClientOnly && !this.#publicListener.current?.listening) return ['the public port is not bound']
     return this.#applied ? [] : ['binding the ports of upstreams']
   }
 
   protected startDrain(): void {
     this.#inbound.drain()
-    this.#outbound.drain()
   }
 
   protected closeServers(): void {
     this.#awaitsKeys = false
     this.#keys.close()
-    this.#publicListener?.listener.close()
+    this.#publicListener.close()
     this.#inbound.close()
     this.#capture?.close()
     this.#nameListeners.close()
@@ -243,16 +255,6 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   #listen({ self }: SidecarPlan): Promise<void> {
-    if (this.#isClientOnly) return Promise.resolve()
-    const address = `${self.listen.address}:${self.listen.port}`
-    if (this.#publicListener?.address !== address) {
-      this.#publicListener?.listener.close()
-      const onConnection = (socket: Socket) => void (this.#capture?.takesPlaintext(socket) || this.#inbound.accept(socket))
-      const { logger, sockets } = this
-      const listener = new Listener({ at: self.listen, purpose: 'public', logger, sockets, onConnection })
-      this.#publicListener = { listener, address }
-      listener.whenListening(() => this.checkReady())
-    }
-    return this.#publicListener.listener.firstAttempt()
+    return this.#publicListener.moveTo(this.#isClientOnly ? undefined : self.listen)
   }
 }

@@ -11,6 +11,7 @@ import { readHello } from './gateway/hello-reader.ts'
 import type { RefusalReason } from './telemetry/metrics.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import { Listener } from './sockets/listener.ts'
+import { RebindingListener } from './sockets/rebinding-listener.ts'
 import { LinkedService, type LinkedServiceOptions } from './terminating/linked-service.ts'
 import type { Upstream } from './upstream/upstream.ts'
 
@@ -32,13 +33,17 @@ class TerminatingGateway extends ProxyBase {
   readonly #serviceOptions: LinkedServiceOptions
   readonly #services = new Map<string, LinkedService>()
   #byServerName = new Map<string, LinkedService>()
-  readonly #sockets = new Set<Socket>()
+  readonly #sockets = this.connections.group<Socket>('inbound')
   /** Oldest first, with the server name once it is read. Callers may learn of a link before its certificate is here. */
   readonly #waiting = new Map<Socket, { serverName?: string; timer: NodeJS.Timeout }>()
-  #listener: { listener: Listener; address: string } | undefined
+  readonly #listener = new RebindingListener(at => {
+    const { logger, sockets } = this
+    const listener = new Listener({ at, purpose: 'gateway lan', logger, sockets, onConnection: socket => this.#accept(socket) })
+    listener.whenListening(() => this.checkReady())
+    return listener
+  })
   /** A service that is linked later does not revoke readiness. */
   #hasServed = false
-  #isDraining = false
 
   constructor(options: TerminatingGatewayOptions) {
     super('gateway', { ...options, kind: 'terminating-gateway' })
@@ -52,7 +57,6 @@ class TerminatingGateway extends ProxyBase {
     const services = () => [...this.#services.values()]
     const sum = (count: (upstream: Upstream) => number) =>
       services().reduce((all, { subsets }) => [...subsets.values()].reduce((total, each) => total + count(each.upstream), all), 0)
-    metrics.gauges.open.set('inbound', () => this.#sockets.size)
     metrics.gauges.pool.idle = () => sum(upstream => upstream.idleStreams)
     metrics.gauges.pool.busy = () => sum(upstream => upstream.busyStreams)
     metrics.gauges.pool.sessions = () => services().reduce((total, { inbound }) => total + inbound.muxSessions, 0)
@@ -75,7 +79,7 @@ class TerminatingGateway extends ProxyBase {
   protected missing(): string[] {
     const lacking = this.#lacking()
     if (lacking.length > 0) return lacking
-    if (!this.#listener?.listener.listening) return ['the port of the gateway is not bound']
+    if (!this.#listener.current?.listening) return ['the port of the gateway is not bound']
     this.#hasServed = true
     return []
   }
@@ -90,14 +94,13 @@ class TerminatingGateway extends ProxyBase {
   }
 
   protected startDrain(): void {
-    this.#isDraining = true
     for (const { inbound } of this.#services.values()) inbound.drain()
   }
 
   protected closeServers(): void {
-    this.#listener?.listener.close()
+    this.#listener.close()
     for (const service of this.#services.values()) service.close()
-    for (const socket of this.#sockets) socket.destroy()
+    this.#sockets.cut()
     this.#serviceOptions.agent.close()
   }
 
@@ -107,7 +110,7 @@ class TerminatingGateway extends ProxyBase {
     for (const [name, linked] of plan.linked) {
       const service = this.#services.get(name) ?? new LinkedService(name, this.#serviceOptions)
       this.#services.set(name, service)
-      if (this.#isDraining) service.inbound.drain()
+      if (this.#sockets.isDraining) service.inbound.drain()
       service.update(linked, plan)
       for (const each of linked.resource.serverNames) this.#byServerName.set(each.name, service)
     }
@@ -116,16 +119,8 @@ class TerminatingGateway extends ProxyBase {
 
   /** A successor takes no connections from its predecessor before it can serve them. */
   #listen({ self: { listen } }: SidecarPlan): Promise<void> {
-    if (this.sockets.succeeds && this.#listener === undefined && this.#lacking().length > 0) return Promise.resolve()
-    const address = `${listen.address}:${listen.port}`
-    if (this.#listener?.address !== address) {
-      this.#listener?.listener.close()
-      const { logger, sockets } = this
-      const listener = new Listener({ at: listen, purpose: 'gateway lan', logger, sockets, onConnection: socket => this.#accept(socket) })
-      this.#listener = { listener, address }
-      listener.whenListening(() => this.checkReady())
-    }
-    return this.#listener.listener.firstAttempt()
+    if (this.sockets.succeeds && this.#listener.current === undefined && this.#lacking().length > 0) return Promise.resolve()
+    return this.#listener.moveTo(listen)
   }
 
   #accept(socket: Socket): void {
@@ -136,10 +131,7 @@ class TerminatingGateway extends ProxyBase {
     const waiting: { serverName?: string; timer: NodeJS.Timeout } = { timer }
     this.#sockets.add(socket)
     this.#waiting.set(socket, waiting)
-    socket.once('close', () => {
-      this.#sockets.delete(socket)
-      this.#endWait(socket)
-    })
+    socket.once('close', () => this.#endWait(socket))
     readHello(socket, gatewayLimits.peekMs, {
       refuse: reason => this.#refuse(socket, reason),
       found: (hello, serverName) => {
@@ -162,7 +154,7 @@ class TerminatingGateway extends ProxyBase {
   #progress(): void {
     if (this.closed) return
     for (const [socket, { serverName }] of this.#waiting) if (serverName !== undefined) this.#pass(socket, serverName)
-    if (this.#listener === undefined && this.control.plan) void this.#listen(this.control.plan as SidecarPlan)
+    if (this.#listener.current === undefined && this.control.plan) void this.#listen(this.control.plan as SidecarPlan)
     this.checkReady()
   }
 

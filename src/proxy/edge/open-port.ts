@@ -15,7 +15,8 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ProxyMetrics, RefusalReason, RequestTallies } from '../telemetry/metrics.ts'
 import { serveOutboundTcp } from '../outbound/outbound-tcp.ts'
-import { cutConnection, retire } from '../io/retire.ts'
+import type { ConnectionRegistry, ConnectionSet } from '../io/connection-set.ts'
+import { retire } from '../io/retire.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
@@ -33,13 +34,14 @@ export interface PortOwner {
   logger: Logger
   failures: FailureLog
   sockets: ListeningSockets
+  connections: ConnectionRegistry
   balancers: LoadBalancers
   certificates: Certificates
   limits: EdgeLimits & { handshakeMs: number }
   service(name: string): EdgeService
   tokens(): JwtVerifier | undefined
-  /** Counts a connection until it closes. False if there are too many. */
-  admit(socket: Socket): boolean
+  /** Counts an accepted connection. False if too many are open. */
+  admit(): boolean
   isDraining(): boolean
 }
 
@@ -52,8 +54,7 @@ export class OpenPort implements EdgePort {
   routes!: EdgeRoutes
   redirectPort: number | undefined
   readonly #owner: PortOwner
-  /** Undefined during the handshake. */
-  readonly #connections = new Map<Socket, ServedConnection | undefined>()
+  readonly #connections: ConnectionSet<Socket>
   #plan: EdgeListener | undefined
   #tls: EdgeTlsServer | undefined
 
@@ -61,6 +62,7 @@ export class OpenPort implements EdgePort {
     const { logger, sockets } = owner
     this.address = address
     this.#owner = owner
+    this.#connections = owner.connections.group('outbound')
     this.unrouted = owner.metrics.requests('outbound', '')
     this.failures = owner.failures
     this.logger = logger
@@ -96,7 +98,7 @@ export class OpenPort implements EdgePort {
   }
 
   reauthorize(): void {
-    for (const served of this.#connections.values()) served?.reauthorize()
+    this.#connections.reauthorize()
   }
 
   /** Keeps the contexts while nothing differs, because clients can resume sessions with them. */
@@ -108,7 +110,7 @@ export class OpenPort implements EdgePort {
   }
 
   drain(): void {
-    for (const served of this.#connections.values()) served?.drain()
+    this.#connections.drain()
   }
 
   /** Closes the port. Requests under way may end. */
@@ -121,7 +123,7 @@ export class OpenPort implements EdgePort {
   /** Closes the port and its connections at once. */
   cut(): void {
     this.listener.close()
-    for (const [socket, served] of this.#connections) cutConnection(socket, served?.isUnframed)
+    this.#connections.cut()
   }
 
   get hasConnections(): boolean {
@@ -134,9 +136,10 @@ export class OpenPort implements EdgePort {
 
   #accept(raw: Socket): void {
     raw.on('error', () => {})
-    if (!this.#owner.admit(raw)) return this.#refuse(raw, 'limit')
+    if (!this.#owner.admit()) return this.#refuse(raw, 'limit')
     keepAlive(raw)
-    this.#owner.balancers.readHeader(this.#track(raw), {
+    this.#connections.add(raw)
+    this.#owner.balancers.readHeader(raw, {
       timeoutMs: this.#owner.limits.handshakeMs,
       // If it were optional, a load balancer that sends none would go unnoticed, and its clients could send their own.
       isOptional: false,
@@ -167,9 +170,9 @@ export class OpenPort implements EdgePort {
   }
 
   #handshake(socket: Socket, timer: NodeJS.Timeout, plan: EdgeListener, address: string): void {
-    this.#track(socket)
+    this.#connections.add(socket)
     socket.on('error', () => {
-      if (this.#connections.get(socket) !== undefined) return
+      if (this.#connections.servedOf(socket) !== undefined) return
       this.#owner.metrics.refused('outbound', 'tls').count += 1
       socket.destroy()
     })
@@ -178,11 +181,6 @@ export class OpenPort implements EdgePort {
       socket.allowHalfOpen = true
       this.#serve(socket, plan, { address, scheme: 'https' })
     })
-  }
-
-  #track(socket: Socket): Socket {
-    this.#connections.set(socket, undefined)
-    return socket.once('close', () => this.#connections.delete(socket))
   }
 
   #serve(socket: Socket, plan: EdgeListener, client: EdgeClient): void {
@@ -196,7 +194,7 @@ export class OpenPort implements EdgePort {
         : serveEdgeHttp(socket, this, client, recorder.connection('outbound', '', socket, facts), limits)
     // On a tcp listener a header may be meant for the app.
     if (plan.protocol !== 'tcp') socket.prependOnceListener('data', (first: Buffer) => this.#owner.balancers.diagnose(socket, first))
-    this.#connections.set(socket, served)
+    this.#connections.add(socket, served)
     if (this.#owner.isDraining()) served?.drain()
   }
 

@@ -13,7 +13,9 @@ import { names } from '../../mesh/plan/snapshot.ts'
 import { hasEndpoint, tunnelAction, type DrainLimit, type TunnelFacts } from '../../mesh/tunnel-action.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
-import { Listener } from '../sockets/listener.ts'
+import { ConnectionRegistry, type ConnectionSet } from '../io/connection-set.ts'
+import { Listener, type ListenAddress } from '../sockets/listener.ts'
+import { RebindingListener } from '../sockets/rebinding-listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { LoadBalancers } from '../sockets/load-balancers.ts'
 import type { ProxyMetrics, RefusalReason, Tally } from '../telemetry/metrics.ts'
@@ -89,6 +91,7 @@ interface ForwardedConnection extends TunnelFacts {
 
 export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers' | 'reportWay'>> {
   sockets?: ListeningSockets
+  connections?: ConnectionRegistry
   ledger?: Ledger
   metrics: ProxyMetrics
   recorder: Recorder
@@ -100,7 +103,7 @@ export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers
 export class Gateway {
   readonly #options: GatewayOptions
   readonly #limits: GatewayLimits
-  readonly #clients = new Set<Client>()
+  readonly #clients: ConnectionSet<Client>
   /** Count a connection whose TLS ends here for its peer. By remote address, because a TLS socket does not expose the raw one. */
   readonly #verifiers = new Map<string, () => boolean>()
   /** Open streams of reverse sessions, by peer. */
@@ -110,12 +113,16 @@ export class Gateway {
   readonly #waiting = new Set<() => void>()
   readonly #dialer: RouteDialer
   readonly #reverse: ReverseSessions
-  readonly #listeners = new Map<Table, { address: string; listener: Listener }>()
+  readonly #listeners = {
+    lan: new RebindingListener(at => this.#listen('lan', at)),
+    wan: new RebindingListener(at => this.#listen('wan', at)),
+  }
   readonly #balancers: LoadBalancers
   readonly #accepted: Tally
   readonly #terminator: PeerTerminators
   readonly #quotas: GatewayQuotas<Client>
   #plan: GatewayPlan | undefined
+  #onListening = () => {}
   /**
    * The WAN address, if it is not one of this machine (NAT). WAN callers then arrive at the LAN address, which serves the shared table.
    */
@@ -131,7 +138,7 @@ export class Gateway {
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
     this.#reverse = new ReverseSessions({ hasWorkers: false, reportWay: () => {}, ...options, onStream })
-    options.metrics.gauges.open.set('gateway', () => this.#clients.size)
+    this.#clients = (options.connections ?? new ConnectionRegistry(options.metrics.gauges.open)).group('gateway')
   }
 
   get reverse(): ReverseSessions['view'] {
@@ -139,11 +146,11 @@ export class Gateway {
   }
 
   port(table: Table): number | undefined {
-    return (this.#listeners.get(table) ?? this.#listeners.get('lan'))?.listener.port
+    return (this.#listeners[table].current ?? this.#listeners.lan.current)?.port
   }
 
   get listening(): boolean {
-    return [...this.#listeners.values()].every(({ listener }) => listener.isReady)
+    return Object.values(this.#listeners).every(({ current }) => current?.isReady !== false)
   }
 
   /** False while the gateway needs a certificate to terminate TLS and has none. */
@@ -171,9 +178,9 @@ export class Gateway {
     const { listen, wan } = plan.self
     // A WAN listener on the same port cannot be told apart from a LAN listener that is bound to all addresses.
     const separate = wan !== undefined && plan.lan !== plan.wan && !(isAnyAddress(listen.address) && wan.port === listen.port)
-    const tried = [this.#listenAt('lan', listen, onListening)]
-    if (separate) tried.push(this.#listenAt('wan', wan, onListening))
-    else this.#stop('wan')
+    const listensAtWan = separate && this.#remoteWanAddress !== `${wan.address}:${wan.port}`
+    this.#onListening = onListening
+    const tried = [this.#listeners.lan.moveTo(listen), this.#listeners.wan.moveTo(listensAtWan ? wan : undefined)]
     for (const connection of this.#forwarded) {
       const action = tunnelAction(connection, connection.lookUp(connection.sni), before, plan)
       connection.isStillExported = action.kind === 'drain' && action.reason === 'route-removed'
@@ -182,30 +189,29 @@ export class Gateway {
     }
     if (this.#terminator.ready) for (const resume of this.#waiting) resume()
     await Promise.all(tried)
+    onListening()
   }
 
   close(): void {
-    for (const table of ['lan', 'wan'] as const) this.#stop(table)
-    for (const client of this.#clients) client.destroy()
+    for (const listener of Object.values(this.#listeners)) listener.close()
+    // Tunnels first, because they reset both sides.
     for (const { tunnel } of this.#forwarded) tunnel.destroy()
     this.#terminator.close()
+    this.#clients.cut()
     this.#reverse.close()
   }
 
-  async #listenAt(table: Table, at: { address: string; port: number }, onListening: () => void): Promise<void> {
-    const address = `${at.address}:${at.port}`
-    if (this.#listeners.get(table)?.address === address || (table === 'wan' && this.#remoteWanAddress === address)) return
-    this.#stop(table)
+  #listen(table: Table, at: ListenAddress): Listener {
     const { logger, sockets } = this.#options
     const onFailure = (code: string, ip: string | undefined) => {
       const why = table === 'wan' && this.#whyOnlyAdvertised(code, ip)
       if (!why) return true
-      this.#remoteWanAddress = address
+      this.#remoteWanAddress = `${at.address}:${at.port}`
       logger.warn(
         { address: at.address, port: at.port },
         `the WAN address ${why}: the LAN address serves peers, too, and no internal names`,
       )
-      this.#stop('wan')
+      void this.#listeners.wan.moveTo(undefined)
       return false
     }
     const onConnection = (socket: Socket) => this.#accept(socket, table)
@@ -219,10 +225,8 @@ export class Gateway {
       onConnection,
       onFailure,
     })
-    this.#listeners.set(table, { address, listener })
-    listener.whenListening(onListening)
-    await listener.firstAttempt()
-    onListening()
+    listener.whenListening(() => this.#onListening())
+    return listener
   }
 
   /** Why the gateway does without a WAN address that it cannot bind; undefined if it needs it. */
@@ -234,14 +238,9 @@ export class Gateway {
     return isTaken && this.#balancers.isConfigured ? `is left to a load balancer on this machine (${code})` : undefined
   }
 
-  #stop(table: Table): void {
-    this.#listeners.get(table)?.listener.close()
-    this.#listeners.delete(table)
-  }
-
   #table(table: Table): ReadonlyMap<string, GatewayRoute> {
     const plan = this.#plan!
-    if (this.#listeners.get('wan')?.listener.listening !== true) return plan.shared
+    if (this.#listeners.wan.current?.listening !== true) return plan.shared
     return table === 'wan' ? plan.wan : plan.lan
   }
 

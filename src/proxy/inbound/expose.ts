@@ -14,6 +14,7 @@ import { localReply } from '../http1/writer.ts'
 import { Listener } from '../sockets/listener.ts'
 import { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
+import { ConnectionRegistry } from '../io/connection-set.ts'
 import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 import { retire } from '../io/retire.ts'
 import { plainAddress } from '../../lib/origin.ts'
@@ -49,11 +50,19 @@ export class Expose {
   readonly #sockets: ListeningSockets
   readonly #limits: Limits
   readonly #cpuShare: CpuShare | undefined
+  readonly #registry: ConnectionRegistry
   readonly #entries = new Map<string, Entry>()
   /** Open connections with their path, also those of closed listeners. */
   readonly #connections = new Map<Socket, string>()
 
-  constructor(logger: Logger, sockets = new ListeningSockets(), limits: Partial<Limits> = {}, cpuShare?: CpuShare) {
+  constructor(
+    logger: Logger,
+    sockets = new ListeningSockets(),
+    limits: Partial<Limits> = {},
+    cpuShare?: CpuShare,
+    registry = new ConnectionRegistry(),
+  ) {
+    this.#registry = registry
     this.#cpuShare = cpuShare
     this.#logger = logger
     this.#sockets = sockets
@@ -122,8 +131,9 @@ export class Expose {
         closeIfCut(answer, socket)
       })
     })
+    const connections = this.#registry.group<Socket>('expose')
     const serve = (request: IncomingMessage, response: ServerResponse) => {
-      if (!listener.listening) response.shouldKeepAlive = false
+      if (!listener.listening || connections.isDraining) response.shouldKeepAlive = false
       if (!isPath(path, request.url)) return void response.writeHead(404, { 'content-type': 'text/plain' }).end('not found')
       delete request.headers[xfccHeader]
       // Node has answered it, and http-proxy leaves out `proxyReq` for such requests.
@@ -158,13 +168,12 @@ export class Expose {
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)
-    const drains = new WeakMap<Socket, () => void>()
-    const onSession = (socket: Socket, drain: () => void) => void drains.set(socket, drain)
+    const closeWhenIdle = () => server.closeIdleConnections()
+    const http1 = { reauthorize() {}, drain: closeWhenIdle, closeWhenIdle }
+    const onSession = (socket: Socket, drain: () => void) => connections.add(socket, { reauthorize() {}, drain })
     const accept = isHttp2
       ? withHttp2({ target, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuShare, timeoutMs: requestTimeout })
       : serveHttp1
-    let open = 0
-    const sockets = new Set<Socket>()
     const listener = new Listener({
       at,
       purpose: `exposed path ${path}`,
@@ -172,15 +181,10 @@ export class Expose {
       sockets: this.#sockets,
       onConnection: socket => {
         socket.on('error', () => {})
-        if (open >= maxConnections || !isFrom(sources, socket)) return void socket.destroy()
-        open += 1
-        sockets.add(socket)
+        if (connections.size >= maxConnections || !isFrom(sources, socket)) return void socket.destroy()
+        connections.add(socket, http1)
         this.#connections.set(socket, path)
-        socket.once('close', () => {
-          open -= 1
-          sockets.delete(socket)
-          this.#connections.delete(socket)
-        })
+        socket.once('close', () => this.#connections.delete(socket))
         accept(socket)
       },
     })
@@ -188,8 +192,7 @@ export class Expose {
       listener.close()
       server.close()
       proxy.close()
-      const served = { reauthorize() {}, closeWhenIdle: () => server.closeIdleConnections() }
-      for (const socket of sockets) retire(socket, { ...served, drain: () => drains.get(socket)?.() })
+      for (const [socket, served] of connections) retire(socket, served)
     }
     return { listener, server, close }
   }

@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
+import type { ConnectionSet } from '../io/connection-set.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -71,6 +72,8 @@ export interface InboundOptions {
   binding: () => SidecarBinding | undefined
   metrics: ProxyMetrics
   recorder: Recorder
+  /** Gets every accepted socket, also during its handshake. */
+  connections: ConnectionSet<Socket>
   ledger: Ledger
   logger: Logger
   limits?: Partial<Http1Limits & Http2Limits>
@@ -90,8 +93,6 @@ export interface InboundOptions {
 export class Inbound {
   readonly #options: InboundOptions
   readonly #tlsServer: TlsServer<InboundCaller>
-  /** Every accepted socket, also during its handshake. */
-  readonly #sockets = new Set<Socket>()
   /** Sockets in their handshake by remote address and port, oldest first. A TLS socket does not expose the raw one below it. */
   readonly #handshakes = new Map<string, Socket>()
   readonly #appDialer: AppDialer
@@ -128,8 +129,6 @@ export class Inbound {
     this.#decisions = byDecision(label => metrics.decision(label))
     const requests = byDecision(label => metrics.requests('inbound', '', label))
     this.#requests = { ...requests, none: metrics.requests('inbound', '') }
-    // A terminating gateway counts the connections of all its services.
-    if (!options.outsideOf) metrics.gauges.open.set('inbound', () => this.#sockets.size)
     // No plan announces this state, and open sessions would keep carrying new calls.
     if (options.refusesCallers)
       this.#healthWatch = setInterval(() => options.refusesCallers!() && this.#drainCallers(), healthWatchMs).unref()
@@ -175,13 +174,10 @@ export class Inbound {
     }
     const key = remoteOf(raw)
     keepAlive(raw)
-    this.#sockets.add(raw)
+    this.#options.connections.add(raw)
     this.#handshakes.delete(key)
     this.#handshakes.set(key, raw)
-    raw.once('close', () => {
-      this.#sockets.delete(raw)
-      this.#handshakeEnded(key, raw)
-    })
+    raw.once('close', () => this.#handshakeEnded(key, raw))
     this.#tlsServer.accept(raw)
   }
 
@@ -429,7 +425,7 @@ export class Inbound {
     clearInterval(this.#healthWatch)
     this.#former.close()
     this.#tlsServer.close()
-    for (const raw of this.#sockets) raw.destroy()
+    this.#options.connections.cut()
     this.#appPool.close()
     this.#appHttp2Pool.close()
   }

@@ -30,13 +30,15 @@ import type { Router } from './router.ts'
 import { Upstreams } from './upstreams.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
-import { cutConnection, retire } from '../io/retire.ts'
+import type { ConnectionRegistry, ConnectionSet } from '../io/connection-set.ts'
+import { retire } from '../io/retire.ts'
 
 export interface OutboundOptions {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
   sockets: ListeningSockets
+  connections: ConnectionRegistry
   limits?: Partial<Http1Limits & Http2Limits>
   countConnection?: ((via: Via) => void) | undefined
   /** An upstream whose address is taken gets a spare one. */
@@ -77,7 +79,7 @@ interface OpenListener extends UpstreamPort {
   spareListener?: Listener
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
-  connections: Map<ClientSocket, ServedConnection>
+  connections: ConnectionSet<ClientSocket>
 }
 
 /** A listener that the plan asks for. */
@@ -100,14 +102,13 @@ export class Outbound {
   /** Closed listeners whose connections may still end by themselves. */
   readonly #ending = new Set<OpenListener>()
   /** See `track`. */
-  readonly #shared = new Map<ClientSocket, ServedConnection | undefined>()
+  readonly #shared: ConnectionSet<ClientSocket>
   /** By the keys of by-name/name-resolver.ts. */
   #named = new Map<string, OpenListener | undefined>()
   readonly #accepted: Tally
   readonly #limits: Http1Limits
   readonly #http2Limits: Http2Limits
   readonly #failures: FailureLog
-  #draining = false
 
   constructor(options: OutboundOptions) {
     this.#failures = new FailureLog(options.logger)
@@ -117,9 +118,7 @@ export class Outbound {
     this.#http2Limits = { ...defaultHttp2Limits, appStreams, ...options.limits }
     this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options.cpuShare)
     this.#accepted = options.metrics.connections('outbound')
-    options.metrics.gauges.open.set('outbound', () =>
-      [...this.#listeners.values()].reduce((sum, open) => sum + open.connections.size, this.#shared.size),
-    )
+    this.#shared = options.connections.group('outbound')
   }
 
   get upstreams(): Upstream[] {
@@ -147,13 +146,9 @@ export class Outbound {
 
   /** Counts, drains and closes a connection of the app that belongs to no single upstream, until one adopts it. */
   track(socket: ClientSocket, served?: ServedConnection): void {
-    if (!this.#shared.has(socket)) {
-      socket.on('error', () => {})
-      socket.once('close', () => this.#shared.delete(socket))
-    }
-    this.#shared.set(socket, served)
+    socket.on('error', () => {})
+    this.#shared.add(socket, served)
     if (served) this.#accepted.count += 1
-    if (this.#draining) served?.drain()
   }
 
   /** Applies a new plan or certificate. Resolves after the first attempt to bind each new port. */
@@ -177,7 +172,7 @@ export class Outbound {
       if (open) {
         open.router = next.router
         open.realm = next.realm
-        for (const connection of open.connections.values()) connection.reauthorize()
+        open.connections.reauthorize()
       } else if (next.isOnDemand) this.#add(next)
       else tried.push(this.#add(next).bind())
     }
@@ -189,22 +184,15 @@ export class Outbound {
     for (const open of this.#ending) {
       if (open.connections.size === 0) this.#ending.delete(open)
       else if (plan.roots.has(open.realm)) drainListener(open, planned.get(open.name))
-      else cut(open)
+      else open.connections.cut()
     }
     await Promise.all(tried)
   }
 
-  /** Drains every connection of the app, also those that are accepted later. TCP tunnels stay until they end. */
-  drain(): void {
-    this.#draining = true
-    for (const served of this.#shared.values()) served?.drain()
-    for (const { connections } of this.#listeners.values()) for (const connection of connections.values()) connection.drain()
-  }
-
   close(): void {
     for (const open of this.#listeners.values()) stopListening(open)
-    for (const open of [...this.#listeners.values(), ...this.#ending]) cut(open)
-    for (const [socket, served] of this.#shared) cutConnection(socket, served?.isUnframed ?? true)
+    for (const open of [...this.#listeners.values(), ...this.#ending]) open.connections.cut()
+    this.#shared.cut(true)
     this.#named.clear()
     this.#listeners.clear()
     this.#ending.clear()
@@ -228,7 +216,7 @@ export class Outbound {
   #add(planned: ListenerPlan): OpenListener {
     const { logger, sockets, countConnection, hasSpares = false } = this.#options
     const { name, protocol, listen } = planned
-    const connections: OpenListener['connections'] = new Map()
+    const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
     const { serve, http1 } = this.#serverFor(planned, () => open.router)
     const accept = (socket: ClientSocket, via: Via) => {
@@ -236,10 +224,7 @@ export class Outbound {
       countConnection?.(via)
       keepAlive(socket)
       socket.on('error', () => {})
-      socket.once('close', () => connections.delete(socket))
-      const served = serve(socket)
-      connections.set(socket, served)
-      if (this.#draining) served.drain()
+      connections.add(socket, serve(socket))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
     const common = { logger, sockets, plain: protocol === 'http' ? ('raw' as const) : !http2, onConnection }
@@ -265,7 +250,7 @@ export class Outbound {
       adopt: client => {
         if (client.destroyed) return
         // `track` has counted it.
-        if (this.#shared.get(client)) this.#accepted.count -= 1
+        if (this.#shared.servedOf(client)) this.#accepted.count -= 1
         this.#shared.delete(client)
         const socket = protocol === 'http' ? client : toNodeSocket(client)
         accept(socket, 'socket')
@@ -314,7 +299,7 @@ export class Outbound {
       // A short command exits before the warning from the traffic counts.
       if (!isOnDemand) return
       // No denial while another connection is served: psql cancels a query in this way.
-      for (const other of this.#listeners.get(name)?.connections.keys() ?? []) if (other !== socket && other.bytesWritten > 0) return
+      for (const [other] of this.#listeners.get(name)?.connections ?? []) if (other !== socket && other.bytesWritten > 0) return
       failures.report('warn', name, denial)
     }
     return {
@@ -345,14 +330,10 @@ function stopListening({ listener, spareListener }: OpenListener): void {
 function drainListener(open: OpenListener, next: ListenerPlan | undefined): void {
   if (next?.protocol === open.protocol) open.router = next.router
   for (const [socket, served] of open.connections) {
-    served.reauthorize()
+    served?.reauthorize()
     retire(socket, served)
-    if (next && next.protocol !== open.protocol) served.closeWhenIdle?.()
+    if (next && next.protocol !== open.protocol) served?.closeWhenIdle?.()
   }
-}
-
-function cut({ connections }: OpenListener): void {
-  for (const [socket, served] of connections) cutConnection(socket, served.isUnframed)
 }
 
 function keyOf({ listen, protocol, isOnDemand }: ListenerPlan): string {

@@ -19,6 +19,7 @@ import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
+import { ConnectionSet } from '../io/connection-set.ts'
 import { retireLimits } from '../io/retire.ts'
 import type { Ledger } from '../quotas/ledger.ts'
 
@@ -63,6 +64,8 @@ export class LinkedService {
       metrics,
       recorder,
       logger,
+      // The gateway has registered them already.
+      connections: new ConnectionSet(),
       ledger: options.ledger,
       outsideOf: serverName => this.#byServerName.get(serverName),
       onDefaultDecision: caller => {

@@ -1,0 +1,123 @@
+/**
+ * The registry of a proxy's open connections. A drain ends when the registry is empty, so every listener must add what it accepts to a group. A
+ * group counts until its last connection has closed, even if its owner has dropped it.
+ */
+import { drainTimes } from '../drain-times.ts'
+import type { ByteStream } from './byte-stream.ts'
+import { cutConnection } from './retire.ts'
+import type { ServedConnection } from './served-connection.ts'
+
+/** `expose` has exposed paths and health ports, and is not shown in the metric. */
+const allDoors = ['inbound', 'outbound', 'gateway', 'expose'] as const
+export type Door = (typeof allDoors)[number]
+
+interface DoorState {
+  /** The groups that have connections. */
+  readonly groups: Set<Pick<ConnectionSet, 'drain'>>
+  size: number
+  isDraining: boolean
+}
+
+const newDoor = (): DoorState => ({ groups: new Set(), size: 0, isDraining: false })
+
+export class ConnectionSet<S extends ByteStream = ByteStream> {
+  readonly #door: DoorState
+  /** The value is undefined until the protocol is known, and if the owner drains the connection itself. */
+  readonly #open = new Map<S, ServedConnection | undefined>()
+
+  /** Without `door`, no drain waits for the set. Use `ConnectionRegistry.group`, unless another group has the same connections. */
+  constructor(door = newDoor()) {
+    this.#door = door
+  }
+
+  get size(): number {
+    return this.#open.size
+  }
+
+  get isDraining(): boolean {
+    return this.#door.isDraining
+  }
+
+  /** Adds a connection until it closes, or sets what serves it. It is drained at once if a drain has begun. */
+  add(socket: S, served?: ServedConnection): void {
+    if (!this.#open.has(socket)) {
+      if (socket.destroyed) return
+      if (this.#open.size === 0) this.#door.groups.add(this)
+      this.#door.size += 1
+      socket.once('close', () => this.delete(socket))
+    }
+    this.#open.set(socket, served)
+    if (this.#door.isDraining) served?.drain()
+  }
+
+  delete(socket: S): void {
+    if (!this.#open.delete(socket)) return
+    this.#door.size -= 1
+    if (this.#open.size === 0) this.#door.groups.delete(this)
+  }
+
+  servedOf(socket: S): ServedConnection | undefined {
+    return this.#open.get(socket)
+  }
+
+  [Symbol.iterator](): IterableIterator<[S, ServedConnection | undefined]> {
+    return this.#open.entries()
+  }
+
+  reauthorize(): void {
+    for (const served of this.#open.values()) served?.reauthorize()
+  }
+
+  drain(): void {
+    for (const served of this.#open.values()) served?.drain()
+  }
+
+  /** Closes all connections at once. `isUnframed` applies to those whose protocol does not say. */
+  cut(isUnframed = false): void {
+    for (const [socket, served] of this.#open) cutConnection(socket, served?.isUnframed ?? isUnframed)
+  }
+}
+
+export class ConnectionRegistry {
+  readonly #doors: Record<Door, DoorState> = { inbound: newDoor(), outbound: newDoor(), gateway: newDoor(), expose: newDoor() }
+  readonly #gauges: Map<Door, () => number> | undefined
+
+  /** `gauges` gets a reader for each door that the proxy has. */
+  constructor(gauges?: Map<Door, () => number>) {
+    this.#gauges = gauges
+  }
+
+  group<S extends ByteStream>(door: Door): ConnectionSet<S> {
+    this.report(door)
+    return new ConnectionSet(this.#doors[door])
+  }
+
+  /** Shows the door in the metric, even before it has a group. */
+  report(door: Door): void {
+    if (door !== 'expose') this.#gauges?.set(door, () => this.size(door))
+  }
+
+  size(door: Door): number {
+    return this.#doors[door].size
+  }
+
+  /** Drains the connections of these doors, also those that are added later. */
+  drain(doors: readonly Door[] = allDoors): void {
+    for (const name of doors) {
+      const door = this.#doors[name]
+      door.isDraining = true
+      for (const group of door.groups) group.drain()
+    }
+  }
+
+  /** Resolves when no connection of these doors has been open for `quietMs`, or after `limitMs`. */
+  async whenIdle({ limitMs, quietMs = 0, doors = allDoors }: { limitMs: number; quietMs?: number; doors?: readonly Door[] }) {
+    let lastMs = performance.now()
+    const endsMs = lastMs + limitMs
+    for (let nowMs = lastMs; nowMs < endsMs; nowMs = performance.now()) {
+      if (doors.some(door => this.size(door) > 0)) lastMs = nowMs
+      else if (nowMs - lastMs >= quietMs) return
+      await new Promise(resolve => setTimeout(resolve, drainTimes.pollMs))
+    }
+  }
+}

@@ -20,6 +20,7 @@ export interface StreamHandle extends Handle {
   useUserBuffer(buffer: Buffer): void
   writeBuffer(request: object, bytes: Uint8Array): number
   writeLatin1String(request: object, text: string): number
+  shutdown(request: object): number
   unref(): void
   setBlocking?(on: boolean): number
   writeQueueSize?: number

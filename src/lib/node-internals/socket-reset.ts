@@ -5,9 +5,11 @@
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
+import { resetOnClose } from './abortive-close.ts'
 import { streamHandleOf } from './handles.ts'
 
 export function resetSocket(socket: Socket): void {
+  resetOnClose(socket)
   const isUnix = socket.remoteAddress === undefined
   if (isUnix || (socket.writableEnded && !socket.writableFinished)) socket.destroy()
   else if (socket instanceof TLSSocket) resetTls(socket)

@@ -1,5 +1,6 @@
 /** Connections that one setting permits, and that are closed when it changes. */
 import type { Socket } from 'node:net'
+import { resetOnClose } from '../../lib/node-internals/abortive-close.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 
 export class RevocableSockets {
@@ -25,5 +26,6 @@ export class RevocableSockets {
 }
 
 function close(socket: Socket): void {
+  resetOnClose(socket)
   socket.on('error', () => {}).destroy(new Error('no longer permitted'))
 }

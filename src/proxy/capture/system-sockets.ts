@@ -1,6 +1,5 @@
-/** The socket calls of Linux that Node lacks, through the optional dependency koffi. It is loaded at the first use. */
+/** The sockets of transparent proxying, which need system calls that Node lacks. */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram'
-import { createRequire } from 'node:module'
 import { SocketAddress } from 'node:net'
 import { getSystemErrorName } from 'node:util'
 import type { ClientSocket } from '../sockets/client-socket.ts'
@@ -8,36 +7,19 @@ import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import { handleOf } from '../../lib/node-internals/handles.ts'
 import type { HostPort } from '../../lib/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-
-type Call = (...args: unknown[]) => number
-interface Koffi {
-  load(path: null): { func(declaration: string): Call }
-  errno(): number
-}
+import { systemCalls, type SystemCalls } from '../../lib/system-calls.ts'
 
 const levels = { ip: 0, socket: 1, ipv6: 41 }
 const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80 }
 const families = { ipv4: 2, ipv6: 10 }
 const datagramCloseOnExec = 2 | 0o2_000_000
 
-let loaded: Record<'getsockopt' | 'setsockopt' | 'socket' | 'bind' | 'close' | 'errno', Call> | undefined
-
 /** Throws with the remedy. */
-export function loadSystemCalls(): NonNullable<typeof loaded> {
-  if (loaded) return loaded
+export function loadSystemCalls(): SystemCalls {
   if (process.platform !== 'linux')
     throw new MeshError('unsupported', 'transparent proxying needs Linux: use "isthmus run --as" or --http-proxy')
   try {
-    const koffi = createRequire(import.meta.url)('koffi') as Koffi
-    const libc = koffi.load(null)
-    return (loaded = {
-      getsockopt: libc.func('int getsockopt(int, int, int, void *, void *)'),
-      setsockopt: libc.func('int setsockopt(int, int, int, void *, unsigned int)'),
-      socket: libc.func('int socket(int, int, int)'),
-      bind: libc.func('int bind(int, void *, unsigned int)'),
-      close: libc.func('int close(int)'),
-      errno: () => koffi.errno(),
-    })
+    return systemCalls()
   } catch (error) {
     const text = `transparent proxying needs the optional dependency koffi (${messageOf(error).split('\n')[0]})`
     throw new MeshError('unsupported', `${text}: install isthmus again without --omit=optional`, { cause: error })

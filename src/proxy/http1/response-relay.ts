@@ -2,6 +2,7 @@
  * Forwards a response from the upstream to the client: interim responses, then the final head with the first body bytes in one write,
  * then the body. A head is written only after it and the body bytes received with it were checked.
  */
+import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { WriteCoalescer } from '../io/write-coalescer.ts'
 import { BodyReader } from './body.ts'
@@ -152,6 +153,7 @@ export class ResponseRelay {
     const old = this.request.version === 0
     let more = ''
     if (old && head.chunked) head.dropFraming()
+    if (old && this.endsWithConnection) resetOnCrash(client)
     if (head.framing === 'until-close' && !old) {
       this.rechunk = true
       more = 'transfer-encoding: chunked\r\n'

@@ -1,4 +1,5 @@
 /** Forwards bytes in both directions after a 101 response, with backpressure and half-close. Neither stream is reused. */
+import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { cutConnection } from '../io/retire.ts'
 import type { UpstreamStream } from './request-handler.ts'
@@ -35,6 +36,8 @@ export class UpgradeTunnel implements UpstreamOwner {
     this.closed = closed
     listeners.owner = this
     upstream.isUpgraded = true
+    resetOnCrash(client)
+    resetOnCrash(upstream.stream)
   }
 
   /** Both sides have ended their halves. Bytes of the client may still wait to be written. */

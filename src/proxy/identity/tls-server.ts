@@ -174,7 +174,7 @@ export class TlsServer<C extends Caller> {
   #closeExpired(): void {
     if (this.#callers.size === 0) return sharedTimers.delete(this.#expiry)
     const now = Date.now()
-    for (const { socket, tlsPeer } of this.#callers) if (now >= tlsPeer.validUntilMs) socket.destroy()
+    for (const { socket, tlsPeer, served } of this.#callers) if (now >= tlsPeer.validUntilMs) cutConnection(socket, served.isUnframed)
   }
 
   #countRefused(reason: RefusalReason, socket: TLSSocket, code?: string): void {

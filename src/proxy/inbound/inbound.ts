@@ -38,7 +38,7 @@ import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Cause, RecordedConnection } from '../telemetry/request-record.ts'
-import { retire } from '../io/retire.ts'
+import { cutConnection, retire } from '../io/retire.ts'
 import { CallQuotas, type QuotaGate } from '../quotas/call-quotas.ts'
 import type { Ledger } from '../quotas/ledger.ts'
 import { FormerCallers, isForeignCaller } from './former-callers.ts'
@@ -392,7 +392,7 @@ export class Inbound {
       const { socket, served, tlsPeer } = caller
       const isFormer = isForeignCaller(ofOpen, tlsPeer.uri)
       if (hasOtherTrust && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
-        socket.destroy()
+        cutConnection(socket, served.isUnframed)
         continue
       }
       served.reauthorize()

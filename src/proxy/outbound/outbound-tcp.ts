@@ -4,6 +4,7 @@ import type { Socket } from 'node:net'
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
+import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
@@ -31,7 +32,7 @@ export function serveOutboundTcp(
   unreachable: (record: RequestRecord) => void,
   unanswered: () => void,
 ): ServedConnection {
-  socket.pause()
+  resetOnCrash(socket.pause())
   void dialFirstTarget(socket, router, record).then(found => {
     if (found === undefined) {
       record.cause ??= { reason: 'unreachable-target', detail: '' }

@@ -1,9 +1,11 @@
 /**
  * Forwards bytes between two streams in both directions, with backpressure. The end of one direction half-closes the other side. An error
- * or early close closes both sides, with a TCP reset where possible, so that a truncated transfer does not look complete.
+ * or early close closes both sides, with a TCP reset where possible, so that a truncated transfer does not look complete. So does the
+ * death of this process.
  */
 import { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
+import { endedByReset, resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { SharedBufferReader } from '../../lib/node-internals/read-buffer.ts'
 import { resetStream } from '../io/reset-stream.ts'
@@ -73,6 +75,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     const other = side === left ? right : left
     const reader: ByteStream & SharedBufferReader = side
     reader.acceptsSharedBuffer = true
+    resetOnCrash(side)
     // Only TLS sockets deliver several pieces in one turn of the event loop.
     const writer = new WriteCoalescer(other, side instanceof TLSSocket)
     let pacing: NodeJS.Timeout | undefined
@@ -91,20 +94,21 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
       pacing = setTimeout(paced, waitMs).unref()
     })
     other.on('drain', () => pacing ?? side.resume())
-    const broke = () => {
-      if (options.lingers !== true || other.destroyed || side === survivor) return close(side)
+    const stop = (lingers: boolean) => {
+      if (!lingers || other.destroyed || side === survivor) return close(side)
       survivor = other
       // Its bytes are discarded: it may read only after it has written everything.
       other.resume()
       drain(linger.quietMs, linger.limitMs)
     }
+    const broke = () => stop(options.lingers === true)
     if (options.lingers === true && side instanceof Socket) {
       forwardEnd(side, other, () => {
         // Its last bytes may still have to be read.
         lastMs = performance.now()
         broke()
       })
-    } else side.on('end', () => other.end())
+    } else side.on('end', () => (endedByReset(side) ? stop(true) : other.end()))
     // A paused socket without unread bytes still emits its end, possibly while the other side was being dialed.
     if (side.readableEnded) other.end()
     side.on('error', broke)
@@ -147,8 +151,10 @@ function forwardEnd(side: Socket, other: ByteStream, writeFailed: () => void): v
     if (!wasReset) other.end()
   }
   side.on('end', () => {
-    if (!side.writable || side.writableLength > 0) return end()
-    isProbing = true
-    side.write(noBytes, end)
+    if (side.writable && side.writableLength === 0) {
+      isProbing = true
+      side.write(noBytes, end)
+    } else if (endedByReset(side)) writeFailed()
+    else end()
   })
 }

@@ -1,0 +1,76 @@
+/**
+ * Makes the death of this process reset a TCP connection. The kernel would otherwise close it in order, and a truncated transfer would look
+ * complete. SO_LINGER 0 is set only until this process half-closes or closes the socket itself, so an orderly close still delivers every byte.
+ * Does nothing for streams in memory, on other systems than Linux, and without koffi.
+ */
+import { constants } from 'node:os'
+import { systemCalls, type SystemCalls } from '../system-calls.ts'
+import { streamHandleOf, type StreamHandle } from './handles.ts'
+
+const socketLevel = 1
+const options = { error: 4, linger: 13 }
+const linger = { abortive: Int32Array.of(1, 0), orderly: Int32Array.of(0, 0) }
+const pendingError = new Int32Array(1)
+const errorLength = Uint32Array.of(pendingError.byteLength)
+/** The TCP handles whose next close or half-close restores the default. */
+const armed = new WeakSet<StreamHandle>()
+
+/** Null if the calls are not available. */
+let system: SystemCalls | null | undefined
+
+function load(): SystemCalls | null {
+  if (system !== undefined) return system
+  try {
+    return (system = process.platform === 'linux' ? systemCalls() : null)
+  } catch {
+    return (system = null)
+  }
+}
+
+/** A raw socket has its handle in `handle`. */
+function topHandleOf(stream: object): StreamHandle | undefined {
+  return streamHandleOf(stream) ?? (stream as { handle?: StreamHandle }).handle
+}
+
+function tcpHandleOf(stream: object): StreamHandle | undefined {
+  const top = topHandleOf(stream)
+  const handle = top?._parent ?? top
+  return handle?.getpeername !== undefined && handle.fd >= 0 ? handle : undefined
+}
+
+function setLinger({ fd }: StreamHandle, value: Int32Array): void {
+  if (fd >= 0) system!.setsockopt(fd, socketLevel, options.linger, value, value.byteLength)
+}
+
+/** Call it for a connection on which only the end marks the end of the data. */
+export function resetOnCrash(stream: { readonly writable: boolean }): void {
+  const tcp = stream.writable ? tcpHandleOf(stream) : undefined
+  if (tcp === undefined || armed.has(tcp) || load() === null) return
+  armed.add(tcp)
+  setLinger(tcp, linger.abortive)
+  const disarm = () => armed.delete(tcp) && setLinger(tcp, linger.orderly)
+  const top = topHandleOf(stream)!
+  const [close, shutdown] = [tcp.close.bind(tcp), top.shutdown.bind(top)]
+  tcp.close = done => {
+    disarm()
+    close(done)
+  }
+  // Node calls it once the kernel has all data.
+  top.shutdown = request => {
+    disarm()
+    return shutdown(request)
+  }
+}
+
+/** After `resetOnCrash`: the next close is a reset too, unless all data were written. */
+export function resetOnClose(stream: object): void {
+  const tcp = tcpHandleOf(stream)
+  if (tcp) armed.delete(tcp)
+}
+
+/** Call it at the end of a stream: libuv reports a reset that arrives together with data as an ordinary end. Clears the socket's error. */
+export function endedByReset(stream: object): boolean {
+  const tcp = tcpHandleOf(stream)
+  if (tcp === undefined || load()?.getsockopt(tcp.fd, socketLevel, options.error, pendingError, errorLength) !== 0) return false
+  return pendingError[0] === constants.errno.ECONNRESET
+}

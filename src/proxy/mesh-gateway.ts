@@ -38,7 +38,6 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     super('gateway', { ...options, ...adapt, kind: 'mesh-gateway' })
     const { metrics, recorder, logger, sockets } = this
     const reportWay = this.control.reportWay.bind(this.control)
-    const hasWorkers = options.sockets?.shared === true
     this.#gateway = new Gateway({
       metrics,
       recorder,
@@ -47,7 +46,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       connections: this.connections,
       ledger: this.ledger,
       reportWay,
-      hasWorkers,
+      firstWorker: options.sockets?.firstWorker,
       proxyProtocolFrom: options.proxyProtocolFrom,
       ...(options.limits ? { limits: options.limits } : {}),
     })
@@ -67,7 +66,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     return this.#gateway.hasCertificate ? [] : ['no leaf certificate from the agent yet']
   }
 
-  /** Connections that are only forwarded cannot be drained. They end with their clients, or when the time is up. */
+  /** Connections that are only forwarded are drained by the proxies at their ends (mesh/gateway-restarts.ts). */
   protected startDrain(): void {
     this.#gateway.drain({ hasStopped: this.sockets.stopped })
   }

@@ -35,9 +35,11 @@ export class AgentRegistration implements Registration {
   readonly #backoff = new Backoff({ firstMs: 250, maxMs: 10_000, jitter: 0.5 })
   #retry: NodeJS.Timeout | undefined
   #closed = false
+  #body: { Meta?: Record<string, string> }
 
   constructor(options: AgentRegistrationOptions) {
     this.#options = options
+    this.#body = options.body
   }
 
   get proxyId(): string {
@@ -71,6 +73,11 @@ export class AgentRegistration implements Registration {
   /** Retries in the background until it succeeds. */
   again(): void {
     if (this.#retry === undefined) this.#registerAfter(this.#backoff.nextMs())
+  }
+
+  addMeta(meta: Record<string, string>): void {
+    this.#body = { ...this.#body, Meta: { ...this.#body.Meta, ...meta } }
+    this.again()
   }
 
   #registerAfter(waitMs: number): void {
@@ -109,7 +116,7 @@ export class AgentRegistration implements Registration {
   #register(): Promise<Answer> {
     // A version that crashed may have left checks that this one would never pass.
     const query = { 'replace-existing-checks': 'true' }
-    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#options.body })
+    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#body })
   }
 }
 

@@ -11,7 +11,7 @@ import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { CheckStatus } from '../mesh/check.ts'
-import type { ServiceDefinition } from '../mesh/service.ts'
+import type { NodeService, ServiceDefinition } from '../mesh/service.ts'
 import { ownNodePrefix } from '../wire/internal-api.ts'
 import { NodeChecks, type TtlReport } from './node-checks.ts'
 import { NodeReports } from './node-reports.ts'
@@ -65,6 +65,7 @@ export class NodeRegistration implements Registration {
   /** Why the address or the port is not known yet. */
   #awaited: string | undefined
   readonly #hurried = new Map<Hurried, AbortSignal>()
+  #meta: Record<string, string> | undefined
   #isOver = false
 
   constructor(options: NodeOptions) {
@@ -146,6 +147,11 @@ export class NodeRegistration implements Registration {
 
   again(): void {
     this.#reports?.changed()
+  }
+
+  addMeta(meta: Record<string, string>): void {
+    this.#meta = { ...this.#meta, ...meta }
+    this.again()
   }
 
   async end(): Promise<void> {
@@ -230,11 +236,21 @@ export class NodeRegistration implements Registration {
       logger,
       current: () => ({
         name: place.name,
-        report: { id: place.id, address: place.address, meta: {}, services: services.map(each => each.service), checks: checks.all },
+        report: {
+          id: place.id,
+          address: place.address,
+          meta: {},
+          services: services.map(({ service }) => this.#withMeta(service)),
+          checks: checks.all,
+        },
       }),
       // The server came back, and another process has the name by now.
       onTaken: () => this.#rename(),
     })
+  }
+
+  #withMeta(service: NodeService): NodeService {
+    return this.#meta ? { ...service, meta: { ...service.meta, ...this.#meta } } : service
   }
 
   async #register(logger: Logger): Promise<void> {

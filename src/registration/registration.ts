@@ -28,6 +28,8 @@ export interface Registration {
   problem(): Promise<string | undefined>
   /** The agent does not know the proxy (any more). */
   again(): void
+  /** Adds to the meta of the service, and registers it again in the background. */
+  addMeta?(meta: Record<string, string>): void
   /** Called when `again` has succeeded. */
   onRegisteredAgain?: () => void
   /** Deregisters the service. Never throws. */

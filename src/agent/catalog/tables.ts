@@ -6,6 +6,7 @@ import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/co
 import { protocolOf } from '../../mesh/protocol.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
 import type { ClusterIp } from '../../mesh/kubernetes.ts'
+import { restartsOf } from '../../mesh/gateway-restarts.ts'
 import type { Node } from '../../mesh/node.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { Partition } from '../../mesh/partition.ts'
@@ -251,6 +252,12 @@ export class Tables {
 
   gateways(): Reading<CheckServiceNode[]> {
     return this.#catalog.gateways()
+  }
+
+  /** See mesh/gateway-restarts.ts. */
+  gatewayRestarts(): Reading<string[]> {
+    const reading = this.gateways()
+    return { ...reading, value: restartsOf(reading.value) }
   }
 
   nodeServices(node: string): Reading<{ node: Node; services: NodeService[] } | undefined> {

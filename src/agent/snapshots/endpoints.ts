@@ -7,6 +7,7 @@ import { compileFilter } from '../../mesh/filter/filter.ts'
 import type { Locality } from '../../mesh/node.ts'
 import type { ResolverSubset } from '../../mesh/config/routing-entry.ts'
 import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/service.ts'
+import { restartsOf } from '../../mesh/gateway-restarts.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { names, type Endpoint, type Endpoints } from '../../mesh/plan/snapshot.ts'
 import { isTerminating } from '../catalog/linked-services.ts'
@@ -39,6 +40,12 @@ const made = new Map<AddressOf, WeakMap<readonly CheckServiceNode[], Endpoints>>
 /** With LAN addresses, for callers inside the cluster. */
 export function lanEndpoints(instances: readonly CheckServiceNode[]): Endpoints {
   return endpointsOf(instances, lanAddress)
+}
+
+/** The mesh gateways of this partition, for callers that reach the gateways `behind` them. */
+export function ownGatewayEndpoints(gateways: readonly CheckServiceNode[], behind: string[]): Endpoints {
+  const restarts = restartsOf(gateways)
+  return { ...lanEndpoints(gateways), behind, ...(restarts.length > 0 && { restarts }) }
 }
 
 /** With WAN addresses, for callers in other clusters. */

@@ -10,7 +10,7 @@ import { passedThrough } from '../catalog/chains.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { exportedChain } from '../catalog/partition-exports.ts'
-import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
+import { allDown, ownGatewayEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
 import { clusterOf } from './place.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { gatewayMode, type Dialled } from './upstreams.ts'
@@ -57,7 +57,7 @@ export function exportedTarget(target: ChainTarget, dialled: Dialled, builder: S
   }
   const theirs = gatewaysOf(foreign, builder)
   const behind = theirs.endpoints.filter(each => each.healthy).map(addressOf)
-  const gateways = mode === 'local' ? { ...lanEndpoints(builder.read(context.tables.gateways())), behind } : theirs
+  const gateways = mode === 'local' ? ownGatewayEndpoints(builder.read(context.tables.gateways()), behind) : theirs
   const healthy = direct.endpoints.filter(each => each.healthy).length
   const endpoints = `${name}&mode=${mode}`
   const isOpen = healthy > 0 && behind.length > 0

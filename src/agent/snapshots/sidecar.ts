@@ -94,6 +94,7 @@ function sidecarSelf(
   const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
   const consumerExports = sidecarExports(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
+  const gatewayRestarts = inboundPeers.length + inboundPartitions.length === 0 ? [] : builder.read(tables.gatewayRestarts())
   const mesh = builder.read(tables.configEntry('mesh', 'mesh'))
   const peerLimits = [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh?.peerLimits, peer) ?? []))]
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
@@ -117,6 +118,7 @@ function sidecarSelf(
     inboundPeers,
     ...(inboundPartitions.length > 0 && { inboundPartitions }),
     ...(peerRoutes !== undefined && { peerRoutes }),
+    ...(gatewayRestarts.length > 0 && { gatewayRestarts }),
     ...(consumerExports && { consumerExports }),
     draining: isDraining(instance, service, builder, tables),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,

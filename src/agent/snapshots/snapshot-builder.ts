@@ -21,6 +21,7 @@ export type SnapshotTables = Pick<
   | 'instances'
   | 'connectInstances'
   | 'gateways'
+  | 'gatewayRestarts'
   | 'configEntry'
   | 'configEntries'
   | 'indexOf'

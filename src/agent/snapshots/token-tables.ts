@@ -44,6 +44,8 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     instances: (service, peer) => visible(tables.instances(service, peer)),
     connectInstances: (service, peer) => visible(tables.connectInstances(service, peer)),
     gateways: () => visible(tables.gateways()),
+    // The IDs are random, and name no gateway.
+    gatewayRestarts: () => tables.gatewayRestarts(),
     configEntry: (kind, name) => tables.configEntry(kind, name),
     configEntries: tables.configEntries.bind(tables),
     indexOf: given => tables.indexOf(given),

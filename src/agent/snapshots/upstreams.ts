@@ -8,7 +8,7 @@ import type { Locality } from '../../mesh/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/service.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { addLocalUpstream } from './chains.ts'
-import { allDown, isDown, lanEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
+import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
 import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
@@ -79,7 +79,7 @@ export function peerTarget(
   const local = isChosenLocal || needsOwnGateway(peer, builder, context)
   const theirs = wanEndpoints(instances)
   const endpoints = local
-    ? { ...lanEndpoints(builder.read(context.tables.gateways())), behind: theirs.endpoints.filter(each => each.healthy).map(addressOf) }
+    ? ownGatewayEndpoints(builder.read(context.tables.gateways()), theirs.endpoints.filter(each => each.healthy).map(addressOf))
     : theirs
   if (hasNoInstance(service, peer, builder, context)) builder.add('endpoints', name, allDown(endpoints))
   else builder.add('endpoints', name, { ...endpoints, instances: healthyInstances(service, peer, builder, context) })

@@ -1,4 +1,5 @@
 /** `isthmus gateway`: registers a gateway of any kind, runs it, and deregisters it on a normal exit. */
+import { randomUUID } from 'node:crypto'
 import { isIP } from 'node:net'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
@@ -7,6 +8,7 @@ import { encode } from '../../lib/shape.ts'
 import { UserError } from '../../lib/user-error.ts'
 import type { CheckDefinition } from '../../mesh/check.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
+import { restartMetaKey } from '../../mesh/gateway-restarts.ts'
 import { ServiceDefinition } from '../../mesh/service.ts'
 import { cachedProxies } from '../../proxy/control/cache.ts'
 import { checkListenable, parseHostPort } from '../address.ts'
@@ -56,6 +58,9 @@ export function registerGateway(program: Command, context: CliContext): void {
       async begin(inherited) {
         // Checked before registering: a second gateway with this name would replace the registration of the first, and remove it on exit.
         if (address && !inherited.has('gateway lan')) await checkListenable(address, '--address')
+      },
+      tookOver() {
+        if (kind === 'mesh-gateway') registration.addMeta?.({ [restartMetaKey]: randomUUID() })
       },
       async start(sockets, admin, logger) {
         // Loaded only here, so that other commands start faster.

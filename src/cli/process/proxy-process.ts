@@ -45,6 +45,8 @@ export interface ProxyJob {
   registration?: Registration | undefined
   /** Called before the first process registers it. `inherited`: names of sockets that it was given. */
   begin?(inherited: ReadonlySet<string>): Promise<void>
+  /** Called in a successor once its predecessor has been told to stop accepting. */
+  tookOver?(): void
   start(sockets: SocketSource, admin: HostPort | undefined, logger: Logger, refusesCallers?: () => boolean): Promise<ProcessProxy>
 }
 
@@ -125,6 +127,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       // Before the replaced process may end: the service manager would take the end of the main process for the end of the service.
       await manager.ready(`${job.name} is ready`)
       reportReady(isSuccessor)
+      if (isSuccessor) job.tookOver?.()
     }
     announce().catch((error: unknown) => {
       if (ending) return

@@ -38,8 +38,13 @@ export function takeRole(env: Record<string, string | undefined>, hasParent: boo
  * Runs the same command line again, with the program that is now on disk. With `orphaned`, a shell starts it and exits, so that init becomes its parent; the
  * IPC channel remains.
  */
-export function spawnSelf(role: 'successor' | 'worker', sockets: ReadonlyMap<string, number | 'pipe'>, orphaned = false): ChildProcess {
-  const env = { ...process.env, ...environmentFor([...sockets.keys()]), [roleVariable]: role }
+export function spawnSelf(
+  role: 'successor' | 'worker',
+  sockets: ReadonlyMap<string, number | 'pipe'>,
+  orphaned = false,
+  variables: Record<string, string> = {},
+): ChildProcess {
+  const env = { ...process.env, ...variables, ...environmentFor([...sockets.keys()]), [roleVariable]: role }
   const command = [process.execPath, ...process.execArgv, ...process.argv.slice(1)] as const
   const [program, ...args] = orphaned ? (['/bin/sh', '-c', '"$@" &', 'sh', ...command] as const) : command
   return spawn(program, args, { env, stdio: ['inherit', 'inherit', 'inherit', ...sockets.values(), 'ipc'] })

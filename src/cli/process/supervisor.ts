@@ -16,7 +16,7 @@ import { adminSocket, ListeningSockets, scopedName, type OpenSocket, type Socket
 import { MetricsOutlets, metricsSocket, type OutletSettings } from '../../proxy/telemetry/metrics-outlets.ts'
 import type { RunningProxy } from '../../proxy/proxy-base.ts'
 import { spawnSelf } from './successor.ts'
-import type { FromWorker, Question, ToWorker } from './worker.ts'
+import { workerVariable, type FromWorker, type Passed, type Question, type ToWorker } from './worker.ts'
 
 export const supervisorLimits = {
   restart: { firstMs: 100, maxMs: 10_000, jitter: 0.5 },
@@ -26,6 +26,8 @@ export const supervisorLimits = {
   /** For workers with several sidecars, which may have thousands of series. */
   sharedAnswerMs: 5000,
   healthWatchMs: 250,
+  /** Connections that wait for the first worker. One more closes the oldest. */
+  maxPassed: 1024,
 } as const
 
 interface Worker {
@@ -61,6 +63,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   readonly #binding = new Map<string, { by: Worker; waiting: Worker[] }>()
   readonly #workers = new Map<number, Worker>()
   readonly #backoffs = new Map<number, Backoff>()
+  /** Connections that wait for the first worker to become ready. */
+  readonly #passed: [Passed, Handle][] = []
   readonly #own: ListeningSockets
   /** By proxy id, if the workers serve several sidecars. */
   readonly #outlets = new Map<string | undefined, MetricsOutlets>()
@@ -135,6 +139,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     this.#ending ??= 'drain'
     clearInterval(this.#healthWatch)
     this.#settle.reject(new MeshError('unavailable', 'the proxy was closed'))
+    for (const [, handle] of this.#passed.splice(0)) handle.close()
     for (const { child } of this.#workers.values()) child.kill('SIGKILL')
     for (const name of this.#handles.keys()) this.#drop(name)
     await Promise.all([...this.#outlets.values()].map(each => each.close()))
@@ -163,7 +168,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   }
 
   #spawn(index: number): void {
-    const child = spawnSelf('worker', new Map())
+    const child = spawnSelf('worker', new Map(), false, { [workerVariable]: String(index) })
     const worker: Worker = { index, child, beganMs: performance.now(), ready: false, open: [], asked: new Map(), metrics: [] }
     this.#workers.set(index, worker)
     this.#options.logger.info({ worker: index, pid: child.pid }, 'worker started')
@@ -221,7 +226,10 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
       if (handle) worker.open = [...worker.open, { name: message.bound }]
       this.#bound(message.bound, handle)
     } else if ('failed' in message) this.#bound(message.failed, undefined)
-    else if ('outlets' in message) this.#applyOutlets(message.outlets, message.scope)
+    else if ('passed' in message) {
+      this.#passed.push([message, handle!])
+      this.#relayPassed()
+    } else if ('outlets' in message) this.#applyOutlets(message.outlets, message.scope)
     else if ('answers' in message) worker.asked.get(message.answers)?.(message.value)
     else {
       if ('ready' in message) worker.ready = true
@@ -231,7 +239,16 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
       }
       this.#sweep()
       this.#becomeReady()
+      this.#relayPassed()
     }
+  }
+
+  /** In a hot restart, the first worker gets its reverse sessions only when all workers are ready, so connections wait for that. */
+  #relayPassed(): void {
+    const first = this.#workers.get(1)
+    if (this.#isReady && first?.ready)
+      for (const [message, handle] of this.#passed.splice(0)) send(first, message, handle, () => handle.close())
+    else while (this.#passed.length > (this.#ending ? 0 : supervisorLimits.maxPassed)) this.#passed.shift()![1].close()
   }
 
   #applyOutlets(settings: OutletSettings | null, scope: string | undefined): void {
@@ -346,7 +363,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   }
 }
 
-function send({ child }: Worker, message: ToWorker, handle?: Handle): void {
+function send({ child }: Worker, message: ToWorker, handle?: Handle, onSent: () => void = () => {}): void {
   // If the worker has just ended, its exit event follows.
-  if (child.connected) child.send(message, handle as unknown as Socket | undefined, {}, () => undefined)
+  if (child.connected) child.send(message, handle as unknown as Socket | undefined, {}, onSent)
+  else onSent()
 }

@@ -2,10 +2,11 @@
  * A worker process of a proxy with --workers: a proxy without an admin server. It requests all listening sockets from its supervisor, binds those that are not
  * bound yet, and reports which it uses. It ends on request, or when the supervisor has ended.
  */
-import type { Server } from 'node:net'
-import { handleOf } from '../../lib/node-internals/handles.ts'
+import type { AddressInfo, Server } from 'node:net'
+import { handleOf, type Handle } from '../../lib/node-internals/handles.ts'
+import { handleToPass, socketOfHandle } from '../../lib/node-internals/passed-socket.ts'
 import { isSameJson } from '../../lib/same-json.ts'
-import type { OpenSocket, PortState, SocketSource } from '../../proxy/sockets/listening-sockets.ts'
+import type { FirstWorker, OpenSocket, PassedState, PortState, SocketSource } from '../../proxy/sockets/listening-sockets.ts'
 import type { OutletSettings } from '../../proxy/telemetry/metrics-outlets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
 import type { Siblings, UsageReport } from '../../proxy/quotas/ledger.ts'
@@ -16,6 +17,11 @@ export type Question = 'metrics' | 'notReady' | 'plan' | 'certs'
 type Asked = { question: Question; id: number; scope?: string | undefined }
 /** `isInherited`: a predecessor still accepts on the socket. */
 type Grant = { granted: string; isInherited?: boolean }
+/** Comes with the handle of a connection, which the supervisor relays to the first worker. */
+export type Passed = { passed: PassedState; client: AddressInfo }
+
+/** Has the number of a worker, from 1. */
+export const workerVariable = 'ISTHMUS_WORKER'
 
 /** Messages from a worker. `bound` comes with the socket's handle. */
 export type FromWorker =
@@ -25,12 +31,14 @@ export type FromWorker =
   | { open: readonly OpenSocket[] }
   | { outlets: OutletSettings | null; scope?: string }
   | { usage: UsageReport }
+  | Passed
   | { ready: true }
   | { answers: number; value: unknown }
 /** Messages to a worker. `granted` comes with a handle; without one, the worker must bind the socket. */
 export type ToWorker =
   | Grant
   | Asked
+  | Passed
   | { refusesCallers: boolean }
   | { isRestarting: boolean }
   | { usage: UsageReport }
@@ -56,6 +64,7 @@ export async function runWorker(
     process.on('message', (message: ToWorker, handle: unknown) => {
       if ('granted' in message) sockets.granted(message, handle)
       else if ('usage' in message) sockets.siblings.onReport?.(message.usage)
+      else if ('passed' in message) sockets.firstWorker.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
       else if ('question' in message) void answer(proxy, message)
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) proxy?.setRestarting?.(message.isRestarting)
@@ -87,6 +96,15 @@ class SupervisedSockets implements SocketSource {
   readonly shared = true
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
+  readonly firstWorker: FirstWorker = {
+    // The supervisor of an earlier release sets no number, and relays no connections.
+    isThisProcess: (process.env[workerVariable] ?? '1') === '1',
+    pass(socket, passed) {
+      const { remoteAddress: address = '', remotePort: port = 0, remoteFamily: family = '' } = socket
+      const handle = handleToPass(socket)
+      if (handle) send({ passed, client: { address, port, family } }, handle, () => socket.destroy())
+    },
+  }
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
 
@@ -140,7 +158,8 @@ class SupervisedSockets implements SocketSource {
   }
 }
 
-function send(message: FromWorker, handle?: unknown): void {
+function send(message: FromWorker, handle?: unknown, onSent: () => void = () => {}): void {
   // Without a supervisor, this process is about to end.
-  if (process.connected) process.send!(message, handle as Server | undefined, {}, () => undefined)
+  if (process.connected) process.send!(message, handle as Server | undefined, {}, onSent)
+  else onSent()
 }

@@ -83,6 +83,8 @@ export interface UpstreamPlan extends EndpointsPlan {
   instances?: number | undefined
   /** The peer's gateways behind endpoints that are gateways of this cluster. */
   behind?: readonly string[] | undefined
+  /** See `Endpoints.restarts`. */
+  restarts?: readonly string[] | undefined
   /** Set if it must not be dialled. */
   problem: UpstreamProblem | undefined
   /** For policies that send equal requests to the same endpoint: what makes requests equal. */
@@ -448,6 +450,7 @@ class Compiler {
           endpoints,
           instances: source?.instances,
           behind: source?.behind,
+          restarts: source?.restarts,
           picker,
           problem,
           hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,

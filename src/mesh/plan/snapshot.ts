@@ -68,6 +68,8 @@ export const Self = z.object({
    * are asked to connect again.
    */
   peerRoutes: z.string().optional(),
+  /** Set if peers or other partitions may call, and a mesh gateway was hot-restarted (mesh/gateway-restarts.ts). */
+  gatewayRestarts: z.array(z.string()).optional(),
   /**
    * Keyed like `peer` in the sources of intentions. A mesh gateway has all peers and partitions; a sidecar has those with an intention but no
    * export of its service itself.
@@ -244,6 +246,8 @@ export const Endpoints = z.object({
   instances: z.number().int().optional(),
   /** If they are gateways of this cluster: the addresses of the peer's gateways, to which they pass connections. */
   behind: z.array(z.string()).optional(),
+  /** If they are gateways of this cluster: the IDs of their last hot restarts (mesh/gateway-restarts.ts). */
+  restarts: z.array(z.string()).optional(),
 })
 export type Endpoints = z.infer<typeof Endpoints>
 

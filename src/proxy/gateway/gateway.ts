@@ -16,7 +16,7 @@ import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import { ConnectionRegistry, type ConnectionSet } from '../io/connection-set.ts'
 import { Listener, type ListenAddress } from '../sockets/listener.ts'
 import { RebindingListener } from '../sockets/rebinding-listener.ts'
-import type { ListeningSockets } from '../sockets/listening-sockets.ts'
+import type { FirstWorker, ListeningSockets, PassedState } from '../sockets/listening-sockets.ts'
 import { LoadBalancers } from '../sockets/load-balancers.ts'
 import type { ProxyMetrics, RefusalReason, Tally } from '../telemetry/metrics.ts'
 import { asDuplex } from '../mux/as-duplex.ts'
@@ -89,9 +89,10 @@ interface ForwardedConnection extends TunnelFacts {
   isEnding: boolean
 }
 
-export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'hasWorkers' | 'reportWay'>> {
+export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'>> {
   sockets?: ListeningSockets
   connections?: ConnectionRegistry
+  firstWorker?: FirstWorker | undefined
   ledger?: Ledger
   metrics: ProxyMetrics
   recorder: Recorder
@@ -137,7 +138,14 @@ export class Gateway {
     this.#quotas = new GatewayQuotas(options.ledger ?? new Ledger(), this.#limits.maxConnections)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
-    this.#reverse = new ReverseSessions({ hasWorkers: false, reportWay: () => {}, ...options, onStream })
+    const { firstWorker } = options
+    this.#reverse = new ReverseSessions({
+      acceptsSessions: firstWorker?.isThisProcess !== false,
+      reportWay: () => {},
+      ...options,
+      onStream,
+    })
+    if (firstWorker) firstWorker.onConnection = (socket, state) => this.#acceptPassed(socket, state)
     this.#clients = (options.connections ?? new ConnectionRegistry(options.metrics.gauges.open)).group('gateway')
   }
 
@@ -249,7 +257,17 @@ export class Gateway {
     socket.on('error', () => {})
     // The probes of a sidecar end at this gateway, so only the gateway can find that the host on its other side is gone.
     keepAlive(socket)
-    this.#admit(socket, sni => this.#table(table).get(sni))
+    this.#accepted.count += 1
+    if (!this.#admit(socket)) return
+    const proceed = () => this.#readName(socket, (hello, sni) => this.#dispatch(socket, table, hello, sni))
+    const refuse = () => this.#refuse(socket, 'proxy-protocol')
+    this.#balancers.readHeader(socket, { timeoutMs: this.#limits.peekMs, isOptional: true, proceed, refuse })
+  }
+
+  /** The same for a connection that another worker has accepted and counted. */
+  #acceptPassed(socket: Socket, { table, hello, sni }: PassedState): void {
+    socket.on('error', () => {})
+    if (this.#admit(socket)) this.#dispatch(socket, table, Buffer.from(hello, 'base64'), sni)
   }
 
   /** The same for a stream of a reverse session. Its peer is known, so it gets only the names that are exported to that peer. */
@@ -259,27 +277,27 @@ export class Gateway {
     if (open >= reverseLimits.streamsPerPeer) return this.#refuse(stream, 'limit')
     this.#streams.set(peer, open + 1)
     stream.once('close', () => this.#streams.set(peer, this.#streams.get(peer)! - 1))
-    this.#admit(Object.assign(stream, { remoteAddress, remotePort }), sni => {
+    this.#accepted.count += 1
+    if (!this.#admit(Object.assign(stream, { remoteAddress, remotePort }))) return
+    const lookUp: LookUp = sni => {
       const route = this.#plan!.wan.get(sni)
       return route?.scope === 'exported' && route.peer === peer ? route : undefined
-    })
+    }
+    this.#readName(stream, (hello, sni) => void this.#forward(stream, lookUp, hello, sni))
   }
 
-  #admit(client: Client, lookUp: LookUp): void {
-    this.#accepted.count += 1
+  /** False if the connection was refused. */
+  #admit(client: Client): boolean {
     if (this.#clients.size >= this.#limits.maxConnections) {
       const oldest = this.#quotas.unverified.nextToEvict() ?? client
       this.#refuse(oldest, 'limit')
-      if (oldest === client) return
+      if (oldest === client) return false
       this.#forget(oldest)
     }
     this.#clients.add(client)
     this.#quotas.unverified.add(client)
     client.once('close', () => this.#forget(client))
-    const proceed = () => this.#readName(client, lookUp)
-    if (client instanceof MuxStream) return proceed()
-    const refuse = () => this.#refuse(client, 'proxy-protocol')
-    this.#balancers.readHeader(client, { timeoutMs: this.#limits.peekMs, isOptional: true, proceed, refuse })
+    return true
   }
 
   #forget(client: Client): void {
@@ -288,19 +306,28 @@ export class Gateway {
   }
 
   /** 2. Reads the server name. */
-  #readName(client: Client, lookUp: LookUp): void {
+  #readName(client: Client, found: (hello: Buffer, sni: string) => void): void {
     readHello(client, this.#limits.peekMs, {
       refuse: (reason, received) => {
         if (received && !(client instanceof MuxStream)) this.#balancers.diagnose(client, received)
         this.#refuse(client, reason)
       },
-      found: (hello, sni) => {
-        if (client instanceof MuxStream || !this.#reverse.serves(sni)) return void this.#forward(client, lookUp, hello, sni)
-        client.unshift(hello)
-        // A session is no call that a drain has to wait for; the calls on it count by themselves.
-        this.#reverse.accept(client, () => this.#forget(client))
-      },
+      found,
     })
+  }
+
+  /** A reverse session ends in one process, so workers pass the sessions, and the connections that need one, to the first worker. */
+  #dispatch(socket: Socket, table: Table, hello: Buffer, sni: string): void {
+    const { firstWorker } = this.#options
+    const lookUp: LookUp = name => this.#table(table).get(name)
+    const isSession = this.#reverse.serves(sni)
+    const route = lookUp(sni)
+    if (firstWorker?.isThisProcess === false && (isSession || (route?.scope === 'imported' && this.#reverse.carries(route.peer))))
+      return firstWorker.pass(socket, { table, sni, hello: hello.toString('base64') })
+    if (!isSession) return void this.#forward(socket, lookUp, hello, sni)
+    socket.unshift(hello)
+    // A session is no call that a drain has to wait for; the calls on it count by themselves.
+    this.#reverse.accept(socket, () => this.#forget(socket))
   }
 
   /** 3. Looks up the route, dials an endpoint or opens a stream towards it, and opens a tunnel. */

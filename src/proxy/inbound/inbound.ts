@@ -12,6 +12,7 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 import type { Decision, Principal } from '../../mesh/authorize.ts'
+import { hasNewRestart } from '../../mesh/gateway-restarts.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { peerOfSni } from '../../mesh/sni.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -381,7 +382,11 @@ export class Inbound {
     }
     this.#appAddress = appAddress
     this.#review(before === undefined || hadFormer || trustOf(before) !== trustOf(binding))
-    if (before && before.plan.self.peerRoutes !== binding.plan.self.peerRoutes) this.#drainPeers(binding.plan.self.trustDomain)
+    if (before === undefined) return
+    const { self, authorizer } = binding.plan
+    if (hasNewRestart(before.plan.self.gatewayRestarts, self.gatewayRestarts))
+      this.#drainForwarded(({ uri }) => isForeignCaller(authorizer, uri))
+    else if (before.plan.self.peerRoutes !== self.peerRoutes) this.#drainForwarded(({ trustDomain }) => trustDomain !== self.trustDomain)
   }
 
   /** Closes the connections that have lost their permission, and drains those that are obsolete. */
@@ -407,10 +412,10 @@ export class Inbound {
     for (const { served } of this.#tlsServer.callers) served.drain()
   }
 
-  /** Their connections pass through the gateway unread, so only this end can tell them to connect again. */
-  #drainPeers(ownDomain: string): void {
+  /** Connections of peers and other partitions pass through the gateway unread, so only this end can tell them to connect again. */
+  #drainForwarded(isAffected: (caller: PeerIdentity) => boolean): void {
     const drain = () => {
-      for (const { tlsPeer, served } of this.#tlsServer.callers) if (tlsPeer.trustDomain !== ownDomain) served.drain()
+      for (const { tlsPeer, served } of this.#tlsServer.callers) if (isAffected(tlsPeer)) served.drain()
     }
     setTimeout(drain, gatewayChangeMs).unref()
   }

@@ -5,7 +5,7 @@
  */
 import { randomBytes } from 'node:crypto'
 import { chmodSync, lstatSync, renameSync } from 'node:fs'
-import { isIP, SocketAddress, type AddressInfo, type Server } from 'node:net'
+import { isIP, SocketAddress, type AddressInfo, type Server, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
 import { handleOf } from '../../lib/node-internals/handles.ts'
 import type { MeshError } from '../../lib/errors.ts'
@@ -38,12 +38,30 @@ export interface SocketSource {
   outlets?(settings: OutletSettings | undefined, scope?: string): void
   /** Set in a worker. */
   readonly siblings?: Siblings
+  /** Set in a worker. */
+  readonly firstWorker?: FirstWorker | undefined
   /** Called when the proxy is ready. Sockets that were not claimed are no longer needed. */
   settled(): void
   /** Other processes accept on the same sockets, so this one does not delete their files. */
   readonly shared: boolean
   /** This process replaces another one, which serves until this one is ready. */
   readonly succeeds: boolean
+}
+
+/** Moves connections to the first worker of a mesh gateway, which has the reverse sessions. */
+export interface FirstWorker {
+  readonly isThisProcess: boolean
+  /** Closes the socket in this process. */
+  pass(socket: Socket, state: PassedState): void
+  onConnection?: (socket: Socket, state: PassedState) => void
+}
+
+/** What the worker that accepted a connection knows of it. */
+export interface PassedState {
+  table: 'wan' | 'lan'
+  sni: string
+  /** The ClientHello in base64. */
+  hello: string
 }
 
 /** `inherited`: from a predecessor. `taken`: by an unrelated listener. */

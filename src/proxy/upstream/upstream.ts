@@ -7,6 +7,7 @@ import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/protocol.ts'
+import { hasNewRestart } from '../../mesh/gateway-restarts.ts'
 import { Redeal } from '../../mesh/balance/redeal.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
@@ -128,7 +129,8 @@ export class Upstream {
     const { key } = this.#dialer
     this.#dialer.update(plan, identity)
     const samePlan = plan === this.#plan
-    if (this.#plan.behind?.some(each => plan.behind?.includes(each) === false)) this.#leaveGateway()
+    const hasLostGateway = this.#plan.behind?.some(each => plan.behind?.includes(each) === false) === true
+    if (hasLostGateway || hasNewRestart(this.#plan.restarts, plan.restarts)) this.#leaveGateway()
     if (!samePlan) this.#wereLost = this.#plan.endpoints.filter(each => each.isLost).map(addressOf)
     this.#plan = plan
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
@@ -146,7 +148,7 @@ export class Upstream {
 
   /**
    * A gateway of the peer is ending, and only the gateway of this cluster knows which connections lead there. All are replaced, once that one has heard
-   * of the end, too.
+   * of the end, too. They are also replaced after a hot restart of a gateway of this cluster.
    */
   #leaveGateway(): void {
     for (const ms of leaveAfterMs) setTimeout(() => this.#pool.update(() => 'drain'), ms).unref()

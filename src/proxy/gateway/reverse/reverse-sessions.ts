@@ -29,8 +29,8 @@ export interface ReverseOptions {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
-  /** Several processes accept on the port, and a session would reach only one of them. */
-  hasWorkers: boolean
+  /** False in every worker but the first: they pass it the sessions of peers, and the connections that need one. */
+  acceptsSessions: boolean
   /** A peer has opened a stream on a session that this gateway dialled. */
   onStream: (stream: MuxStream, peer: string) => void
   reportWay: (peer: string, way: PeerWay) => void
@@ -108,7 +108,7 @@ export class ReverseSessions {
       const peer = this.#peers.get(name) ?? this.#add(name, next)
       const hasOtherRoots = peer.plan.roots !== next.roots
       peer.plan = next
-      peer.accepted?.finder.start()
+      if (this.#options.acceptsSessions) peer.accepted?.finder.start()
       if (next.role === 'dial' && !this.#isDraining) this.#dial(name, peer)
       if (!hasOtherRoots) continue
       for (const each of peer.dialled.values()) each.reauthenticate()
@@ -130,10 +130,14 @@ export class ReverseSessions {
     this.#tlsServer.accept(socket)
   }
 
+  /** Whether the calls to this peer go over the sessions that it has dialled. */
+  carries(peer: string): boolean {
+    return this.#peers.get(peer)?.accepted?.finder.way === 'reverse'
+  }
+
   /** A stream for a connection to a service of the peer. Undefined if its gateways are to be dialled. */
   open(peer: string, service: string): Promise<MuxStream | NoStream> | undefined {
-    const { sessions, finder } = this.#peers.get(peer)?.accepted ?? {}
-    return finder?.way === 'reverse' ? sessions!.open(service) : undefined
+    return this.carries(peer) ? this.#peers.get(peer)!.accepted!.sessions.open(service) : undefined
   }
 
   /**
@@ -219,7 +223,6 @@ export class ReverseSessions {
     const name = parseReverseServerName(normalizedServerName(socket.servername), this.#trustDomain)
     if (peer.accepted === undefined || name === undefined || socket.alpnProtocol !== sessionProtocol)
       return refuse('this cluster accepts none from it')
-    if (this.#options.hasWorkers) return refuse('this gateway has --workers; run several gateways instead', 'limit')
     const session = peer.accepted.sessions.add(useSharedBuffer(socket), name, fault => {
       if (fault !== '') this.#failures.report('warn', '', `a reverse session of peer ${peer.plan.roots.peer} failed: ${fault}`)
     })

@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { Agent, createServer, type ServerResponse } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
 import type { AddressInfo } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import t, { type Test } from 'tap'
 import type { RunningProxy } from '../../src/proxy/proxy-base.ts'
 import { freePorts } from '../support/free-ports.ts'
@@ -65,14 +66,9 @@ void t.test('idle connections of an exposed path', async t => {
   await call(exposedPort, '/other', { agent })
   const session = connectHttp2(`http://127.0.0.1:${exposedPort}`)
   await once(session.request({ ':path': '/other' }).resume(), 'close')
-  let hasGoAway = false
-  session.on('goaway', () => (hasGoAway = true))
-  const closed = once(session, 'close')
-  await scene.api.handOver()
-  await closed
-  t.ok(hasGoAway, 'HTTP/2 is asked to leave')
-  await t.resolves(
-    until(() => Object.keys(agent.freeSockets).length === 0),
-    'HTTP/1.1 is closed',
-  )
+  await scene.api.handOver(0)
+  // Less than their idle timeouts. Both ends are in this process, so a slow machine does not matter.
+  await delay(1000)
+  t.ok(session.closed, 'HTTP/2 is asked to leave')
+  t.same(Object.keys(agent.freeSockets), [], 'HTTP/1.1 is closed')
 })

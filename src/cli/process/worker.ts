@@ -64,7 +64,7 @@ export async function runWorker(
     process.on('message', (message: ToWorker, handle: unknown) => {
       if ('granted' in message) sockets.granted(message, handle)
       else if ('usage' in message) sockets.siblings.onReport?.(message.usage)
-      else if ('passed' in message) sockets.firstWorker.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
+      else if ('passed' in message) sockets.firstWorker?.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
       else if ('question' in message) void answer(proxy, message)
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) proxy?.setRestarting?.(message.isRestarting)
@@ -96,15 +96,8 @@ class SupervisedSockets implements SocketSource {
   readonly shared = true
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
-  readonly firstWorker: FirstWorker = {
-    // The supervisor of an earlier release sets no number, and relays no connections.
-    isThisProcess: (process.env[workerVariable] ?? '1') === '1',
-    pass(socket, passed) {
-      const { remoteAddress: address = '', remotePort: port = 0, remoteFamily: family = '' } = socket
-      const handle = handleToPass(socket)
-      if (handle) send({ passed, client: { address, port, family } }, handle, () => socket.destroy())
-    },
-  }
+  /** The supervisor of an earlier release sets no number, and relays no connections. */
+  readonly firstWorker = process.env[workerVariable] === undefined ? undefined : firstWorkerLink()
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
 
@@ -155,6 +148,17 @@ class SupervisedSockets implements SocketSource {
 
   settled(): void {
     // The supervisor closes unused sockets.
+  }
+}
+
+function firstWorkerLink(): FirstWorker {
+  return {
+    isThisProcess: process.env[workerVariable] === '1',
+    pass(socket, passed) {
+      const { remoteAddress: address = '', remotePort: port = 0, remoteFamily: family = '' } = socket
+      const handle = handleToPass(socket)
+      if (handle) send({ passed, client: { address, port, family } }, handle, () => socket.destroy())
+    },
   }
 }
 

@@ -259,7 +259,11 @@ export class Gateway {
     keepAlive(socket)
     this.#accepted.count += 1
     if (!this.#admit(socket)) return
-    const proceed = () => this.#readName(socket, (hello, sni) => this.#dispatch(socket, table, hello, sni))
+    const proceed = () =>
+      this.#readName(socket, (hello, sni) => {
+        if (this.#needsFirstWorker(table, sni)) this.#options.firstWorker!.pass(socket, { table, sni, hello: hello.toString('base64') })
+        else this.#dispatch(socket, table, hello, sni)
+      })
     const refuse = () => this.#refuse(socket, 'proxy-protocol')
     this.#balancers.readHeader(socket, { timeoutMs: this.#limits.peekMs, isOptional: true, proceed, refuse })
   }
@@ -317,14 +321,17 @@ export class Gateway {
   }
 
   /** A reverse session ends in one process, so workers pass the sessions, and the connections that need one, to the first worker. */
-  #dispatch(socket: Socket, table: Table, hello: Buffer, sni: string): void {
+  #needsFirstWorker(table: Table, sni: string): boolean {
     const { firstWorker } = this.#options
-    const lookUp: LookUp = name => this.#table(table).get(name)
-    const isSession = this.#reverse.serves(sni)
-    const route = lookUp(sni)
-    if (firstWorker?.isThisProcess === false && (isSession || (route?.scope === 'imported' && this.#reverse.carries(route.peer))))
-      return firstWorker.pass(socket, { table, sni, hello: hello.toString('base64') })
-    if (!isSession) return void this.#forward(socket, lookUp, hello, sni)
+    if (firstWorker === undefined) return false
+    if (this.#reverse.serves(sni)) return !firstWorker.isThisProcess
+    const route = this.#table(table).get(sni)
+    // The first worker passes to itself while it has no session, because the supervisor holds connections until a hot restart is complete.
+    return route?.scope === 'imported' && this.#reverse.carries(route.peer) && !this.#reverse.hasSession(route.peer)
+  }
+
+  #dispatch(socket: Socket, table: Table, hello: Buffer, sni: string): void {
+    if (!this.#reverse.serves(sni)) return void this.#forward(socket, name => this.#table(table).get(name), hello, sni)
     socket.unshift(hello)
     // A session is no call that a drain has to wait for; the calls on it count by themselves.
     this.#reverse.accept(socket, () => this.#forget(socket))

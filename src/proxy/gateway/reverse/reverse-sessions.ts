@@ -101,11 +101,13 @@ export class ReverseSessions {
       const next = plan.reverse.get(name)
       if (next?.role !== peer.plan.role || next.roots.realm !== peer.plan.roots.realm) this.#remove(name, peer)
     }
+    // Also without a certificate, so that the first calls wait for a session instead of dialling the closed direct way.
+    for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next)
     if (identity === undefined) return
     const pems = [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
     if (pems.length > 0) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
     for (const [name, next] of plan.reverse) {
-      const peer = this.#peers.get(name) ?? this.#add(name, next)
+      const peer = this.#peers.get(name)!
       const hasOtherRoots = peer.plan.roots !== next.roots
       peer.plan = next
       if (this.#options.acceptsSessions) peer.accepted?.finder.start()
@@ -135,6 +137,10 @@ export class ReverseSessions {
     return this.#peers.get(peer)?.accepted?.finder.way === 'reverse'
   }
 
+  hasSession(peer: string): boolean {
+    return Boolean(this.#peers.get(peer)?.accepted?.sessions.usable)
+  }
+
   /** A stream for a connection to a service of the peer. Undefined if its gateways are to be dialled. */
   open(peer: string, service: string): Promise<MuxStream | NoStream> | undefined {
     return this.carries(peer) ? this.#peers.get(peer)!.accepted!.sessions.open(service) : undefined
@@ -155,7 +161,7 @@ export class ReverseSessions {
     this.#tlsServer.close()
   }
 
-  #add(name: string, plan: ReversePlan): Peer {
+  #add(name: string, plan: ReversePlan): void {
     const peer: Peer = { plan, dialled: new Map(), accepted: undefined }
     if (plan.role === 'accept') {
       const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs)
@@ -168,7 +174,6 @@ export class ReverseSessions {
     }
     this.#peers.set(name, peer)
     this.#options.metrics.gauges.reverseSessions.set(name, () => usableOf(peer))
-    return peer
   }
 
   #remove(name: string, peer: Peer): void {

@@ -15,6 +15,7 @@ import { probeOf } from './probes.ts'
 import { limitOutput, Ttl } from './ttl.ts'
 
 const firstResultMs = 1000
+const shortageLogMs = 60_000
 
 export interface CheckEntry {
   check: HealthCheck
@@ -55,6 +56,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
   /** Aliases of a service of this node, by service id. */
   readonly #followers = new Map<string, Set<() => void>>()
   #output: OutputRule = { maxBytes: defaultOutputSize, discard: false }
+  #shortageLoggedMs = -Infinity
 
   constructor(options: CheckSetOptions) {
     this.#options = options
@@ -105,7 +107,8 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     const late = new Promise<undefined>(resolve => (timer = this.#options.clock.after(firstResultMs, () => resolve(undefined))))
     const outputMaxSize = this.#maxBytes(definition)
     const run = async () => {
-      const { status, output } = await probe({ ...definition, outputMaxSize }, stop.signal)
+      const { status, output, shortage } = await probe({ ...definition, outputMaxSize }, stop.signal)
+      if (shortage !== undefined) return undefined
       return { status, output: this.#output.discard ? '' : output }
     }
     try {
@@ -214,21 +217,46 @@ export abstract class CheckSet<Entry extends CheckEntry> {
   #runner(definition: CheckDefinition, entry: Entry): CheckRunner {
     const { clock } = this.#options
     const report: Report = (status, output) => this.update(entry, status, output)
+    const onShortage = (code: string) => this.#keepStatus(entry, code)
     const counted = withThresholds(definition, report)
     const probe = probeOf(definition)
     if (probe) {
       const run = (stop: AbortSignal) =>
         probe({ ...(this.#options.reroute?.(entry.check, definition) ?? definition), outputMaxSize: this.#maxBytes(definition) }, stop)
-      return new Poll({ clock, intervalMs: definition.intervalMs ?? 0, probe: run, report: counted, eager: !isScriptCheck(definition) })
+      return new Poll({
+        clock,
+        intervalMs: definition.intervalMs ?? 0,
+        probe: run,
+        report: counted,
+        onShortage,
+        eager: !isScriptCheck(definition),
+      })
     }
     if (isAliasCheck(definition)) return new Alias(this.aliasTarget(definition), report)
     return new Ttl({
       clock,
       ttlMs: definition.ttlMs ?? 0,
       report,
+      onShortage,
       remainingMs: entry.expiresAtMs === undefined ? undefined : Math.max(0, entry.expiresAtMs - clock.nowMs()),
       lastOutput: entry.check.output,
     })
+  }
+
+  /** A check that lacked a local resource keeps its status, as it does while the agent is down. */
+  #keepStatus(entry: Entry, code: string): void {
+    const { clock, logger } = this.#options
+    const nowMs = clock.monotonicMs()
+    const text = `the check could not run and keeps its status: this process or its host is out of descriptors, memory, processes or ports (${code})`
+    this.update(entry, entry.check.status as CheckStatus, text)
+    // The service may have recovered unnoticed, so it must not be deregistered.
+    if (entry.criticalSince !== undefined) entry.criticalSince = nowMs
+    if (nowMs - this.#shortageLoggedMs < shortageLogMs) return
+    this.#shortageLoggedMs = nowMs
+    logger.error(
+      { check: entry.check.checkId },
+      `${text}. Raise the limit (LimitNOFILE or TasksMax of systemd, ulimit), or look for a client that leaks connections`,
+    )
   }
 
   #maxBytes(definition: CheckDefinition | undefined): number {

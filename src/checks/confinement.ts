@@ -2,13 +2,18 @@
 import { once } from 'node:events'
 import { systemResolver } from '../lib/dial/resolver.ts'
 import { isOwnAddress, isSameAddress } from '../lib/own-addresses.ts'
+import { shortageOf } from '../lib/resource-shortage.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 
 /** Returns the host to connect to. For a confined check that is an IP address, so that a second lookup cannot lead elsewhere. */
 export async function permittedHost({ confinedTo }: CheckDefinition, host: string, over: AbortSignal): Promise<string> {
   if (confinedTo === undefined) return host
   // A name that does not resolve gets the same output, which would otherwise tell the names of this host's network.
-  const addresses = await Promise.race([systemResolver.resolve(host).catch(() => []), once(over, 'abort').then(() => [])])
+  const resolved = systemResolver.resolve(host).catch((error: unknown) => {
+    if (shortageOf(error) !== undefined) throw error
+    return []
+  })
+  const addresses = await Promise.race([resolved, once(over, 'abort').then(() => [])])
   over.throwIfAborted()
   if (!isOwnAddress(confinedTo) && addresses.some(each => isSameAddress(each, confinedTo))) return confinedTo
   throw new Error(

@@ -8,7 +8,7 @@ import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { permittedHost } from './confinement.ts'
 import { tlsOptions, withDeadline } from './connect.ts'
-import { defaultOutputSize, type Outcome } from './poll.ts'
+import { defaultOutputSize, failure, type Outcome } from './poll.ts'
 
 const maxRedirects = 10
 const maxHeaderSize = 1024 * 1024
@@ -40,7 +40,7 @@ export async function checkHttp(definition: CheckDefinition, stop: AbortSignal):
       return { status: status === 429 ? 'warning' : 'critical', output }
     } catch (error) {
       const cause = over.aborted ? 'context deadline exceeded' : messageOf(error)
-      return { status: 'critical', output: `${method[0]}${method.slice(1).toLowerCase()} "${target}": ${cause}` }
+      return failure(`${method[0]}${method.slice(1).toLowerCase()} "${target}": ${cause}`, error)
     }
   })
 }

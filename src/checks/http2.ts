@@ -3,7 +3,7 @@ import http2, { type ClientHttp2Session } from 'node:http2'
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { dial, tlsOptions, withDeadline } from './connect.ts'
-import type { Outcome } from './poll.ts'
+import { failure, type Outcome } from './poll.ts'
 
 export function checkH2Ping(definition: CheckDefinition, stop: AbortSignal): Promise<Outcome> {
   const { h2ping: address = '', h2pingUseTls = true } = definition
@@ -12,7 +12,7 @@ export function checkH2Ping(definition: CheckDefinition, stop: AbortSignal): Pro
       await overHttp2(definition, { address, secure: h2pingUseTls, over }, ping)
       return { status: 'passing', output: 'HTTP2 ping was successful' }
     } catch (error) {
-      return { status: 'critical', output: `HTTP2 ping failed: ${messageOf(error)}` }
+      return failure(`HTTP2 ping failed: ${messageOf(error)}`, error)
     }
   })
 }
@@ -28,7 +28,7 @@ export function checkGrpc(definition: CheckDefinition, stop: AbortSignal): Promi
       if (status === 'SERVING') return { status: 'passing', output: `gRPC check ${target}: success` }
       return { status: 'critical', output: `gRPC ${target} serving status: ${status}` }
     } catch (error) {
-      return { status: 'critical', output: `gRPC check ${target}: ${messageOf(error)}` }
+      return failure(`gRPC check ${target}: ${messageOf(error)}`, error)
     }
   })
 }

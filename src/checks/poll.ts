@@ -2,11 +2,20 @@
 import type { Clock, Timer } from '../lib/clock.ts'
 import { timerDelay } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
+import { shortageOf } from '../lib/resource-shortage.ts'
 import type { CheckDefinition, CheckStatus } from '../mesh/check.ts'
 
 export interface Outcome {
   status: CheckStatus
   output: string
+  /** The error code if the probe failed for lack of a local resource. The status then says nothing about the target. */
+  shortage?: string
+}
+
+/** The outcome of a probe that failed with this error. */
+export function failure(output: string, error: unknown): Outcome {
+  const shortage = shortageOf(error)
+  return { status: 'critical', output, ...(shortage && { shortage }) }
 }
 
 export type Report = (status: CheckStatus, output: string) => void
@@ -34,6 +43,7 @@ export class Poll implements CheckRunner {
   readonly #intervalMs: number
   readonly #probe: (signal: AbortSignal) => Promise<Outcome>
   readonly #report: Report
+  readonly #onShortage: ((code: string) => void) | undefined
   readonly #stop = new AbortController()
   #timer: Timer | undefined
   #running = false
@@ -49,12 +59,15 @@ export class Poll implements CheckRunner {
     intervalMs: number
     probe: (signal: AbortSignal) => Promise<Outcome>
     report: Report
+    /** Called instead of `report` if the probe lacked a local resource. */
+    onShortage?: (code: string) => void
     eager?: boolean
   }) {
     this.#clock = options.clock
     this.#intervalMs = Math.max(minIntervalMs, options.intervalMs || 0)
     this.#probe = options.probe
     this.#report = options.report
+    this.#onShortage = options.onShortage
     this.#eager = options.eager ?? true
   }
 
@@ -87,7 +100,7 @@ export class Poll implements CheckRunner {
     try {
       return await this.#probe(this.#stop.signal)
     } catch (error) {
-      return { status: 'critical', output: `the check could not run: ${messageOf(error)}` }
+      return failure(`the check could not run: ${messageOf(error)}`, error)
     }
   }
 
@@ -95,10 +108,11 @@ export class Poll implements CheckRunner {
     const began = this.#clock.monotonicMs()
     this.#running = true
     this.#scheduled = false
-    const { status, output } = await this.#attempt()
+    const { status, output, shortage } = await this.#attempt()
     this.#running = false
     if (this.#stop.signal.aborted) return
-    this.#report(status, output)
+    if (shortage === undefined) this.#report(status, output)
+    else this.#onShortage?.(shortage)
     if (status !== 'critical') this.#eagerUntilMs = 0
     const intervalMs = began < this.#eagerUntilMs ? Math.min(eager.intervalMs, this.#intervalMs) : this.#intervalMs
     const delayMs = this.#again ? soonMs : Math.max(0, intervalMs - (this.#clock.monotonicMs() - began))

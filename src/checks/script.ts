@@ -8,7 +8,7 @@ import { formatDuration, timerDelay } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { withDeadline } from './connect.ts'
-import { defaultOutputSize, type Outcome } from './poll.ts'
+import { defaultOutputSize, failure, type Outcome } from './poll.ts'
 
 const defaultTimeoutMs = 30_000
 const isWindows = process.platform === 'win32'
@@ -27,7 +27,7 @@ export function checkScript(definition: CheckDefinition, stop: AbortSignal): Pro
   const run = (over: AbortSignal): Promise<Outcome> =>
     new Promise(resolve => {
       const child = spawn(program, args, { detached: !isWindows, stdio: ['ignore', 'pipe', 'pipe'], windowsHide: true })
-      child.once('error', error => resolve({ status: 'critical', output: messageOf(error) }))
+      child.once('error', error => resolve(failure(messageOf(error), error)))
       const output = new Tail(definition.outputMaxSize || defaultOutputSize)
       // Without a free file descriptor there are no streams, whatever the types say. The error event follows.
       const streams: (Readable | undefined)[] = [child.stdout, child.stderr]

@@ -2,7 +2,7 @@
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { dial, tlsOptions, withDeadline } from './connect.ts'
-import type { Outcome } from './poll.ts'
+import { failure, type Outcome } from './poll.ts'
 
 export async function checkTcp(definition: CheckDefinition, stop: AbortSignal): Promise<Outcome> {
   const { tcp: address = '', tcpUseTls } = definition
@@ -13,6 +13,6 @@ export async function checkTcp(definition: CheckDefinition, stop: AbortSignal): 
     socket.destroy()
     return { status: 'passing', output: `TCP${tcpUseTls ? '+TLS' : ''} connect ${address}: Success` }
   } catch (error) {
-    return { status: 'critical', output: messageOf(error) }
+    return failure(messageOf(error), error)
   }
 }

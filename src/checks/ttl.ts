@@ -1,30 +1,42 @@
-/** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical. */
+/** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical, unless this process had no descriptor to accept one. */
 import type { Clock, Timer } from '../lib/clock.ts'
 import { afterRunningFor } from '../lib/process-pause.ts'
+import { descriptorWatch } from '../lib/resource-shortage.ts'
 import type { CheckRunner, Report } from './poll.ts'
 
 export class Ttl implements CheckRunner {
   readonly #clock: Clock
   readonly #ttlMs: number
   readonly #report: Report
+  readonly #onShortage: ((code: string) => void) | undefined
   #lastOutput: string
   #firstMs: number
   #timer: Timer | undefined
 
   /** `remainingMs`: how long the last report before a restart is still valid. */
-  constructor(options: { clock: Clock; ttlMs: number; report: Report; remainingMs?: number; lastOutput?: string }) {
+  constructor(options: {
+    clock: Clock
+    ttlMs: number
+    report: Report
+    onShortage?: (code: string) => void
+    remainingMs?: number
+    lastOutput?: string
+  }) {
     this.#clock = options.clock
     this.#ttlMs = options.ttlMs
     this.#report = options.report
+    this.#onShortage = options.onShortage
     this.#firstMs = options.remainingMs ?? options.ttlMs
     this.#lastOutput = options.lastOutput ?? ''
   }
 
   start(): void {
+    descriptorWatch.add(this)
     this.#wait(this.#firstMs)
   }
 
   stop(): void {
+    descriptorWatch.delete(this)
     this.#timer?.cancel()
   }
 
@@ -37,6 +49,11 @@ export class Ttl implements CheckRunner {
 
   #wait(ms: number): void {
     this.#timer = afterRunningFor(this.#clock, ms, () => {
+      const shortage = descriptorWatch.lastShortage()
+      if (shortage && shortage.agoMs < this.#ttlMs) {
+        this.#onShortage?.(shortage.code)
+        return this.#wait(this.#ttlMs - shortage.agoMs)
+      }
       const last = this.#lastOutput === '' ? '' : ` (last output before timeout follows): ${this.#lastOutput}`
       this.#report('critical', `TTL expired${last}`)
     })

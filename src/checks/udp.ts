@@ -7,7 +7,7 @@ import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { permittedHost } from './confinement.ts'
 import { parseAddress, withDeadline } from './connect.ts'
-import type { Outcome } from './poll.ts'
+import { failure, type Outcome } from './poll.ts'
 
 export async function checkUdp(definition: CheckDefinition, stop: AbortSignal): Promise<Outcome> {
   const { udp: address = '' } = definition
@@ -16,7 +16,7 @@ export async function checkUdp(definition: CheckDefinition, stop: AbortSignal): 
   return withDeadline(definition, stop, over =>
     permittedHost(definition, target.host, over).then(
       host => ask(address, { ...target, host }, over),
-      (error: unknown): Outcome => ({ status: 'critical', output: `dial udp ${address}: ${messageOf(error)}` }),
+      (error: unknown) => failure(`dial udp ${address}: ${messageOf(error)}`, error),
     ),
   )
 }
@@ -33,12 +33,14 @@ function ask(address: string, target: { host: string; port: number }, over: Abor
       socket.close()
       resolve(outcome)
     }
-    const fail = (cause: string) => end({ status: 'critical', output: `read udp ${address}: ${cause}` })
+    const fail = (cause: string, error?: unknown) => end(failure(`read udp ${address}: ${cause}`, error))
     const pass = () => end({ status: 'passing', output: `UDP connect ${address}: Success` })
     // Silence counts only after the datagram was sent: until then, the name of the host may not have been resolved.
     const onOver = () => (isSent ? pass() : fail('i/o timeout'))
     over.addEventListener('abort', onOver, { once: true })
-    socket.on('error', (error: NodeJS.ErrnoException) => fail(error.code === 'ECONNREFUSED' ? 'connection refused' : messageOf(error)))
+    socket.on('error', (error: NodeJS.ErrnoException) =>
+      fail(error.code === 'ECONNREFUSED' ? 'connection refused' : messageOf(error), error),
+    )
     socket.once('message', pass)
     socket.once('connect', () => {
       isSent = true

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { systemClock, type Clock } from '../lib/clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
+import { followAddress } from '../lib/follow-address.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { extendsTokens } from '../mesh/acl/settings.ts'
@@ -36,6 +37,7 @@ import { ReadCache } from './client/relay/read-cache.ts'
 import { Relay } from './client/relay/relay.ts'
 import { ReportedCatalog, Reporter } from './client/link/reporter.ts'
 import { checkPartitions } from './config/definitions.ts'
+import { advertisedAddress, hostAddresses, readHostNetwork } from './config/host-addresses.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import type { AgentConfig } from './config/load.ts'
 import { mistakenFile, withMistakenToken } from './config/mistaken-token.ts'
@@ -196,6 +198,18 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   await reporter.settled()
 
   const facts = { ...factsOf(config, node, undefined, clock), partition }
+  const { advertisesFor } = given
+  if (advertisesFor !== undefined) {
+    const followsWan = given.advertiseAddrWan === given.advertiseAddr
+    const derive = () => advertisedAddress(hostAddresses(readHostNetwork()), advertisesFor).address
+    const move = async (address: string) => {
+      // A reload compares its configuration with `given`.
+      for (const each of [given, config]) Object.assign(each, { advertiseAddr: address }, followsWan && { advertiseAddrWan: address })
+      facts.advertiseAddr = address
+      await localAgent.moveNode(ownNode(config, node.id))
+    }
+    closing.keep(followAddress({ first: given.advertiseAddr, derive, move, clock, logger }), each => each.close())
+  }
   let leave = () => {}
   const left = new Promise<void>(resolve => (leave = resolve))
   const lifecycle = {

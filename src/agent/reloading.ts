@@ -16,6 +16,8 @@ const reloaded = new Set<keyof AgentConfig>([
   'enableLocalScriptChecks',
   'enableScriptChecks',
   'tls',
+  // `advertiseAddr` has the same change.
+  'advertisesFor',
   // Of a client agent.
   'join',
   // `warnOfRestartSettings` has a message of its own for them.

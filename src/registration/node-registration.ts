@@ -7,8 +7,11 @@ import { hostname } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { isLoopbackHost, type HostPort } from '../lib/address.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
+import { systemClock } from '../lib/clock.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
+import { followAddress } from '../lib/follow-address.ts'
 import type { Logger } from '../lib/log.ts'
+import { isOwnAddress } from '../lib/own-addresses.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { CheckStatus } from '../mesh/check.ts'
 import type { NodeService, ServiceDefinition } from '../mesh/service.ts'
@@ -58,7 +61,9 @@ export class NodeRegistration implements Registration {
   readonly app: HostPort | undefined
   readonly #options: NodeOptions
   #place: Place | undefined
+  #services: NodeService[] = []
   #checks: NodeChecks | undefined
+  #following: { close(): void } | undefined
   #reports: NodeReports | undefined
   #reserved: ReservedPort | undefined
   #number = 1
@@ -116,6 +121,7 @@ export class NodeRegistration implements Registration {
 
   async handedOver(): Promise<void> {
     this.#isOver = true
+    this.#following?.close()
     this.#checks?.close()
     await this.#reports?.stop()
     this.#reports?.close()
@@ -156,6 +162,7 @@ export class NodeRegistration implements Registration {
 
   async end(): Promise<void> {
     this.#isOver = true
+    this.#following?.close()
     this.#checks?.close()
     await this.#reports?.stop()
     // A server that is away notices later that this proxy is gone.
@@ -229,8 +236,7 @@ export class NodeRegistration implements Registration {
 
   #open(logger: Logger): void {
     const place = this.#known
-    const services = expandService(this.#options.definition, { ...place, listensAt: place.listensAt })
-    const checks = (this.#checks = new NodeChecks(services, { logger, onChange: () => this.#reports?.changed() }))
+    ;[this.#services, this.#checks] = this.#expand(place.address, logger)
     this.#reports = new NodeReports({
       server: this.#options.server,
       logger,
@@ -240,13 +246,42 @@ export class NodeRegistration implements Registration {
           id: place.id,
           address: place.address,
           meta: {},
-          services: services.map(({ service }) => this.#withMeta(service)),
-          checks: checks.all,
+          services: this.#services.map(service => this.#withMeta(service)),
+          checks: this.#checks!.all,
         },
       }),
       // The server came back, and another process has the name by now.
       onTaken: () => this.#rename(),
     })
+    // An address that is given, is translated, or stays on this host does not depend on the host's network.
+    if (this.#options.address !== undefined || isLoopbackHost(place.address) || !isOwnAddress(place.address)) return
+    const derive = () => this.#ownAddress().catch(() => undefined)
+    this.#following = followAddress({
+      first: place.address,
+      derive,
+      move: address => this.#move(address, logger),
+      clock: systemClock,
+      logger,
+    })
+  }
+
+  #expand(address: string, logger: Logger): [NodeService[], NodeChecks] {
+    const { listensAt, port } = this.#known
+    const services = expandService(this.#options.definition, { address, listensAt, port })
+    return [services.map(each => each.service), new NodeChecks(services, { logger, onChange: () => this.#reports?.changed() })]
+  }
+
+  /** The default checks dial the address, so they are replaced. The proxy listens at the new address once the server has sent its plan. */
+  async #move(address: string, logger: Logger): Promise<void> {
+    const [services, checks] = this.#expand(address, logger)
+    await checks.takeOver(this.#known.reports ?? {})
+    if (this.#isOver) return
+    this.#checks!.close()
+    ;[this.#services, this.#checks] = [services, checks]
+    this.#known.address = address
+    this.#share()
+    checks.start()
+    this.#reports!.changed()
   }
 
   #withMeta(service: NodeService): NodeService {

@@ -57,6 +57,8 @@ export interface AgentConfig extends Omit<
   dataDir: string | undefined
   advertiseAddr: string
   advertiseAddrWan: string
+  /** Set if `advertiseAddr` was chosen among the addresses of the host: the `bind_addr` that it was chosen for. */
+  advertisesFor?: string
   acl: AclSettings
   /** The setting and address that accept clients of other hosts, if ACLs must deny by default because of it. */
   needsAcls: string | undefined
@@ -170,6 +172,7 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
     nodeName: file.nodeName || hostname(),
     dataDir: file.dataDir,
     advertiseAddr: advertise,
+    ...(found && { advertisesFor: bind }),
     advertiseAddrWan: file.advertiseAddrWan ?? advertise,
     listeners: { http, https, dns, grpc, grpcTls },
     moreListeners: {

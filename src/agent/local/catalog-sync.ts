@@ -49,6 +49,11 @@ export class CatalogSync {
     }
   }
 
+  async moveNode({ address, taggedAddresses }: Node): Promise<void> {
+    this.#node = { ...this.#node, address, taggedAddresses }
+    await this.#registerNode()
+  }
+
   /** Corrects the catalog where it differs from the local state. Writes nothing otherwise. */
   async repair(): Promise<void> {
     await this.#registerNode()

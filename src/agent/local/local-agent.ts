@@ -500,6 +500,23 @@ export class LocalAgent {
     return this.#catalogSync.describeNode(meta)
   }
 
+  /** Applies new addresses of the host to the node, and to the default checks of its sidecars. */
+  async moveNode(moved: Node): Promise<void> {
+    // Exposed checks read the same object.
+    Object.assign(this.#options.node, { address: moved.address, taggedAddresses: moved.taggedAddresses })
+    await this.#catalogSync.moveNode(moved)
+    for (const id of this.services().keys()) {
+      await this.#locked(id, async () => {
+        const checks = this.#checks.ofService(id).flatMap(check => {
+          const before = this.#checks.definitionOf(check.checkId)
+          const definition = before && atCurrentAddress(check, before, this.#services.get(id), moved.address)
+          return definition?.tcp === before?.tcp ? [] : [{ check, definition }]
+        })
+        if (checks.length > 0) await this.#write({ added: [{ checks }] })
+      })
+    }
+  }
+
   /** Corrects the catalog where it differs from the local state. Writes nothing otherwise. */
   repair(): Promise<void> {
     return this.#catalogSync.repair()

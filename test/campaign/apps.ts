@@ -72,7 +72,7 @@ function serveTcp(instance: Instance, socket: Socket): void {
     if (call?.mode === 'download') sendResponse(call, socket)
   })
   socket.on('end', () => {
-    if (call?.mode === 'upload' && received !== bodyOf(call, call.requestBytes).toString()) reportTruncatedTcp(call, instance)
+    if (call?.mode === 'upload' && received !== bodyOf(call, call.requestBytes).toString()) reportTruncatedTcp(call, socket)
     if (call?.mode !== 'download') socket.end(call?.mode === 'upload' ? 'stored' : '')
   })
 }

@@ -1,8 +1,9 @@
 /** Holds the mesh to its reports: decides whether a call was entitled to reach an app. It compares the order of events, and bounds no duration. */
+import type { Socket } from 'node:net'
+import { endedByReset } from '../../src/lib/node-internals/abortive-close.ts'
 import { arrivals, pathText, type Arrival, type Call } from './calls.ts'
-import { count, timeText, violation } from './journal.ts'
+import { timeText, violation } from './journal.ts'
 import { ruleOf } from './policy.ts'
-import type { Instance } from './site.ts'
 
 export function checkArrivals(): void {
   for (const arrival of arrivals.splice(0)) {
@@ -35,16 +36,8 @@ function expiryTimeOf(call: Call): number {
   return (call.previous?.previous ?? call.previous ?? call).beganMs
 }
 
-/** `receiver` has seen an orderly end of a TCP transfer that was incomplete. */
-export function reportTruncatedTcp(call: Call, receiver: Instance): void {
-  const wasKilled = ({ sidecar }: Instance) => sidecar.killedMs >= call.beganMs
-  // The kernel closes the sockets of a killed process in an orderly way.
-  if (wasKilled(receiver)) count("excused: truncated TCP transfer, the receiver's own sidecar was killed")
-  else if (isKnownTruncation(call, wasKilled)) count("excused: truncated TCP transfer, the sender's sidecar was killed")
-  else violation(`truncated ${call.mode} looks complete`, `${call.id} ${pathText(call)} began at ${timeText(call.beganMs)}`)
-}
-
-/** A known fault: when the sender's sidecar is killed during a TCP transfer, the receiver sees an orderly end. Delete this exception with the fix. */
-function isKnownTruncation(call: Call, wasKilled: (instance: Instance) => boolean): boolean {
-  return call.mode === 'upload' ? wasKilled(call.from) : call.mode === 'download' && call.reached.some(wasKilled)
+/** Call it at the end of a TCP transfer that was incomplete. Node reports a reset that arrives together with data as an end, too. */
+export function reportTruncatedTcp(call: Call, socket: Socket): void {
+  if (!endedByReset(socket))
+    violation(`truncated ${call.mode} looks complete`, `${call.id} ${pathText(call)} began at ${timeText(call.beganMs)}`)
 }

@@ -14,7 +14,6 @@ export class Supervised {
   /** Set while it is right for the process to exit, as after a failed enrolment. */
   mayExit = false
   /** The time of the latest SIGKILL. */
-  killedMs = -Infinity
   readonly #args: string[]
   readonly #options: { cwd: string; env: NodeJS.ProcessEnv }
   #child: ChildProcess | undefined
@@ -56,7 +55,6 @@ export class Supervised {
 
   stop(signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
     this.#isStopping = true
-    if (signal === 'SIGKILL') this.killedMs = Date.now()
     this.#child?.kill(signal)
     return this.#exited
   }

@@ -146,7 +146,7 @@ function sendTcp(first: Call, echoLines: number): Promise<boolean> {
     socket.on('end', () => {
       if (echoLines === 0) return
       if (received === (call.mode === 'download' ? bodyOf(call, call.responseBytes).toString() : 'stored')) return succeed()
-      if (call.mode === 'download' && received !== '') reportTruncatedTcp(call, call.from)
+      if (call.mode === 'download' && received !== '') reportTruncatedTcp(call, socket)
       abort()
     })
   })

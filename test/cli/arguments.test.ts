@@ -75,10 +75,12 @@ void t.test("flags in Consul's spelling become commander's", async t => {
 })
 
 void t.test('each command is found in the file that the table names', async t => {
+  // Each call adds listeners to the standard streams.
+  const context = processContext()
   for (const { names, load } of commands) {
     const own = new Command()
     const register = await load()
-    register(own, processContext())
+    register(own, context)
     t.same(
       own.commands.map(each => each.name()),
       names,

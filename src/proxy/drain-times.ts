@@ -8,5 +8,4 @@ export const drainTimes = {
   quietMs: 250,
   /** Longer than pooled connections live, so that those through a gateway, which cannot ask clients to leave, end by themselves. */
   handOverMs: 600_000,
-  pollMs: 25,
 } as const

@@ -88,7 +88,7 @@ t.test('the exit status of a script is its result', async t => {
 })
 
 t.test(
-  'a script check without a free file descriptor is critical, and the agent goes on',
+  'a script check without a free file descriptor reports the shortage, and the agent goes on',
   { skip: process.platform === 'win32' },
   async t => {
     const module = new URL('../../src/checks/script.js', import.meta.url).href
@@ -101,7 +101,7 @@ t.test(
     setImmediate(() => writeSync(1, JSON.stringify(outcome)))`
     const shell = ['-c', 'ulimit -n 64 && exec "$0" --input-type=module -e "$1"', process.execPath, program]
     const { stdout } = await promisify(execFile)('/bin/sh', shell)
-    t.same(JSON.parse(stdout), { status: 'critical', output: 'spawn /bin/true EMFILE' })
+    t.same(JSON.parse(stdout), { status: 'critical', output: 'spawn /bin/true EMFILE', shortage: 'EMFILE' })
   },
 )
 

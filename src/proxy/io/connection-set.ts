@@ -2,7 +2,6 @@
  * The registry of a proxy's open connections. A drain ends when the registry is empty, so every listener must add what it accepts to a group. A
  * group counts until its last connection has closed, even if its owner has dropped it.
  */
-import { drainTimes } from '../drain-times.ts'
 import type { ByteStream } from './byte-stream.ts'
 import { cutConnection } from './retire.ts'
 import type { ServedConnection } from './served-connection.ts'
@@ -10,6 +9,8 @@ import type { ServedConnection } from './served-connection.ts'
 /** `expose` has exposed paths and health ports, and is not shown in the metric. */
 const allDoors = ['inbound', 'outbound', 'gateway', 'expose'] as const
 export type Door = (typeof allDoors)[number]
+
+const pollMs = 25
 
 interface DoorState {
   /** The groups that have connections. */
@@ -117,7 +118,7 @@ export class ConnectionRegistry {
     for (let nowMs = lastMs; nowMs < endsMs; nowMs = performance.now()) {
       if (doors.some(door => this.size(door) > 0)) lastMs = nowMs
       else if (nowMs - lastMs >= quietMs) return
-      await new Promise(resolve => setTimeout(resolve, drainTimes.pollMs))
+      await new Promise(resolve => setTimeout(resolve, pollMs))
     }
   }
 }

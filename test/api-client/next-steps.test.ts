@@ -22,7 +22,7 @@ void t.test('a new root comes with the time that copies of the old one have left
   t.teardown(() => agent.close())
   const settings = JSON.stringify({ Provider: 'consul', Config: { PrivateKeyType: 'ec', PrivateKeyBits: 384 } })
   const set = () => against(agent.url)(['connect', 'ca', 'set-config', '-config-file', '-'], settings)
-  t.match(await set(), { code: 0, stderr: /Replace every copy of data_dir\/ca.pem within 7 days/ })
+  t.match(await set(), { code: 0, stderr: /copies of ca\.pem.* They stop working on 20.*: copy data_dir\/ca\.pem again/ })
   t.equal((await set()).stderr, '')
 })
 

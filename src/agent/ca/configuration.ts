@@ -40,13 +40,22 @@ const known = [
   'CSRMaxConcurrent',
   'SkipValidate',
 ]
+/** Consul's keys that are refused, because ignoring them would change whom the server trusts or how it authenticates. */
+export const unsupportedOfVault = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
 /** The further keys of each provider. */
 const providerKeys: Record<string, readonly string[]> = {
   consul: ['PrivateKey', 'RootCert'],
   files: ['AnchorFile', 'CertFile', 'KeyFile'],
   vault: [
-    ...['Address', 'RootPKIPath', 'IntermediatePKIPath', 'Namespace', 'RootPKINamespace', 'CAFile', 'Token', 'AuthMethod'],
-    ...['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify'],
+    'Address',
+    'RootPKIPath',
+    'IntermediatePKIPath',
+    'Namespace',
+    'RootPKINamespace',
+    'CAFile',
+    'Token',
+    'AuthMethod',
+    ...unsupportedOfVault,
   ],
 }
 export const caProviders = Object.keys(providerKeys)

@@ -173,7 +173,10 @@ export class RootKeeper {
 
   /** Checks again, because the timer may be older than the state. */
   async #renewRoot(state: CaState): Promise<Change> {
-    if (isSupplied(state) || this.#options.clock.nowMs() < rootRenewalMs(state)) return void this.#renewal.follow(state)
+    if (isSupplied(state) || this.#options.clock.nowMs() < rootRenewalMs(state)) {
+      this.#renewal.follow(state)
+      return undefined
+    }
     const change = { next: await this.#newRoot(state.settings), isForeign: false, crossSignsUntilMs: Infinity }
     return { ops: await changeRoot(state, change, { ...this.#options, serials: this.serials }) }
   }

@@ -14,7 +14,7 @@ import { createCsr } from '../../lib/signing-request.ts'
 import { backdateMs } from '../../lib/validity.ts'
 import { signingId } from '../../mesh/spiffe.ts'
 import { caCommonName, newPrivateKey } from './certificate.ts'
-import { hiddenValue, knownMembers, providerError } from './configuration.ts'
+import { hiddenValue, knownMembers, providerError, unsupportedOfVault } from './configuration.ts'
 import type { IssuerSource } from './issuer.ts'
 
 const timeoutMs = 10_000
@@ -22,7 +22,6 @@ const timeoutMs = 10_000
 const vaultBackdateMs = 30_000
 const maxResponseBytes = 1024 * 1024
 const accountTokenFile = '/var/run/secrets/kubernetes.io/serviceaccount/token'
-const unsupported = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
 
 const Login = z.object({ auth: z.object({ client_token: z.string() }) })
 const Signed = z.object({
@@ -35,7 +34,7 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
   const env = origin === 'agent' ? process.env : {}
   const address = text(config['Address']) || (env['VAULT_ADDR'] ?? '')
   const mount = pathOf(config['RootPKIPath'])
-  const refused = unsupported.filter(name => config[name])
+  const refused = unsupportedOfVault.filter(name => config[name])
   if (!/^https?:\/\//.test(address) || !URL.canParse(address))
     throw providerError('the provider vault needs an Address such as https://vault.example:8200')
   if (mount === '') throw providerError('the provider vault needs RootPKIPath, the mount of the CA that signs for this cluster')
@@ -138,7 +137,7 @@ const pathOf = (value: unknown) => text(value).split('/').filter(Boolean).map(en
 
 /** HCL gives a block as a list of one object. */
 function block(value: unknown): Record<string, unknown> {
-  const [first] = [value].flat() as unknown[]
+  const first: unknown = Array.isArray(value) ? value[0] : value
   return typeof first === 'object' && first !== null ? (first as Record<string, unknown>) : {}
 }
 

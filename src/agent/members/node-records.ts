@@ -159,8 +159,8 @@ export class NodeRecords {
       this.#newest.delete(id)
       const deletion: Op = { op: 'delete', key: keys.member(id) }
       if (!member) {
-        if (!members.absent(id) || mayReturn) return
-        return void (await catalog.change({ ops: [deletion, ...(await removalOps(store, id, clock.nowMs()))] }))
+        if (members.absent(id) && !mayReturn) await catalog.change({ ops: [deletion, ...(await removalOps(store, id, clock.nowMs()))] })
+        return
       }
       const changedAt = Math.max(member.changedAt, clock.nowMs())
       const ops =

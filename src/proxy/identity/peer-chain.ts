@@ -37,7 +37,7 @@ export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnTyp
     knownIssuers.set(leaf, readBundle(presented.slice(1).map(String)))
   }
   const result = authenticate(presented, rootsOf, Date.now())
-  if (result.ok && presented.length > 1) issuersByName.set(presented[0]!.issuer, knownIssuers.get(leaf)!)
+  if (result.ok && presented.length > 1) issuersByName.set(presented[0]!.issuer, knownIssuers.get(leaf))
   return result
 }
 

@@ -188,7 +188,7 @@ t.test('every key of a block is judged: served, told of, refused by the missing 
   for (const [text, warning] of told) t.match(judge(text), [warning], text)
   const refused: [string, RegExp][] = [
     ['server = false', /^this agent is a client, and no server is named; set retry_join, or make a join token/],
-    ['connect { ca_provider = "vault" }', /^connect\.ca_provider vault: /],
+    ['connect { ca_provider = "aws-pca" }', /^connect\.ca_provider aws-pca is not supported/],
     ['acl { enable = true }', /invalid config key acl\.enable; did you mean enabled\?\n/],
     ['performance { raft_multiplyer = 1 }', /invalid config key performance\.raft_multiplyer; did you mean raft_multiplier\?\n/],
     ['performance { raft_multiplier = 11 }', /performance\.raft_multiplier: /],

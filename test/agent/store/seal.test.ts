@@ -146,6 +146,7 @@ t.test('each class of keys is known to be secret or not', t => {
     'query',
     'check',
     'peeringSecrets',
+    'caCredentials',
     'caKey',
     'localService',
     'localCheck',

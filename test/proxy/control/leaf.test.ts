@@ -196,12 +196,12 @@ t.test('a leaf that seemed expired while the clock was ahead is still renewed in
   await eventually(() => taken.length === 2)
 })
 
-t.test("where the agent's clock is two minutes ahead, the first leaf is kept until it is valid", async t => {
+t.test("where the agent's clock is 61 minutes ahead, the first leaf is kept until it is valid", async t => {
   const { leaf, taken, uri, roots, pass, clock } = await scene(t, 0.5)
   const real = clock.nowMs.bind(clock)
   // The CA reads the clock while it signs, the leaf whenever it looks.
   let isSigning = false
-  clock.nowMs = () => real() + (isSigning ? 120_000 : 0)
+  clock.nowMs = () => real() + (isSigning ? 61 * 60_000 : 0)
   isSigning = true
   leaf.setIdentity(uri, roots())
   await pass(1)

@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Dice } from './dice.ts'
-import { count, note } from './journal.ts'
+import { note } from './journal.ts'
 import { nextPort, type Site } from './site.ts'
 import type { Supervised } from './supervised.ts'
 
@@ -72,12 +72,8 @@ async function swapPorts(site: Site, dice: Dice): Promise<void> {
   await move(one, otherPort)
 }
 
-/** A client agent learns the roots only with its next certificate, days later, and a server presents at most four cross-signed roots. */
-const maxRotations = 4
-
 /** A change of the key size makes a new root. */
 async function rotateRoot(site: Site): Promise<void> {
-  if (site.rotations === maxRotations) return count('root rotations skipped')
   const Config = { PrivateKeyType: 'ec', PrivateKeyBits: ++site.rotations % 2 ? 384 : 256 }
   note(`FAULT ${site.name} rotates its root`)
   await site.retry('the root rotates', () => site.api('PUT', '/v1/connect/ca/configuration', { Provider: 'consul', Config }))

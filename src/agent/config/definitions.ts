@@ -5,7 +5,7 @@ import { entryNotes } from '../../mesh/config/entry-notes.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { checkCheck, checkServiceDefinition, definedChecks, isScriptCheck } from '../../mesh/registration.ts'
-import { readConfiguration } from '../ca/configuration.ts'
+import { caProviders, readConfiguration } from '../ca/configuration.ts'
 import { issuerSource } from '../ca/issuer-sources.ts'
 import { hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
@@ -60,6 +60,8 @@ export function checkDefinitions(definitions: Definitions): string[] {
     const issues = parsed.issues.map(issue => (issue.path === '' ? issue.message : `${issue.path}: ${issue.message}`))
     problems.push(`config_entries.bootstrap[${i}]: ${issues.join('; ')}`)
   }
+  if (!['', ...caProviders].includes(connect.caProvider))
+    throw new MeshError('unsupported', `connect.ca_provider ${connect.caProvider} is not supported; use one of ${caProviders.join(', ')}`)
   try {
     const given = readConfiguration({ provider: connect.caProvider || 'consul', config: connect.caConfig })
     issuerSource(given, 'agent')

@@ -8,7 +8,6 @@ import { defaultNodePort } from '../../wire/node-link.ts'
 import { aclSettings } from './acl-settings.ts'
 import { checkDefinitions } from './definitions.ts'
 import { advertisedAddress, type HostAddress } from './host-addresses.ts'
-import { caProviders } from '../ca/configuration.ts'
 import { defaultReconnectTimeoutMs, joinKeys, type JoinKey } from './join-keys.ts'
 import { isClient, joinSettings, namedServers, refusePartitionOfServer, type JoinSettings, type ServerAddress } from './join-settings.ts'
 import { hasOwnData } from './own-data.ts'
@@ -136,11 +135,6 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
   // A cluster that has data has an ACL mode of its own, which counts: AccessControl checks it before anything listens. A client asks its servers.
   const startsCluster = !join && !etcd && !hasOwnData(file.dataDir)
   if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
-  if (!['', ...caProviders].includes(file.connect.caProvider))
-    throw new MeshError(
-      'unsupported',
-      `connect.ca_provider ${file.connect.caProvider} is not supported; use one of ${caProviders.join(', ')}`,
-    )
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })
   const httpAddress = (port: number) => (each: string | undefined) =>
     each?.startsWith('unix://')

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { spawn } from 'node:child_process'
 import { freePorts } from '../support/free-ports.ts'
-import { call, sidecarPorts, start, until, type Answer, type Running } from '../support/processes.ts'
+import { call, cliPath, sidecarPorts, start, until, type Answer, type Running } from '../support/processes.ts'
 
 export const consulBin = process.env['CONSUL_BIN']
 
@@ -15,10 +15,13 @@ export interface Output {
   stderr: string
 }
 
-/** Runs the `consul` binary as a client of any agent, ours too. */
+/** Runs the `consul` binary as a client of any agent, ours too. Without one, `isthmus` takes its place. */
 export async function consulCli(httpPort: number, ...args: string[]): Promise<Output> {
   const env = { ...process.env, CONSUL_HTTP_ADDR: `127.0.0.1:${httpPort}` }
-  const child = spawn(consulBin!, args, { env, stdio: ['ignore', 'pipe', 'pipe'] })
+  const child = spawn(consulBin ?? process.execPath, consulBin === undefined ? [cliPath, ...args] : args, {
+    env,
+    stdio: ['ignore', 'pipe', 'pipe'],
+  })
   const [out, err]: [string[], string[]] = [[], []]
   child.stdout.on('data', (chunk: Buffer) => out.push(chunk.toString()))
   child.stderr.on('data', (chunk: Buffer) => err.push(chunk.toString()))

@@ -73,6 +73,10 @@ export const reasons: Record<string, Row[]> = {
     [/\.retry_policy\.retry_on$/, 'retriable-status-codes', 'retriable-status-codes,connect-failure'],
     [/\.retry_policy\.(?:retry_host_predicate|host_selection_retry_max_attempts)/, lacking, any],
   ],
+  'The default timeout limits only the wait for a response to begin.': [
+    [/\.route\.timeout$/, lacking, '0s'],
+    [/\.retry_policy\.per_try_timeout$/, lacking, '15s'],
+  ],
   'An Envoy offers TLS 1.3 as a client, too.': [[/ cluster.*\.tls_maximum_protocol_version$/, lacking, 'TLSv1_3']],
   'A sidecar verifies callers by their trust domain even if its service is not exported. It trusts the same roots.': [
     [/ (?:web|tp)-sidecar listener.*\.validation_context\.trusted_ca\./, 'spiffe://dc1.consul', lacking],

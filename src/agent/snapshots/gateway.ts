@@ -78,6 +78,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     ...(peerLimits && { peerLimits }),
     localConnectTimeoutMs: 5000,
     localRequestTimeoutMs: 15_000,
+    isLocalRequestTimeoutDefault: true,
     ...(metrics && { metrics }),
     ...(consumerExports && { consumerExports }),
     ...(unreachable.length > 0 && { unreachable }),

@@ -97,6 +97,7 @@ function sidecarSelf(
   const gatewayRestarts = inboundPeers.length + inboundPartitions.length === 0 ? [] : builder.read(tables.gatewayRestarts())
   const mesh = builder.read(tables.configEntry('mesh', 'mesh'))
   const peerLimits = [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh?.peerLimits, peer) ?? []))]
+  const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   return {
     proxyId: instance.service.id,
@@ -125,7 +126,8 @@ function sidecarSelf(
     ...(defaults?.rateLimits && { rateLimits: defaults.rateLimits }),
     ...(peerLimits.length > 0 && { peerLimits }),
     localConnectTimeoutMs: setting('local_connect_timeout_ms', defaults?.localConnectTimeoutMs) ?? 5000,
-    localRequestTimeoutMs: timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs) ?? 15_000,
+    localRequestTimeoutMs: localRequestTimeoutMs ?? 15_000,
+    ...(localRequestTimeoutMs === undefined && { isLocalRequestTimeoutDefault: true }),
     ...(localIdleTimeoutMs === undefined ? {} : { localIdleTimeoutMs }),
     ...(mesh?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
     ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),

@@ -65,7 +65,7 @@ export class RequestAttempts implements Affinity {
   isFailover = false
   /** Ends the wait for a connection that this attempt no longer needs. */
   cancelWait: (() => void) | undefined
-  /** From the end of the request to the end of the response; 0 is no limit, undefined the default of the codec. */
+  /** From the end of the request to the end of the response; 0 is no limit. If undefined, the codec's default limits only the wait for the response to begin. */
   timeoutMs: number | undefined
   /** Without a byte in either direction; 0 is no limit, undefined the default (`idleLimitMs`). */
   idleTimeoutMs: number | undefined
@@ -80,8 +80,8 @@ export class RequestAttempts implements Affinity {
   /** The attempt has a connection and has not ended. */
   private isConnected = false
   private begunMs = 0
-  /** When the response must be complete; 0 is never. */
-  endsMs = 0
+  /** When the timeout of the request is reached; 0 is never. */
+  private endsMs = 0
   private retries = 0
   private failovers = 0
   private isAdmitted = false
@@ -173,6 +173,12 @@ export class RequestAttempts implements Affinity {
     const { timeoutMs = defaultMs } = this
     this.endsMs = timeoutMs === 0 ? 0 : nowMs + timeoutMs
     return this.attemptEndsMs(nowMs)
+  }
+
+  /** Call it once the response has begun and the request was sent whole. Returns when the response must be complete; 0 is never. */
+  responseEndsMs(): number {
+    if (this.timeoutMs === undefined) this.endsMs = 0
+    return this.endsMs
   }
 
   /** Until when an attempt that begins now may be without a response; 0 is never. */

@@ -10,7 +10,7 @@ import type { Guards } from './escape-hatches.ts'
 import { pathScript, plainPath } from './path-forms.ts'
 import { instanceLimitOf, RateLimits } from './rate-limits.ts'
 import { rbacRules, type Judged } from './rbac.ts'
-import { anyPath, closingLogins, routeTable } from './routes.ts'
+import { anyPath, closingLogins, routeTable, withTimeout } from './routes.ts'
 import { addCallerRoots, serverTls } from './tls.ts'
 import { notingTokens, tokenProviders } from './tokens.ts'
 
@@ -22,6 +22,8 @@ export interface Onward {
   stats: string
   /** Further members of the action of its routes. */
   action?: Json
+  /** Replaces the timeout of the proxy itself. */
+  requestTimeoutMs?: number | undefined
 }
 
 export class Callers {
@@ -118,10 +120,11 @@ export class Callers {
     }
   }
 
-  #routes({ cluster, routes, action }: Onward): Json {
+  #routes({ cluster, routes, action, requestTimeoutMs }: Onward): Json {
     const { self, authorizer } = this.#plan
     const sides = authorizer.callerRules()
-    const route = { cluster, timeout: seconds(self.localRequestTimeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
+    const timeoutMs = requestTimeoutMs ?? (self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs)
+    const route = { cluster, ...withTimeout(timeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
     const limits = new RateLimits(this.#plan)
     const rules = (judged: Judged) => ({
       [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged, this.#into.around) } }),

@@ -47,7 +47,7 @@ export function translateForGrpc(
 
 function withDeadline(route: Json): Json {
   const { timeout, ...action } = route['route'] as Json
-  return { ...route, route: { ...action, max_stream_duration: timeout && { max_stream_duration: timeout } } }
+  return { ...route, route: { ...action, max_stream_duration: timeout && timeout !== '0s' ? { max_stream_duration: timeout } : undefined } }
 }
 
 function addClusters(into: Configuration, targets: readonly (UpstreamPlan | undefined)[], providers: readonly string[]): string {

@@ -100,12 +100,12 @@ export class Called {
       ...editsOf(definition),
     }))
     const { prefixRewrite, requestTimeoutMs, idleTimeoutMs } = destination
+    const timeoutMs = plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs
     return {
       ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
       prefix_rewrite: prefixRewrite || undefined,
-      timeout: seconds(plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs),
+      ...withTimeout(timeoutMs, { ...retriesOf(destination), ...atAnotherEndpoint }),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),
-      retry_policy: { ...retriesOf(destination), ...atAnotherEndpoint },
       hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
     }
   }
@@ -162,6 +162,17 @@ const atAnotherEndpoint = {
     },
   ],
   host_selection_retry_max_attempts: 10,
+}
+
+/**
+ * The timeout and retry policy of a route. The default timeout limits only the wait for a response to begin, which in Envoy is the timeout of a try.
+ * A route that would retry after that keeps Envoy's timeout for the whole response, or a slow request would be sent twice.
+ */
+export function withTimeout(timeoutMs: number | undefined, retry_policy?: Json): Json {
+  const conditions = typeof retry_policy?.['retry_on'] === 'string' ? retry_policy['retry_on'].split(',') : []
+  const retriesTimeouts = conditions.some(each => ['5xx', 'gateway-error', 'reset'].includes(each))
+  if (timeoutMs !== undefined || retriesTimeouts) return { timeout: seconds(timeoutMs), retry_policy }
+  return { timeout: '0s', retry_policy: { ...retry_policy, per_try_timeout: '15s' } }
 }
 
 function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryOnStatusCodes = [] }: RouteDestination): Json {

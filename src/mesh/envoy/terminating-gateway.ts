@@ -6,7 +6,7 @@ import { Callers } from './callers.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { addByServerName } from './filters.ts'
-import { extension, isIpAddress, seconds, type Json } from './forms.ts'
+import { extension, isIpAddress, type Json } from './forms.ts'
 import type { Revoked } from './revocations.ts'
 import { hashPolicyOf } from './routes.ts'
 import { addLeaf, type EnvoyKeys } from './tls.ts'
@@ -28,7 +28,6 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
       const { sni, requestTimeoutMs, balance, keepsHost } = upstream.resource
       const endpoints = endpointsOf(upstream)
       const action = {
-        ...(requestTimeoutMs !== undefined && { timeout: seconds(requestTimeoutMs) }),
         ...(!keepsHost && endpoints.some(hasName) && { auto_host_rewrite: true }),
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
@@ -38,6 +37,7 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
         routes: sni,
         stats: `upstream.${service}.default.${partitionOf(plan.self.partition)}.${plan.self.datacenter}`,
         action,
+        requestTimeoutMs,
       })
       chains.set(name, chain)
       from.push(name, cluster)

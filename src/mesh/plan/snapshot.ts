@@ -92,6 +92,8 @@ export const Self = z.object({
   localConnectTimeoutMs: z.number().default(5000),
   /** Timeout of requests to the app; 0 for none. */
   localRequestTimeoutMs: z.number().default(15_000),
+  /** Nobody has configured `localRequestTimeoutMs`, so it limits only the wait for a response to begin. Earlier releases ignore this. */
+  isLocalRequestTimeoutDefault: z.boolean().optional(),
   /** Idle timeout of connections to the app; absent if not configured. */
   localIdleTimeoutMs: z.number().optional(),
   /** Services that cannot be called, because an earlier registered name differs only in case. */

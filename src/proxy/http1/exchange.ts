@@ -335,7 +335,9 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   /** The timeout for the response starts now. */
   private requestComplete(nowMs: number): void {
-    this.owner.setDeadline(this.opened!.attempts.startTimeout(this.limits.requestTimeoutMs, nowMs))
+    const { attempts } = this.opened!
+    const deadline = attempts.startTimeout(this.limits.requestTimeoutMs, nowMs)
+    this.owner.setDeadline(this.relay.headDone ? attempts.responseEndsMs() : deadline)
   }
 
   /** The client violated the framing of its body, so nothing after it can be trusted. */
@@ -471,8 +473,8 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     // If the response ends before the request, the rest of the request is not read. Only this head can announce that the connection ends.
     if (!requestBody.done || relay.endsWithConnection || owner.draining) this.closesConnection = true
     this.outcome.status = head.status
-    // From here on, only the timeout of the whole request applies, not that of an attempt.
-    if (requestBody.done) this.owner.setDeadline(this.opened!.attempts.endsMs)
+    // From here on, only a configured timeout of the whole request applies.
+    if (requestBody.done) this.owner.setDeadline(this.opened!.attempts.responseEndsMs())
     return this.connectionLine()
   }
 

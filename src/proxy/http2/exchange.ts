@@ -275,7 +275,9 @@ export class Exchange implements StreamOwner, AttemptOwner {
   }
 
   private requestComplete(): void {
-    this.deadline = this.request.attempts.startTimeout(this.limits.requestTimeoutMs, this.owner.nowMs())
+    const { attempts } = this.request
+    const deadline = attempts.startTimeout(this.limits.requestTimeoutMs, this.owner.nowMs())
+    this.deadline = this.answered ? attempts.responseEndsMs() : deadline
   }
 
   private connect(fresh: boolean): void {
@@ -376,8 +378,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.answered = true
     this.responder = attempt
     this.hasLength = head.length > 0
-    // From here on, only the timeout of the whole request applies, not that of an attempt.
-    if (this.requestEnded) this.deadline = this.request.attempts.endsMs
+    // From here on, only a configured timeout of the whole request applies.
+    if (this.requestEnded) this.deadline = this.request.attempts.responseEndsMs()
     const complete = bodiless || end
     if (complete) this.finish()
     this.client.sendHeaders(fields, head.sensitive, complete)

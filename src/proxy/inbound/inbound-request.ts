@@ -63,7 +63,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     record.trace()
     const { self } = binding().plan
     attempts.begin()
-    attempts.timeoutMs = self.localRequestTimeoutMs
+    attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
     attempts.idleTimeoutMs = self.localIdleTimeoutMs
     if (denied !== undefined || outside === undefined) return denied
     const refused = outside.enter(attempts, head, record)

@@ -56,6 +56,7 @@ t.test('a sidecar is told who it is', async t => {
     maxInboundConnections: 7,
     localConnectTimeoutMs: 5000,
     localRequestTimeoutMs: 15_000,
+    isLocalRequestTimeoutDefault: true,
   })
   t.same(valuesOf(resources(), 'roots'), { '@local': { trustDomain: own, peer: '', exportedPartition: '', pems: ['own pem'] } })
 })

@@ -2,8 +2,8 @@
  * Enrols a workload with a join token, once, and keeps its ACL token and the cluster's CA in a directory. Later starts, and other processes with the same
  * join token and directory, need no server for that.
  */
-import { randomUUID } from 'node:crypto'
-import { existsSync, linkSync, mkdirSync, rmSync } from 'node:fs'
+import { randomUUID, X509Certificate } from 'node:crypto'
+import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { messageOf } from '../lib/errors.ts'
@@ -43,8 +43,24 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
     const asking = new AgentClient({ ...flags, token: '' }, context).json<{ AccessorID: string }>('POST', enrolPath, { body })
     replaceFile(accessorFile, `${(await doing(`enrolling as ${services!.join(', ')}`, asking)).AccessorID}\n`, 0o644)
   }
+  if (flags.tokenFile === tokenFile && !/^[\da-f-]{36}$/i.test(textOf(tokenFile).trim()))
+    throw new UserError(`${tokenFile} is missing or damaged; remove ${directory}, and start with a new enrolment file`)
+  // The roots of the enrolment file serve until the current ones are fetched.
+  if (!hasCertificate(textOf(caFile))) replaceFile(caFile, roots.join('\n'), 0o644)
   const client = new AgentClient(flags, context)
   void followRoots(() => client.endpoint, caFile, 0o644)
   // So that it restarts during an outage. A program that only makes calls needs the current names.
   return given.as !== undefined && given.port === undefined ? flags : { cacheDir: directory, ...flags }
+}
+
+function textOf(path: string): string {
+  return existsSync(path) ? readFileSync(path, 'utf8') : ''
+}
+
+function hasCertificate(pem: string): boolean {
+  try {
+    return new X509Certificate(pem).raw.length > 0
+  } catch {
+    return false
+  }
 }

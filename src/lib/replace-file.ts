@@ -62,7 +62,7 @@ export function replaceFile(
 }
 
 /** Replaces or creates a file that only this user may read. The process goes on meanwhile. Calls for one file must not overlap. */
-export async function replaceSecretFile(path: string, content: string): Promise<void> {
+export async function replaceSecretFile(path: string, content: string | Uint8Array): Promise<void> {
   const temporary = `${path}.new`
   try {
     await rm(temporary, { force: true })

@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
+import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
@@ -42,7 +43,7 @@ export class FormerPorts implements PortHistory {
     if (path === undefined) return
     try {
       makeDirectory(dirname(path))
-      await replaceSecretFile(path, JSON.stringify([...this.ports]))
+      await replaceSecretFile(path, withChecksum(JSON.stringify([...this.ports])))
     } catch (error) {
       this.#logger.warn({ path, error: messageOf(error) }, 'cannot persist sidecar ports; they may change after a restart')
     }
@@ -52,7 +53,7 @@ export class FormerPorts implements PortHistory {
 /** A file that is missing or damaged only makes ports change. */
 function read(path: string): z.infer<typeof Saved> {
   try {
-    return Saved.parse(JSON.parse(readFileSync(path, 'utf8')))
+    return Saved.parse(JSON.parse(verifiedText(readFileSync(path))))
   } catch {
     return []
   }

@@ -6,6 +6,7 @@ import { createHash, createPrivateKey } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import * as z from 'zod'
+import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
@@ -107,8 +108,10 @@ export class ProxyCache {
 
   #write(what: string, text: string): void {
     try {
-      replaceFile(this.#path(what), text, 0o600, { isSecret: true, durable: false })
+      replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false })
     } catch (error) {
+      // The former snapshot may allow what is denied by now.
+      if (what === 'snapshot') this.#discard(what)
       this.#logger.warn(
         { what, error: messageOf(error) },
         'cannot write to the cache directory; after a restart this proxy would need the agent',
@@ -116,11 +119,20 @@ export class ProxyCache {
     }
   }
 
+  #discard(what: string): void {
+    try {
+      rmSync(this.#path(what), { force: true })
+    } catch {
+      // The caller reports the directory.
+    }
+  }
+
   #read<T>(what: string, parse: (text: string) => T | undefined): T | undefined {
     try {
-      return parse(readFileSync(this.#path(what), 'utf8'))
+      return parse(verifiedText(readFileSync(this.#path(what))))
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'ENOENT') this.#logger.warn({ what }, 'cannot read the cache; ignoring it')
+      if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
+        this.#logger.warn({ what, path: this.#path(what) }, 'cannot read the cache; ignoring it')
       return undefined
     }
   }
@@ -141,7 +153,7 @@ export function cachedProxies(dir: string): CachedProxy[] {
     : []
   const kept = names.flatMap(name => {
     try {
-      const { proxyId, savedAtMs, resources } = SavedSet.parse(JSON.parse(readFileSync(join(dir, name), 'utf8')))
+      const { proxyId, savedAtMs, resources } = SavedSet.parse(JSON.parse(verifiedText(readFileSync(join(dir, name)))))
       const self = resources.map(decodeResource).find(each => each?.kind === 'self')
       return self?.kind === 'self' && self.value ? [{ proxyId, serviceId: self.value.serviceId, listen: self.value.listen, savedAtMs }] : []
     } catch {

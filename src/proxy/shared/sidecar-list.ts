@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
@@ -53,7 +54,7 @@ export class SidecarList {
     if (this.#file === undefined) return
     const text = JSON.stringify(sidecars)
     try {
-      if (text !== this.#saved) replaceFile(this.#file, text, 0o600, { durable: false })
+      if (text !== this.#saved) replaceFile(this.#file, withChecksum(text), 0o600, { durable: false })
     } catch (error) {
       this.#options.logger.warn({ error: messageOf(error) }, 'cannot write the list of sidecars to the cache directory')
     }
@@ -69,7 +70,7 @@ export class SidecarList {
 
   #load(): HostSidecar[] | undefined {
     try {
-      return this.#file === undefined ? undefined : HostSidecar.array().parse(JSON.parse(readFileSync(this.#file, 'utf8')))
+      return this.#file === undefined ? undefined : HostSidecar.array().parse(JSON.parse(verifiedText(readFileSync(this.#file))))
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
         this.#options.logger.warn('cannot read the cached list of sidecars; ignoring it')

@@ -6,6 +6,7 @@ import { createHmac } from 'node:crypto'
 import { readFileSync, rmSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
+import { verifiedText, withChecksum } from '../../../lib/checked-json.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../../lib/make-directory.ts'
@@ -34,7 +35,7 @@ export class TokenCache {
     this.#path = path
     this.#key = key
     this.#logger = logger
-    this.#read = new Map(read(path))
+    this.#read = new Map(read(path, logger))
   }
 
   get(secret: string): CachedToken | undefined {
@@ -58,7 +59,7 @@ export class TokenCache {
     try {
       if (text === '[]') return rmSync(path, { force: true })
       makeDirectory(dirname(path))
-      await replaceSecretFile(path, text).catch((error: unknown) => {
+      await replaceSecretFile(path, withChecksum(text)).catch((error: unknown) => {
         // The former file may have a token that is revoked by now.
         rmSync(path, { force: true })
         throw error
@@ -77,10 +78,12 @@ export class TokenCache {
 }
 
 /** Without the file, or with a damaged one, tokens need a server. */
-function read(path: string): z.infer<typeof File> {
+function read(path: string, logger: Logger): z.infer<typeof File> {
   try {
-    return File.parse(JSON.parse(readFileSync(path, 'utf8')))
-  } catch {
+    return File.parse(JSON.parse(verifiedText(readFileSync(path))))
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
+      logger.warn({ path }, 'cannot read the cached token permissions; tokens need a server')
     return []
   }
 }

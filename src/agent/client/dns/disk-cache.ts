@@ -6,6 +6,7 @@ import { createHmac } from 'node:crypto'
 import { readFileSync, statSync, utimesSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
+import { verifiedText, withChecksum } from '../../../lib/checked-json.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -51,7 +52,7 @@ export class NameDiskCache {
     const { updates, path, clock, logger } = this.#options
     const { cache } = updates
     try {
-      const { token, names } = File.parse(JSON.parse(readFileSync(path, 'utf8')))
+      const { token, names } = File.parse(JSON.parse(verifiedText(readFileSync(path))))
       if (token !== this.#tokenDigest()) return
       for (const [key, version, answer] of names) {
         const subject = parseNameKey(key)
@@ -88,7 +89,7 @@ export class NameDiskCache {
       })
     try {
       makeDirectory(dirname(path))
-      await replaceSecretFile(path, JSON.stringify({ token: this.#tokenDigest(), names }))
+      await replaceSecretFile(path, withChecksum(JSON.stringify({ token: this.#tokenDigest(), names })))
       this.#confirm()
     } catch (error) {
       logger.warn({ path, error: messageOf(error) }, 'cannot persist cached names; after a restart DNS needs a server for them')

@@ -7,6 +7,7 @@ import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
+import { verifiedText, withChecksum } from '../../../lib/checked-json.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { makeDirectory } from '../../../lib/make-directory.ts'
 import { replaceFile } from '../../../lib/replace-file.ts'
@@ -58,7 +59,7 @@ export class IdentityFile {
     const text = textOf(this.path)
     if (text === undefined) return undefined
     try {
-      const identity = StoredIdentity.parse(JSON.parse(text))
+      const identity = StoredIdentity.parse(JSON.parse(verifiedText(Buffer.from(text))))
       // Throws if it is no certificate, or that of another key.
       if (new X509Certificate(identity.certPem).checkPrivateKey(createPrivateKey(identity.privateKeyPem))) return identity
     } catch {
@@ -70,7 +71,7 @@ export class IdentityFile {
   write(identity: Identity): void {
     this.#kept = identity
     if (this.#directory === undefined) return
-    const text = `${JSON.stringify(identity, null, 2)}\n`
+    const text = withChecksum(JSON.stringify(identity, null, 2))
     if (existsSync(this.#directory)) replaceFile(this.path, text, 0o600, { isSecret: true })
     else {
       // The directory appears with the file in it.

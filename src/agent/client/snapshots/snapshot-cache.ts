@@ -4,15 +4,16 @@
  * time of change says when a server last confirmed it.
  */
 import { createHmac } from 'node:crypto'
-import { createReadStream } from 'node:fs'
-import { readdir, rm, stat, utimes } from 'node:fs/promises'
+import { readdir, readFile, rm, stat, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
+import { verified, withChecksum } from '../../../lib/checked-json.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../../lib/make-directory.ts'
 import { replaceSecretFile } from '../../../lib/replace-file.ts'
+import { nextSlice } from '../../../lib/slices.ts'
 import { lengthOf, syncText, textReader, type SnapshotText } from './snapshot-lines.ts'
 
 /** The proxy and the token that a snapshot was made for. */
@@ -39,6 +40,7 @@ export interface SnapshotCacheOptions {
 
 export const keptLimits = { files: 1024, bytes: 1024 * 1024 * 1024, memoryLength: 64 * 1024 * 1024 }
 const suffix = '.snapshot'
+const chunkBytes = 64 * 1024
 
 export class SnapshotCache {
   readonly #options: SnapshotCacheOptions
@@ -76,7 +78,7 @@ export class SnapshotCache {
       const isNew = (await sizeOf(path)) === undefined
       await replaceSecretFile(
         path,
-        `${[...snapshot.resources.values()].map(({ text }) => text).join('\n')}\n${syncText(snapshot.revision)}\n`,
+        withChecksum(`${[...snapshot.resources.values()].map(({ text }) => text).join('\n')}\n${syncText(snapshot.revision)}`),
       ).catch(async (error: unknown) => {
         this.#unwritten.add(path)
         await rm(path, { force: true })
@@ -122,7 +124,13 @@ export class SnapshotCache {
       const reader = textReader((resources, { revision }) => {
         read = { resources, revision, confirmedAtMs: mtimeMs }
       })
-      for await (const chunk of createReadStream(path)) reader.push(chunk as Buffer)
+      const bytes = await readFile(path)
+      if (!verified(bytes)) throw new Error('it does not match its checksum')
+      // The checksum is an unfinished last line, which the reader ignores.
+      for (let at = 0; at < bytes.length; at += chunkBytes) {
+        if (at > 0) await nextSlice()
+        reader.push(bytes.subarray(at, at + chunkBytes))
+      }
       if (read === undefined) throw new Error('it is not complete')
       return read
     } catch (error) {

@@ -1,5 +1,5 @@
 // What tokens may do, across a restart of a client agent while no server answers.
-import { readFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { TokenCache } from '../../../../src/agent/client/acl/token-cache.ts'
@@ -45,6 +45,10 @@ t.test('a token keeps its permissions for three days, unless it was revoked or a
   }
   t.equal(afterRestart(used.secretId), 'unavailable', 'a server is asked')
   link.set(false)
+  const intact = readFileSync(path, 'utf8')
+  writeFileSync(path, intact.replace('web', 'api'))
+  t.equal(afterRestart(used.secretId), 'unavailable', 'an altered file grants nothing')
+  writeFileSync(path, intact)
   t.same(
     [used, revoked, unused].map(each => afterRestart(each.secretId)),
     [['web'], 'unavailable', 'unavailable'],

@@ -1,5 +1,5 @@
 // The snapshots that a client agent keeps on a disk that cannot always be written.
-import { mkdirSync, readdirSync, rmdirSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { SnapshotCache } from '../../../../src/agent/client/snapshots/snapshot-cache.ts'
@@ -20,4 +20,13 @@ t.test('a snapshot that cannot be replaced is removed, and written once that wor
   rmdirSync(obstacle)
   await kept.confirm(owner, snapshot(2))
   t.equal(await afterRestart(), 2)
+})
+
+t.test('an altered snapshot is not served', async t => {
+  const options = { directory: t.testdir(), secret: 's', logger: silentLogger() }
+  const owner = { node: 'n', proxyId: 'p', token: '' }
+  await new SnapshotCache(options).write(owner, { resources: new Map(), revision: 4, confirmedAtMs: Date.now() })
+  const path = join(options.directory, readdirSync(options.directory)[0]!)
+  writeFileSync(path, readFileSync(path, 'utf8').replace('4', '5'))
+  t.equal(await new SnapshotCache(options).read(owner), undefined)
 })

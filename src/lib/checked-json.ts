@@ -1,0 +1,40 @@
+/**
+ * Adds a checksum to JSON that is stored, so that a flipped bit cannot turn one rule into another. The checksum is a last line of spaces and
+ * tabs, one for each bit of a CRC-32. The text stays valid JSON, which earlier releases and tools can read; text without that line passes.
+ */
+import { crc32 } from 'node:zlib'
+
+const bits = 32
+const [newline, tab, space] = [0x0a, 0x09, 0x20]
+
+/** `boundTo` names the place of the text, such as its key, if it must not be valid elsewhere. */
+export function withChecksum(json: string | Uint8Array, boundTo = ''): Buffer {
+  const body = typeof json === 'string' ? Buffer.from(json) : json
+  const bytes = Buffer.allocUnsafe(body.length + 1 + bits)
+  const checksum = crc32(body, crc32(boundTo))
+  bytes.set(body)
+  bytes[body.length] = newline
+  for (let bit = 0; bit < bits; bit += 1) bytes[body.length + 1 + bit] = (checksum >>> bit) & 1 ? tab : space
+  return bytes
+}
+
+/** Returns the text without its checksum, the argument itself if it has none, and undefined if the checksum does not match. */
+export function verified(bytes: Uint8Array, boundTo = ''): Uint8Array | undefined {
+  const end = bytes.length - 1 - bits
+  if (bytes[end] !== newline) return bytes
+  let checksum = 0
+  for (let bit = 0; bit < bits; bit += 1) {
+    const byte = bytes[end + 1 + bit]
+    if (byte === tab) checksum |= 1 << bit
+    else if (byte !== space) return bytes
+  }
+  const body = bytes.subarray(0, end)
+  return crc32(body, crc32(boundTo)) === checksum >>> 0 ? body : undefined
+}
+
+/** Like `verified`, but throws if the checksum does not match. */
+export function verifiedText(bytes: Buffer): string {
+  const body = verified(bytes)
+  if (!body) throw new Error('it does not match its checksum')
+  return bytes.toString('utf8', 0, body.length)
+}

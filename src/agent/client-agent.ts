@@ -84,7 +84,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const { logger, clock = systemClock, logs = new LogTap(), closing } = options
   const { dataDir, nodeName } = given
   const metrics = closing.keep(createRegistry('agent'), each => each.clear())
-  const store = closing.keep(await openClusterStore({ dir: dataDir && join(dataDir, storeDirectory), logger }), each => each.close())
+  const dir = dataDir && join(dataDir, storeDirectory)
+  const recovery = `stop the agent, remove ${dir}, start it, and register the services again that its configuration does not have`
+  const store = closing.keep(await openClusterStore({ dir, logger, recovery }), each => each.close())
   let clusterAcl!: KeptClusterAcl
   const tables = closing.keep(await Tables.open(store, (topics: Topics) => [(clusterAcl = new KeptClusterAcl(topics))]), each =>
     each.close(),
@@ -191,7 +193,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     ...setOf(localAgent, tables.node(nodeName).value ?? node, serviceId => acl.registrationToken(tokens.of(serviceId))),
     checkTokens: acl.checkTokens(files.checks),
   })
-  reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store), current, clock, logger }), each => each.close())
+  reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store, clock), current, clock, logger }), each =>
+    each.close(),
+  )
   // A server that does not answer must not keep this host from its own services.
   await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(serverPatienceMs, resolve))])
   await acl.start()
@@ -249,6 +253,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     resolver: acl.resolver,
     acl,
     defaultToken,
+    storeProblem: () => store.problem,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
   const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }), each => each.close())
@@ -332,9 +337,10 @@ function refusedOf(agent: LocalAgent, refused: Readonly<Record<string, string>>)
 }
 
 /** Each start of the agent gets a higher number, so that a server can tell an older set of records from a newer one. */
-async function nextEpoch(store: Store): Promise<number> {
+async function nextEpoch(store: Store, clock: Clock): Promise<number> {
   const entry = await store.get(keys.localEpoch())
-  const epoch = entry ? Number(Buffer.from(entry.value).toString()) + 1 : 1
+  // The date keeps the number from falling when the store was removed, or replaced by an earlier copy.
+  const epoch = Math.max(entry ? Number(Buffer.from(entry.value).toString()) + 1 : 1, Math.floor(clock.nowMs() / 1000))
   await store.txn({ ops: [{ op: 'put', key: keys.localEpoch(), value: Buffer.from(String(epoch)) }] })
   return epoch
 }

@@ -3,6 +3,8 @@
  * backup, and no proxy sees the empty cluster before the restore.
  */
 import { createHash } from 'node:crypto'
+import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs'
+import { basename, join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { MeshError } from '../lib/errors.ts'
 import { openAgentLog } from './agent-log.ts'
@@ -13,7 +15,9 @@ import { judgeConsulData } from './config/consul-data.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { hasOwnData, sharesStore } from './config/own-data.ts'
 import { readKeyFile } from './store/cluster-key.ts'
+import { commitCountFileOf } from './store/commit-count.ts'
 import { Seal } from './store/seal.ts'
+import { isDamage } from './store/store-guard.ts'
 
 /** The archive contains the cluster key. */
 export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; revision: number }> {
@@ -31,10 +35,34 @@ export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; 
 export async function restoreOffline(sources: ConfigSources, archive: Buffer): Promise<string[]> {
   // A damaged file creates no empty cluster.
   await readArchive(archive)
-  return withBackup(loadConfig(sources), backup => {
-    const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-    return backup.restore([archive], { keyProof, isManagement: true })
-  })
+  const config = loadConfig(sources)
+  const restore = () =>
+    withBackup(config, backup => {
+      const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
+      return backup.restore([archive], { keyProof, isManagement: true })
+    })
+  try {
+    return await restore()
+  } catch (error) {
+    if (!isDamage(error)) throw error
+    return inPlaceOfDamaged(config.dataDir!, restore)
+  }
+}
+
+/** Moves a damaged store aside for a restore. If that fails, the store is put back, so that the next start finds no empty cluster. */
+async function inPlaceOfDamaged(dataDir: string, restore: () => Promise<string[]>): Promise<string[]> {
+  const aside = mkdtempSync(join(dataDir, 'store-damaged-'))
+  const paths = [join(dataDir, 'store'), commitCountFileOf(dataDir)]
+  const moves = paths.filter(existsSync).map(path => [path, join(aside, basename(path))] as const)
+  for (const [from, to] of moves) renameSync(from, to)
+  try {
+    return [...(await restore()), `The damaged store was moved to ${aside}; delete it when you no longer need it.`]
+  } catch (error) {
+    for (const path of paths) rmSync(path, { recursive: true, force: true })
+    for (const [to, from] of moves) renameSync(from, to)
+    rmSync(aside, { recursive: true })
+    throw error
+  }
 }
 
 async function withBackup<T>(config: AgentConfig, work: (backup: Backup) => Promise<T>): Promise<T> {

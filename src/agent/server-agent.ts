@@ -11,7 +11,7 @@ import { AccessControl, type AccessControlOptions } from './acl/access-control.t
 import { activateStagedRoots } from './ca/root-activation.ts'
 import { awaitedParties } from './http/access/roots.ts'
 import { CertificateAuthority } from './ca/authority.ts'
-import { Backup, reportUnfinishedRestore } from './backup/backup.ts'
+import { Backup } from './backup/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
 import { ShareExpiry } from './catalog/share-expiry.ts'
@@ -140,7 +140,6 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ...data
     } = opened
     const { store, tables, catalog, sessions, servers } = data
-    await reportUnfinishedRestore(store, logger)
     const writes = new WriteFailures(clock)
     store.onWrite = storeMetrics(metrics, writes)
     const isLeading = () => servers.isLeading
@@ -366,6 +365,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }), each => each.close())
     meshMetrics(metrics, { tables, peerings, ca, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
+    await closing.keep(backup, each => each.close()).completeRestore({ isAlone: servers.isAlone })
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()

@@ -1,6 +1,6 @@
 // `isthmus operator key rotate` beside a running agent: tokens and earlier snapshots go on, and each snapshot says which key opens it.
 import { execFile } from 'node:child_process'
-import { readFileSync, rmSync } from 'node:fs'
+import { mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
@@ -19,7 +19,9 @@ t.test('with a relative data_dir, a command in another directory finds the key',
   const env = { ...process.env, ISTHMUS_HTTP_ADDR: agent.url }
   const save = () => promisify(execFile)(process.execPath, [cliPath, 'snapshot', 'save', 'all.tgz'], { cwd: dir, env })
   t.match(await save(), { stdout: /\nIt contains the cluster key/, stderr: /^$/ })
+  // The agent would write a file again that is only missing.
   rmSync(join(dir, 'data', 'cluster-key'))
+  mkdirSync(join(dir, 'data', 'cluster-key'))
   t.match((await save()).stderr, /^It does not contain the cluster key/, 'a timer hears of a missing key')
 })
 

@@ -211,7 +211,7 @@ t.test('data of an earlier release are sealed, whenever the agent is killed', { 
         readdirSync(data)
           .filter(name => !isLifeSocket(name))
           .sort(),
-        ['cluster-key', 'isthmus.lock', 'store'],
+        ['cluster-key', 'isthmus.lock', 'store', 'store-commits'],
       )
     })
   }

@@ -69,7 +69,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     if (openAddress !== undefined && !this.isBootstrapped) {
       logger.warn({ address: openAddress }, 'other hosts can claim the first management token; create it now: isthmus acl bootstrap')
     }
-    this.tokens.start()
+    await this.tokens.start()
     this.#subscription ??= this.#options.tables.subscribe(
       () => ['acl-token', 'acl-policy', 'acl-role', aclModeTopic],
       () => {

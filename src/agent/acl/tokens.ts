@@ -15,6 +15,7 @@ import { actingAs } from '../audit/actor.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
+import { batches } from '../store/batches.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../store/store.ts'
 import { storedDigest, type AclTables } from './acl-tables.ts'
 import { contentHash, demandIndex, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
@@ -54,25 +55,34 @@ export class Tokens {
   readonly #options: TokensOptions
   #timer: Timer | undefined
   #subscription: { close(): void } | undefined
+  #methods: { close(): void } | undefined
+  #orphanTimer: Timer | undefined
   #closed = false
 
   constructor(options: TokensOptions) {
     this.#options = options
   }
 
-  /** Starts deleting expired tokens. */
-  start(): void {
+  /** Starts deleting expired tokens, and those whose auth method is gone. */
+  async start(): Promise<void> {
     this.#subscription ??= this.#options.tables.subscribe(
       () => ['acl-token'],
       () => this.#schedule(),
     )
     this.#schedule()
+    this.#methods ??= this.#options.tables.subscribe(
+      () => ['acl-auth-method'],
+      () => this.#reapOrphansLater(),
+    )
+    await this.#reapOrphans()
   }
 
   close(): void {
     this.#closed = true
     this.#timer?.cancel()
     this.#subscription?.close()
+    this.#orphanTimer?.cancel()
+    this.#methods?.close()
   }
 
   /** Finds a token by its accessor, and adds the present names of its policies and roles. */
@@ -238,6 +248,28 @@ export class Tokens {
     for (const expiry of records.expiries.values()) if (expiry < next) next = expiry
     if (next === Infinity) return
     this.#timer = clock.after(Math.min(lookEveryMs, Math.max(0, next - clock.nowMs())), () => void this.#reap())
+  }
+
+  /** The server that deletes an auth method deletes its tokens afterwards, unless it crashes in between. */
+  async #reapOrphans(): Promise<void> {
+    const { store, leaderStore = store, isLeading = () => true, tables, records, logger } = this.#options
+    const orphans = records.tokens.list().value.filter(({ authMethod }) => authMethod && !records.authMethods.get(authMethod).value)
+    if (orphans.length === 0) return
+    if (!isLeading()) return this.#reapOrphansLater()
+    try {
+      for (const ops of batches(orphans.flatMap(deletion))) {
+        const { revision } = await actingAs({ operation: 'auth-method delete' }, () => leaderStore.txn({ ops }))
+        await tables.reached(revision)
+      }
+    } catch (error) {
+      logger.warn({ tokens: orphans.length, error: messageOf(error) }, 'cannot delete the tokens of a deleted auth method; retrying')
+      this.#reapOrphansLater()
+    }
+  }
+
+  #reapOrphansLater(): void {
+    this.#orphanTimer?.cancel()
+    if (!this.#closed) this.#orphanTimer = this.#options.clock.after(lookEveryMs, () => void this.#reapOrphans())
   }
 
   async #reap(): Promise<void> {

@@ -1,7 +1,8 @@
 /**
  * Saves and restores everything in the store. With the secrets in an archive, a restored cluster has the identity of
  * the saved one. Local services are saved, too; on a restore the agent decides which of them to take over. A restore takes many
- * transactions. A record marks it from before the first to after the last, so that a start can tell that it was interrupted.
+ * transactions. A record marks it from before the first to after the last, and its archive is kept meanwhile, so that the next start
+ * completes it after a crash.
  */
 import { createHash, type Hash } from 'node:crypto'
 import type { Readable } from 'node:stream'
@@ -14,13 +15,14 @@ import { batches } from '../store/batches.ts'
 import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
 import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import type { Entry, Op, Store, WatchHandler } from '../store/store.ts'
+import type { Entry, Op, WatchHandler } from '../store/store.ts'
 import { pack, unpack } from './archive.ts'
 import { readBackupStatus, type BackupStatus } from './backup-status.ts'
 import { continueIndexes, isOfEveryServer, savedIndex } from './continued-indexes.ts'
 import { generationIn, nextGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
+import { PendingRestore } from './pending-restore.ts'
 import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
@@ -61,15 +63,21 @@ export type SavedSecrets = 'opened' | 'sealed' | 'withheld'
 /** A backup also works while the store accepts no writes. */
 const statusWriteMs = 1000
 
+/** Other servers accept writes while one is down, and completing its restore much later would undo them. */
+const completeWithinMs = 600_000
+
 const isLocal = (key: string) => key.startsWith('local/')
 
 export class Backup {
   readonly #options: BackupOptions
   readonly #migrations: readonly Migration[]
+  readonly #pending: PendingRestore
   #restoring = false
+  #isClosed = false
 
   constructor(options: BackupOptions) {
     this.#options = options
+    this.#pending = new PendingRestore(options.store)
     this.#migrations = options.migrations ?? migrations
   }
 
@@ -136,25 +144,85 @@ export class Backup {
    * Replaces everything by the contents of an archive, as far as the caller may. Nothing is changed until all of it was read and checked.
    * Returns what was not restored, and what to do about it.
    */
-  async restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, access: RestoreAccess = noAccess): Promise<string[]> {
+  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<string[]> {
+    return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), isManagement)
+  }
+
+  /**
+   * Completes the restore that a crash of this server interrupted; call it at the start. If that is impossible, the server starts all the same: the
+   * restore may be repeated over its API, or be under way at another server.
+   */
+  async completeRestore({ isAlone }: { isAlone: boolean }): Promise<void> {
+    const { clock, logger } = this.#options
+    const { unfinishedRestore } = await this.status()
+    const started = unfinishedRestore && new Date(unfinishedRestore.startedMs).toISOString()
+    try {
+      const pending = unfinishedRestore && this.#pending.load()
+      if (pending && pending.request.startedMs === unfinishedRestore.startedMs) {
+        const { startedMs, hasKey, isManagement } = pending.request
+        if (isAlone || Math.abs(clock.nowMs() - startedMs) < completeWithinMs) {
+          await this.#restore(pending.archive, () => hasKey, isManagement, startedMs)
+          return logger.warn({ started }, 'completed the restore of a backup that a crash had interrupted')
+        }
+      }
+    } catch (error) {
+      logger.error({ error: messageOf(error) }, 'cannot complete the interrupted restore of a backup')
+    }
+    this.#dropPending()
+    if (!unfinishedRestore) return
+    logger.error(
+      { started },
+      'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
+    )
+  }
+
+  /** A restore that fails because the server stops is completed at the next start. */
+  close(): void {
+    this.#isClosed = true
+  }
+
+  #dropPending(): void {
+    try {
+      this.#pending.remove()
+    } catch (error) {
+      this.#options.logger.warn({ error: messageOf(error) }, 'cannot delete the archive of the last restore')
+    }
+  }
+
+  /** `resumedMs` is the start of the interrupted restore whose archive this is. */
+  async #restore(
+    archive: AsyncIterable<Buffer> | Iterable<Buffer>,
+    provesKey: (digest: Buffer) => boolean,
+    isManagement: boolean,
+    resumedMs?: number,
+  ): Promise<string[]> {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
     this.#restoring = true
     try {
       const { store, clock, logger, maxUnpackedBytes } = this.#options
       const state = new StateReader()
       const digest = createHash('sha256')
-      const meta = await unpack(digested(archive, digest), chunk => state.push(chunk), maxUnpackedBytes)
+      const chunks: Buffer[] = []
+      const meta = await unpack(digested(archive, digest, chunks), chunk => state.push(chunk), maxUnpackedBytes)
       store.readKeysAgain()
-      const hasKey = store.seal.isProof(access.keyProof, digest.digest())
+      const hasKey = provesKey(digest.digest())
       const { saved, closed, strippedBy } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
       await tryOut(saved)
       const finish = this.#options.prepareRestore(await filterInSlices(saved, ({ key }) => isLocal(key)))
       const backupIndex = savedIndex(meta)
+      const startedMs = resumedMs ?? clock.nowMs()
+      if (resumedMs === undefined) {
+        await this.#pending
+          .save({ startedMs, hasKey, isManagement }, chunks.splice(0))
+          .catch((error: unknown) =>
+            logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
+          )
+      }
       // Its audit record follows those of the archive.
-      await store.txn({ ops: [statusOp(keys.restore(), { startedMs: clock.nowMs(), backupIndex })], after: backupIndex })
+      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex })], after: backupIndex })
       await continueIndexes(this.#options, meta)
       if (hasKey) this.#addKeys(meta)
-      const { notes, missing } = await this.#replace(saved, closed, hasKey || access.isManagement)
+      const { notes, missing } = await this.#replace(saved, closed, hasKey || isManagement)
       if (strippedBy.size > 0) {
         missing.push('the secrets of checks, queries, auth methods or inline certificates')
         notes.push(
@@ -170,6 +238,8 @@ export class Backup {
       for (const note of notes) logger.warn(note)
       return notes
     } finally {
+      // After a failure the server accepts other writes, which a completion at its next start would undo.
+      if (!this.#isClosed) this.#dropPending()
       this.#restoring = false
     }
   }
@@ -238,23 +308,14 @@ export class Backup {
   }
 }
 
-/** For the start of a server. It starts all the same: the restore may be repeated over its API, or be under way at another server. */
-export async function reportUnfinishedRestore(store: Pick<Store, 'get'>, logger: Logger): Promise<void> {
-  const { unfinishedRestore } = await readBackupStatus(store)
-  if (unfinishedRestore === undefined) return
-  logger.error(
-    { started: new Date(unfinishedRestore.startedMs).toISOString() },
-    'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
-  )
-}
-
 function statusOp(key: string, status: object | false): Op {
   return status ? { op: 'put', key, value: Buffer.from(JSON.stringify(status)) } : { op: 'delete', key }
 }
 
-async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash): AsyncGenerator<Buffer> {
+async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash, kept: Buffer[]): AsyncGenerator<Buffer> {
   for await (const chunk of archive) {
     digest.update(chunk)
+    kept.push(chunk)
     yield chunk
   }
 }

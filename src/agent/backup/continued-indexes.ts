@@ -8,6 +8,7 @@ import { keys } from '../catalog/keys.ts'
 import { lockDelays } from '../catalog/lock-delays.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { keyInPartition } from '../store/partition-store.ts'
+import { maxRestoredRevision } from '../store/record.ts'
 
 const ofEveryServer = [
   keys.clusterKey(),
@@ -45,7 +46,7 @@ export async function continueIndexes({ store, tables }: { store: Store; tables:
 export function savedIndex(meta: Buffer): number {
   try {
     const { Index: index } = JSON.parse(meta.toString()) as { Index?: unknown }
-    return Number.isSafeInteger(index) && (index as number) > 0 && (index as number) < 2 ** 48 ? (index as number) : 0
+    return Number.isSafeInteger(index) && (index as number) > 0 && (index as number) < maxRestoredRevision ? (index as number) : 0
   } catch {
     return 0
   }

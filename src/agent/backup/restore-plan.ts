@@ -51,7 +51,7 @@ const maxNamedTokens = 20
 const onlyWithKey = 'the caller has neither a management token nor the cluster key'
 
 /** Most records are of these kinds, and no decision depends on them. */
-const bulk = /^(?:audit|kv|node|service|check|config|session|floor|virtual-ip|imported|imported-data)\//
+const bulk = /^(?:audit|kv|node|service|check|config|session|session-locks|floor|virtual-ip|imported|imported-data)\//
 
 export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const decides = ({ key }: { key: string }) => !bulk.test(keyInPartition(key))

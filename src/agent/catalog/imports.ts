@@ -68,11 +68,9 @@ export class Imports {
     await this.#locks.idle(`${peer}/`)
     for (const turn of this.#written.keys()) if (turn.startsWith(`${peer}/`)) this.#written.delete(turn)
     const addresses = this.#tables.virtualIps(peer).map(each => keys.virtualAddress(each.address))
-    const ops: Op[] = [
-      ...keys.importedPrefixes(peer).map((prefix): Op => ({ op: 'delete-prefix', prefix })),
-      ...addresses.map((key): Op => ({ op: 'delete', key })),
-    ]
-    await this.#write(ops)
+    const [services, data, virtualIps] = keys.importedPrefixes(peer).map((prefix): Op => ({ op: 'delete-prefix', prefix }))
+    // The records that name the addresses go last, so that a purge after a crash still finds the reservations.
+    await this.#write([services!, data!, ...addresses.map((key): Op => ({ op: 'delete', key })), virtualIps!])
   }
 
   async collect(): Promise<void> {

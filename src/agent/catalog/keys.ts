@@ -6,7 +6,7 @@
  */
 import { hash } from 'node:crypto'
 import { nameKey } from '../../mesh/service-name.ts'
-import { keyInPartition } from '../store/partition-store.ts'
+import { everyPartition, keyInPartition } from '../store/partition-store.ts'
 
 /** A lone surrogate, which cannot be encoded, becomes the replacement character instead of an exception. */
 const part = (text: string): string => encodeURIComponent(text.replace(/\p{Surrogate}/gu, '\ufffd'))
@@ -26,6 +26,8 @@ export const keys = {
   lockDelay: (key: string) => `lock-delay/${hash('sha256', key, 'base64url')}`,
   /** -> Session. */
   session: (id: string) => `session/${part(id)}`,
+  /** -> SessionLocks: from the first lock of a session until its last key is released. */
+  sessionLocks: (id: string) => `session-locks/${part(id)}`,
   /** -> PreparedQuery. */
   query: (id: string) => `query/${part(id)}`,
   /** -> { id }: reserves a name for one prepared query. Templates and other queries have separate names. */
@@ -152,6 +154,9 @@ const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly str
   ['local/@token/', 'all'],
   ['local/', ['definition.header', 'definition.body', 'definition.token']],
 ]
+
+/** Only keys with these prefixes can have secrets. None of them starts with another. */
+export const secretPrefixes: readonly string[] = [...new Set(secrets.map(([prefix]) => prefix.replace(/\/.*/, '/'))), everyPartition]
 
 /** The secrets in the record of a key, which are stored sealed; undefined for none. */
 export function secretsOf(key: string): 'all' | readonly string[] | undefined {

@@ -3,11 +3,11 @@ import type { EmbeddedStoreOptions } from '../store/embedded.ts'
 import { openSealedStore } from '../store/open-sealed.ts'
 import { openSharedStore, type SharedStore, type SharedStoreOptions } from '../store/open-shared.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import { keys, secretsOf } from './keys.ts'
+import { keys, secretPrefixes, secretsOf } from './keys.ts'
 import { openStore } from './open-store.ts'
 
-export function openClusterStore(options: Pick<EmbeddedStoreOptions, 'dir' | 'logger'>): Promise<SealedStore> {
-  return openSealedStore({ ...options, secretsOf, openEngine: openStore })
+export function openClusterStore(options: Pick<EmbeddedStoreOptions, 'dir' | 'logger' | 'recovery'>): Promise<SealedStore> {
+  return openSealedStore({ ...options, secretsOf, secretPrefixes, openEngine: openStore })
 }
 
 /** The store of a cluster with several servers. */

@@ -1,6 +1,7 @@
 /** Opens the store with what the catalog knows of its data: the steps from earlier formats, and the floors that a change raises. */
 import { openEmbeddedStore, type EmbeddedStoreOptions } from '../store/embedded.ts'
 import type { Migration } from '../store/migration.ts'
+import { keyInPartition } from '../store/partition-store.ts'
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor, catalogFloors } from './floors.ts'
 
@@ -10,6 +11,9 @@ export const partitionsFormat = 4
 export const newerMembersFormat = 5
 /** The first whose records carry a checksum. */
 export const checksumFormat = 6
+
+/** Records that decide who may do what. They may stay unchanged for years. */
+const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
 
 /** A new format is a row here, and one in the table of formats in ARCHITECTURE.md. */
 export const migrations: readonly Migration[] = [
@@ -24,8 +28,13 @@ export const migrations: readonly Migration[] = [
   { format: partitionsFormat, about: 'admin partitions', entry: entry => entry },
   // Earlier builds would ignore `IgnoreCase` in a denial.
   { format: newerMembersFormat, about: 'members of Consul 1.17 to 1.22', entry: entry => entry },
-  // The engine adds the checksums; values stay as they are.
-  { format: checksumFormat, about: 'checksums of records', entry: entry => entry },
+  // The store adds the checksums; values stay as they are.
+  {
+    format: checksumFormat,
+    about: 'checksums of records',
+    entry: entry => entry,
+    checksumsAtOnce: key => decidesAccess.test(keyInPartition(key)),
+  },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

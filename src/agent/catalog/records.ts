@@ -57,3 +57,12 @@ export interface Change {
   createIndex: number
   modifyIndex: number
 }
+
+/**
+ * Each new lock of a session rewrites this record, and the end of the session compares it, so that the end cannot miss a key. If the keys do not
+ * fit into the transaction that ends the session, the record says what to do with the rest, to whichever process continues.
+ */
+export interface SessionLocks {
+  ended?: { behavior: string; lockDelayMs: number }
+  modifyIndex: number
+}

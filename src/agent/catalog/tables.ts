@@ -25,7 +25,7 @@ import { ingressInstances } from './ingress-gateways.ts'
 import { withGateways } from './linked-services.ts'
 import { lockDelays } from './lock-delays.ts'
 import { RecordTable } from './record-table.ts'
-import type { CaRoot, Change, ImportedService, KvRecord } from './records.ts'
+import type { CaRoot, Change, ImportedService, KvRecord, SessionLocks } from './records.ts'
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
 import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
@@ -70,6 +70,7 @@ export class Tables {
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
   readonly #caRoots: RecordTable<CaRoot>
   readonly #lockDelays = new Set<string>()
+  readonly #sessionLocks = new Map<string, SessionLocks>()
   /** In the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
   readonly #subjects: Subject[] = [
     { prefix: 'node/', apply: change => this.#catalog.applyNode(change) },
@@ -84,6 +85,11 @@ export class Tables {
     { prefix: 'cluster-ip/', apply: change => this.#clusterIps.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
+    {
+      prefix: keys.sessionLocks(''),
+      apply: ({ path: [id], value, modifyIndex }) =>
+        void (value ? this.#sessionLocks.set(id!, { ...value, modifyIndex }) : this.#sessionLocks.delete(id!)),
+    },
     { prefix: 'query/', apply: change => this.#queries.apply(change) },
     { prefix: 'kv/', apply: (change, key) => this.#kv.apply(key, change), isWhole: true },
     {
@@ -408,6 +414,11 @@ export class Tables {
     return this.#kv.heldBy(session)
   }
 
+  /** By the id of the session, which may have ended. */
+  sessionLocks(): ReadonlyMap<string, SessionLocks> {
+    return this.#sessionLocks
+  }
+
   /** Sessions that hold a key. */
   lockHolders(): string[] {
     return this.#kv.holders()
@@ -480,6 +491,7 @@ export class Tables {
     }
     this.#addresses.clear()
     this.#lockDelays.clear()
+    this.#sessionLocks.clear()
     this.#kv.clear()
     this.#topics.clear()
     this.existsSince = undefined
@@ -487,12 +499,14 @@ export class Tables {
 
   #apply(events: readonly WatchEvent[]): void {
     const bySubject = new Map<Subject, WatchEvent[]>()
+    let last: Subject | undefined
     for (const event of events) {
-      const subject = this.#subjects.find(each => event.key.startsWith(each.prefix))
-      if (!subject) continue
-      const known = bySubject.get(subject)
+      // Events are in key order, and no prefix of a subject starts with that of another.
+      if (!last || !event.key.startsWith(last.prefix)) last = this.#subjects.find(each => event.key.startsWith(each.prefix))
+      if (!last) continue
+      const known = bySubject.get(last)
       if (known) known.push(event)
-      else bySubject.set(subject, [event])
+      else bySubject.set(last, [event])
     }
     for (const subject of this.#subjects) {
       for (const event of bySubject.get(subject) ?? []) {

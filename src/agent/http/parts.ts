@@ -107,6 +107,8 @@ export interface AgentParts {
   defaultToken: () => string
   /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
   centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
+  /** Why the store of a client agent cannot write. Servers report theirs in the traffic summary. */
+  storeProblem?: () => string | undefined
 }
 
 export interface ServerParts extends AgentParts {
@@ -144,6 +146,7 @@ export type LocalParts = Pick<
   | 'acl'
   | 'defaultToken'
   | 'centralConfig'
+  | 'storeProblem'
 >
 
 /** The Consul version that the API is compatible with; clients adapt to it. */

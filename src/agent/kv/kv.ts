@@ -3,7 +3,7 @@
  * lock compares its session in the same transaction, so the session must exist.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { Store } from '../store/store.ts'
+import type { Op, Store } from '../store/store.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { notDelayed } from '../catalog/lock-delays.ts'
@@ -31,6 +31,11 @@ export function locked(current: Current, input: KvInput, session: string): KvDra
 /** Undefined if the session does not hold the key. */
 export function unlocked(current: Current, input: KvInput, session: string): KvDraft | undefined {
   return current?.session === session ? { ...input, lockIndex: current.lockIndex, session: undefined } : undefined
+}
+
+/** Belongs into each transaction in which a session takes a lock: see `SessionLocks`. */
+export function noteLock(session: string): Op {
+  return putRecord(keys.sessionLocks(session), {})
 }
 
 export interface PutOptions {
@@ -75,7 +80,8 @@ export class KvStore {
       }
       if (!draft) return { result: false }
       if (current && isSameDraft(current, draft)) return { result: true }
-      return { result: true, ops: [putRecord(keys.kv(key), draft)], compare }
+      const taken = draft.session && draft.session !== current?.session ? [noteLock(draft.session)] : []
+      return { result: true, ops: [putRecord(keys.kv(key), draft), ...taken], compare }
     })
   }
 

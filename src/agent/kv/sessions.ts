@@ -1,6 +1,6 @@
 /**
  * Creates, renews and ends sessions. A session ends with its TTL, its node, or any of its checks. Its keys are then released or deleted, in
- * the same transaction if they fit. No key stays locked by an ended session.
+ * the same transaction if they fit. Otherwise a record (`SessionLocks`) lets the leader complete the work after a crash.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -13,6 +13,7 @@ import type { Compare, Lease, Op, Store } from '../store/store.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { leaseDelays, startDelay } from '../catalog/lock-delays.ts'
+import type { SessionLocks } from '../catalog/records.ts'
 import type { KvRecord, Tables } from '../catalog/tables.ts'
 import { everyOf, type Changed } from '../catalog/topics.ts'
 
@@ -28,6 +29,8 @@ export interface SessionsOptions {
 }
 
 export type NewSession = Omit<Session, 'id' | 'createIndex' | 'modifyIndex'>
+
+type Ending = NonNullable<SessionLocks['ended']>
 
 /** Keys released in one transaction; the rest follows in others. */
 const maxKeysAtOnce = 96
@@ -99,7 +102,12 @@ export class Sessions {
       if (!session) return { result: undefined }
       const key = keys.session(session.id)
       const letting = this.#letting(session.id, session, lease)
-      return { result: session, ops: [{ op: 'delete', key }, ...letting.ops], compare: [unchanged(key, session), ...letting.compare] }
+      const [locksKey, locks] = [keys.sessionLocks(session.id), tables.sessionLocks().get(session.id)]
+      const ops: Op[] = [{ op: 'delete', key }, ...letting.ops]
+      const { behavior, lockDelayMs } = session
+      if (letting.compare.length < tables.keysHeldBy(session.id).length) ops.push(putRecord(locksKey, { ended: { behavior, lockDelayMs } }))
+      else if (locks) ops.push({ op: 'delete', key: locksKey })
+      return { result: session, ops, compare: [unchanged(key, session), unchanged(locksKey, locks), ...letting.compare] }
     })
     this.#timers.get(id)?.cancel()
     this.#timers.delete(id)
@@ -151,14 +159,15 @@ export class Sessions {
   /** Checks the sessions that changed and those of nodes that changed. */
   async #sweep(changed: Changed): Promise<void> {
     const { tables } = this.#options
-    const ids = changed ? subjectsOf(changed, 'session/') : tables.lockHolders()
+    const ids = changed ? subjectsOf(changed, 'session/') : []
     const sessions = changed
       ? new Set([
           ...ids.flatMap(id => tables.session(id).value ?? []),
           ...subjectsOf(changed, 'checks-node/').flatMap(node => tables.sessionsOfNode(node)),
         ])
       : tables.sessions().value
-    if (ids.some(id => !tables.session(id).value && tables.keysHeldBy(id).length > 0)) this.#letGoAbandonedLater()
+    // The server that ended a session may crash before it has cleaned up.
+    if (changed ? ids.some(id => !tables.session(id).value) : this.#withoutSession().length > 0) this.#letGoAbandonedLater()
     for (const session of sessions) {
       const lost =
         !tables.node(session.node).value ||
@@ -180,13 +189,16 @@ export class Sessions {
     })
   }
 
+  /** Ended sessions that have left keys, prepared queries or the record of their locks. */
   #withoutSession(): string[] {
     const { tables } = this.#options
-    return tables.lockHolders().filter(id => !tables.session(id).value)
+    const ofQueries = tables.preparedQueries().value.flatMap(({ session }) => session || [])
+    return [...new Set([...tables.lockHolders(), ...tables.sessionLocks().keys(), ...ofQueries])].filter(id => !tables.session(id).value)
   }
 
   async #letGoAbandoned(): Promise<void> {
-    for (const id of this.#withoutSession()) await this.#letGo(this.#leaderStore, id)
+    const { tables } = this.#options
+    for (const id of this.#withoutSession()) await this.#letGo(this.#leaderStore, id, tables.sessionLocks().get(id)?.ended)
   }
 
   #end(id: string, why: string): void {
@@ -207,7 +219,7 @@ export class Sessions {
     }
   }
 
-  /** Only this process knows what to do with the keys of the ended session, so retry until they are released. */
+  /** Retries until the keys of the ended session are released. */
   #letGoLater(session: Session, store: Store): void {
     this.#timers.set(
       session.id,
@@ -219,12 +231,14 @@ export class Sessions {
   }
 
   /** Releases or deletes the keys of an ended session, and deletes the prepared queries bound to it. */
-  async #letGo(store: Store, id: string, session?: Session): Promise<void> {
+  async #letGo(store: Store, id: string, session: Ending | undefined): Promise<void> {
     const { tables } = this.#options
     while (tables.keysHeldBy(id).length > 0) {
       const lease = await this.#leaseDelays(store, id, session)
       await commit(store, tables, () => ({ result: undefined, ...this.#letting(id, session, lease) }))
     }
+    if (tables.sessionLocks().has(id))
+      await commit(store, tables, () => ({ result: undefined, ops: [{ op: 'delete', key: keys.sessionLocks(id) }] }))
     for (const bound of tables.preparedQueries().value.filter(each => each.session === id)) {
       await commit(store, tables, (): Proposal<void> => {
         const query = tables.preparedQuery(bound.id).value
@@ -239,12 +253,12 @@ export class Sessions {
     return this.#options.leaderStore ?? this.#options.store
   }
 
-  async #leaseDelays(store: Store, id: string, session: Session | undefined): Promise<Lease | undefined> {
+  async #leaseDelays(store: Store, id: string, session: Ending | undefined): Promise<Lease | undefined> {
     const { tables } = this.#options
     return session && tables.keysHeldBy(id).length > 0 ? leaseDelays(store, session.lockDelayMs) : undefined
   }
 
-  #letting(id: string, session: Session | undefined, delays: Lease | undefined): { ops: Op[]; compare: Compare[] } {
+  #letting(id: string, session: Ending | undefined, delays: Lease | undefined): { ops: Op[]; compare: Compare[] } {
     const { tables } = this.#options
     const ops: Op[] = []
     const compare: Compare[] = []

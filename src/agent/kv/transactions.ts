@@ -12,7 +12,7 @@ import { storeLimits, type Compare, type Op, type Store } from '../store/store.t
 import { checkedCheck, checkedNode, checkedService } from '../catalog/catalog.ts'
 import { commitAt, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
-import { locked, unlocked, written, type KvDraft } from './kv.ts'
+import { locked, noteLock, unlocked, written, type KvDraft } from './kv.ts'
 import { notDelayed } from '../catalog/lock-delays.ts'
 import { Overlay } from './overlay.ts'
 import type { KvRecord, Tables } from '../catalog/tables.ts'
@@ -103,6 +103,8 @@ class Attempt {
   readonly #checks: Overlay<HealthCheck>
   /** Of the locks that are taken and released: sessions, and that no delay runs. */
   readonly #conditions = new Map<string, Compare>()
+  /** Sessions that take a lock. */
+  readonly #lockers = new Set<string>()
   /** Store prefixes to delete completely. */
   readonly #trees: string[] = []
   readonly #claims: { ops: Op[]; compare: Compare[] } = { ops: [], compare: [] }
@@ -146,7 +148,12 @@ class Attempt {
     }
     const parts = overlays.map(overlay => overlay.writes(covered))
     return {
-      ops: [...trees.map((prefix): Op => ({ op: 'delete-prefix', prefix })), ...parts.flatMap(part => part.ops), ...this.#claims.ops],
+      ops: [
+        ...trees.map((prefix): Op => ({ op: 'delete-prefix', prefix })),
+        ...parts.flatMap(part => part.ops),
+        ...this.#claims.ops,
+        ...Array.from(this.#lockers, noteLock),
+      ],
       compare: [...parts.flatMap(part => part.compare), ...this.#conditions.values(), ...this.#claims.compare],
     }
   }
@@ -248,6 +255,7 @@ class Attempt {
     if (!session) throw fail(`invalid session ${quote(id)}`)
     this.#conditions.set(session.id, unchanged(keys.session(session.id), session))
     const draft = locked(current, operation, session.id)
+    if (current?.session !== session.id) this.#lockers.add(session.id)
     if (draft) return draft
     throw fail(`failed to lock key ${quote(key)}, lock is already held`)
   }

@@ -62,7 +62,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
   const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
   const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
-  closing.keep(acl.tokens, each => each.close()).start()
+  void closing.keep(acl.tokens, each => each.close()).start()
   closing.keep(acl.logins, each => each.close())
   const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? leaderStore : store, tables, logger })
   closing.keep(peerings, each => each.close())

@@ -3,7 +3,7 @@
  * The file has one key a line: the first seals, all of them open, so that a key can be replaced and archives of other clusters be read.
  */
 import { createHash, randomBytes } from 'node:crypto'
-import { chmodSync, chownSync, readFileSync, statSync } from 'node:fs'
+import { chmodSync, chownSync, readFileSync, renameSync, statSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
@@ -29,6 +29,11 @@ export function keyFileOf(dataDir: string): string {
  * store without them.
  */
 export function rotationMarkOf(keyFile: string): string {
+  return `${keyFile}-changed`
+}
+
+/** The mark of builds before format 6. They copy the store before they refuse its format, so they must not find theirs beside checksums. */
+export function formerRotationMarkOf(keyFile: string): string {
   return `${keyFile}-rotated`
 }
 
@@ -111,6 +116,19 @@ export function addNewKey(path: string): ClusterKey {
 /** Puts these keys before the others of the file. */
 export function putKeysFirst(path: string, keys: readonly ClusterKey[]): void {
   change(path, present => [...keys, ...present.filter(({ id }) => keys.every(each => each.id !== id))])
+}
+
+/** Writes the keys of a running agent into the file again, unless it has the one that seals. Returns whether it had to. */
+export function repairKeyFile(path: string, keys: readonly ClusterKey[]): boolean {
+  try {
+    if (readKeyFile(path)?.some(({ id }) => id === keys[0]!.id)) return false
+  } catch (error) {
+    if (!(error instanceof MeshError && error.code === 'invalid')) throw error
+    // Its intact lines may have keys that the agent has not read.
+    renameSync(path, `${path}.damaged`)
+  }
+  putKeysFirst(path, keys)
+  return true
 }
 
 /** The key with this id seals. */

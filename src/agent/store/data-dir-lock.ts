@@ -138,8 +138,10 @@ function takeAway(path: string, judged: string): void {
   const aside = `${path}.${process.pid}.${randomBytes(4).toString('hex')}`
   try {
     renameSync(path, aside)
-  } catch {
-    return
+  } catch (error) {
+    // Another process was faster. Any other failure, such as a read-only file system, is the cause to report.
+    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return
+    throw error
   }
   try {
     if (read(aside) !== judged) linkSync(aside, path)

@@ -13,15 +13,17 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
 import { forEachInSlices } from '../../lib/slices.ts'
-import { isFull } from './data-dir.ts'
+import { Damage } from './damage.ts'
 import { lockDataDir, type DataDirLock } from './data-dir-lock.ts'
 import { EarlyWrites, type Snapshot } from './early-writes.ts'
 import { Floors } from './floors.ts'
 import { LeaseTable } from './lease-table.ts'
-import { continueInSlices, failureOf, keysUnder, openEnvironment, type Environment } from './lmdb-environment.ts'
+import { commitSync, continueInSlices, failureOf, keysUnder, openEnvironment, type Environment } from './lmdb-environment.ts'
 import { migrate } from './migrate.ts'
 import type { Migration } from './migration.ts'
-import { decodeRecord, encodeRecord, entryOf, rangeOf, type StoredRecord } from './record.ts'
+import { entryOf, rangeOf, type CheckedRecord } from './record.ts'
+import { metaKeys } from './rows.ts'
+import { StoreGuard } from './store-guard.ts'
 import {
   earlyFloor,
   floorPrefix,
@@ -56,29 +58,37 @@ export interface EmbeddedStoreOptions {
   /** Called once the directory is locked, before its store is opened. */
   beforeOpen?: (dir: string) => Promise<void>
   floors?: FloorRule
+  /** The next step in messages about damage. Default: that for a server. */
+  recovery?: string | undefined
+  /** How often the whole file is verified while the store is open. Default: every hour. */
+  scrubEveryMs?: number
 }
 
 /** Locks a data directory and opens its store. */
 export async function openEmbeddedStore(options: EmbeddedStoreOptions): Promise<Store> {
   const temporary = options.dir === undefined
   const dir = options.dir ?? mkdtempSync(join(os.tmpdir(), 'isthmus-dev-'))
+  const guard = new StoreGuard(dir, options.recovery)
   let lock: DataDirLock | undefined
   try {
     makeDirectory(dir)
     lock = await lockDataDir(dir, options.logger)
+    if (!temporary) guard.verifyAtStart()
     await options.beforeOpen?.(dir)
     const environment = await openEnvironment(join(dir, 'store'), temporary)
     try {
       migrate(environment, revisionOf(environment), { ...options, dir })
+      if (!temporary) guard.opened(environment.rows.summary()!.commits)
     } catch (error) {
       await environment.root.close()
       throw error
     }
-    return new EmbeddedStore(environment, { ...options, dir, temporary, lock })
+    return new EmbeddedStore(environment, { ...options, dir, temporary, lock, guard })
   } catch (error) {
+    guard.close()
     lock?.release()
     if (temporary) rmSync(dir, { recursive: true, force: true })
-    if (error instanceof MeshError) throw error
+    if (error instanceof MeshError || error instanceof Damage) throw guard.explain(error)
     throw new MeshError('unavailable', `cannot open the store in ${dir}: ${messageOf(error)}; check the directory's owner and its disk`, {
       cause: error,
     })
@@ -109,17 +119,19 @@ interface Written {
   group: Group
   outcomes: Outcome[]
   mayShow: number
+  /** Undefined if the group has changed nothing. */
+  commits: number | undefined
 }
 
 /** Transactions in one group. Limits the memory of a commit, not the write rate. */
 const maxGroup = 1024
 /** Keys of a prefix that are deleted without a pause. */
 const keysPerStep = 256
-const revisionKey = Buffer.from('revision')
-/** Key of the highest revision that readers may have seen without it being on disk. */
-const shownKey = Buffer.from('shown')
 /** Early revisions reserved by one commit. After a crash the store continues after them. */
 const allowance = 65_536
+/** How often an idle store looks at its files. */
+const inspectEveryMs = 5000
+const hourMs = 3_600_000
 
 class EmbeddedStore implements Store {
   readonly #environment: Environment
@@ -128,6 +140,8 @@ class EmbeddedStore implements Store {
   readonly #dir: string
   readonly #temporary: boolean
   readonly #lock: DataDirLock
+  readonly #guard: StoreGuard
+  readonly #timers: NodeJS.Timeout[] = []
   readonly #hub: WatchHub
   readonly #leases: LeaseTable
   readonly #early: EarlyWrites
@@ -149,19 +163,25 @@ class EmbeddedStore implements Store {
   /** LMDB failed to write. Its environment may then refuse every write, or abort the process when closed later, so it is reopened. */
   #failed = false
   #reopening: Promise<void> | undefined
+  /** The problem that was logged last. */
+  #reported: string | undefined
   #isOpen = true
   #closed = false
 
-  constructor(environment: Environment, options: EmbeddedStoreOptions & { dir: string; temporary: boolean; lock: DataDirLock }) {
+  constructor(
+    environment: Environment,
+    options: EmbeddedStoreOptions & { dir: string; temporary: boolean; lock: DataDirLock; guard: StoreGuard },
+  ) {
     this.#environment = environment
     this.#clock = options.clock ?? systemClock
     this.#logger = options.logger
     this.#dir = options.dir
     this.#temporary = options.temporary
     this.#lock = options.lock
+    this.#guard = options.guard
     this.#floorRule = options.floors
     this.#early = new EarlyWrites(options.floors)
-    this.#mayShow = numberIn(environment, shownKey, 0)
+    this.#mayShow = shownIn(environment)
     this.#revision = revisionOf(environment)
     if (this.#revision > this.#storedRevision()) this.#oweFloor()
     this.#hub = new WatchHub(this.#revision, options.logger, options.history ?? historyLimits)
@@ -173,6 +193,20 @@ class EmbeddedStore implements Store {
         this.#apply({ ops }, group).next()
       },
     })
+    if (this.#temporary) return
+    this.#timers = [
+      setInterval(() => this.#inspect(), inspectEveryMs).unref(),
+      setInterval(() => void this.#scrub(), options.scrubEveryMs ?? hourMs).unref(),
+    ]
+  }
+
+  get problem(): string | undefined {
+    return this.#closed ? undefined : this.#files?.problem()
+  }
+
+  /** Undefined for a temporary store, which no restart has to find. */
+  get #files(): StoreGuard | undefined {
+    return this.#temporary ? undefined : this.#guard
   }
 
   get revision(): number {
@@ -184,7 +218,7 @@ class EmbeddedStore implements Store {
     this.#checkOpen()
     const bytes = Buffer.from(key)
     if (bytes.length === 0 || bytes.length > storeLimits.maxKeyBytes) return undefined
-    const record = this.#early.record(key, this.#snapshot())
+    const record = this.#reading(() => this.#early.record(key, this.#snapshot()))
     const entry = record && entryOf(key, record)
     // LMDB shows a commit to readers before it tells the writer.
     if (entry && entry.modRevision > this.#revision) await this.#committing
@@ -195,17 +229,23 @@ class EmbeddedStore implements Store {
     while (this.#sliced || !this.#isOpen) await (this.#sliced ?? this.#opened())
     this.#checkOpen()
     // The cursor opens in this turn and keeps its LMDB snapshot, so both reads use the same one. It may be newer than what watches have seen.
-    const stored = this.#storedRevision()
+    const stored = this.#reading(() => this.#storedRevision())
     const revision = Math.max(stored, this.#revision)
     const entries: Entry[] = []
     if (Buffer.byteLength(prefix) > storeLimits.maxKeyBytes) return { entries, revision }
     const early = new Map(this.#early.under(prefix, stored))
     const scan = forEachInSlices(this.#environment.entries.getRange(rangeOf(Buffer.from(prefix))), ({ key, value }) => {
       const name = key.toString()
-      if (!early.has(name)) entries.push(entryOf(name, decodeRecord(value)))
+      if (!early.has(name)) entries.push(entryOf(name, this.#environment.rows.decode(key, value)))
     })
     this.#scans.add(scan)
-    await scan.finally(() => this.#scans.delete(scan))
+    try {
+      await scan
+    } catch (error) {
+      this.#fail(error)
+    } finally {
+      this.#scans.delete(scan)
+    }
     if (early.size === 0) return { entries, revision }
     for (const [key, record] of early) if (record) entries.push(entryOf(key, record))
     return { entries: inKeyOrder(entries), revision }
@@ -243,22 +283,28 @@ class EmbeddedStore implements Store {
   async close(): Promise<void> {
     if (this.#closed) return
     this.#closed = true
+    for (const timer of this.#timers) clearInterval(timer)
     await this.#draining
     if (this.#failed) await this.#reopen().catch(() => {})
-    if (this.#isOpen && this.#mayShow > 0 && this.#storedRevision() === this.#revision) await this.#settleShown()
+    if (this.#isOpen && this.#mayShow > 0) this.#settleShown()
     this.#leases.close()
     this.#hub.close()
-    if (this.#isOpen) await this.#close()
+    if (this.#isOpen && this.#files?.mayClose !== false) await this.#close()
+    this.#guard.close()
     if (this.#temporary) rmSync(this.#dir, { recursive: true, force: true })
     this.#lock.release()
   }
 
   /** Everything shown is on disk. Clear the reservation, so that the next process need not skip revisions. */
-  async #settleShown(): Promise<void> {
+  #settleShown(): void {
+    const { rows } = this.#environment
     try {
-      await this.#environment.meta.remove(shownKey)
+      this.#files?.beforeWrite()
+      if (this.#storedRevision() !== this.#revision) return
+      const commits = commitSync(this.#environment, () => rows.set('meta', metaKeys.shown, undefined))
+      this.#files?.afterWrite(commits)
     } catch (error) {
-      this.#logger.warn({ error: await failureOf(error) }, 'closing the store failed; indexes will skip numbers after the next start')
+      this.#logger.warn({ error: messageOf(error) }, 'closing the store failed; indexes will skip numbers after the next start')
     }
   }
 
@@ -278,7 +324,7 @@ class EmbeddedStore implements Store {
   async #show(txn: Txn): Promise<TxnResult> {
     this.#checkOpen()
     const revision = this.#revision + 1
-    const events = this.#early.make(txn, revision, this.#snapshot())
+    const events = this.#reading(() => this.#early.make(txn, revision, this.#snapshot()))
     if (!events) return { ok: false, revision: this.#revision }
     // An earlier early write already had this effect. Answer when that one is durable.
     if (events.length === 0) return this.#submit(() => ({ ok: true, revision: revision - 1 }), { early: { shown: true } })
@@ -310,12 +356,20 @@ class EmbeddedStore implements Store {
     let written: Written
     try {
       if (this.#failed) await this.#reopen()
-      written = await this.#transact(this.#write(jobs, owed))
+      this.#files?.beforeWrite()
     } catch (error) {
       await this.#refuse(jobs, error)
       return
     }
-    const { group, outcomes, mayShow } = written
+    try {
+      written = await this.#transact(this.#write(jobs, owed))
+    } catch (error) {
+      await this.#refuse(jobs, error, this.#files?.afterWrite(undefined))
+      return
+    }
+    const { group, outcomes, mayShow, commits } = written
+    // The open file has the commit, so watches see it, even if it cannot be acknowledged.
+    const lost = this.#files?.afterWrite(commits)
     this.#mayShow = mayShow
     if (owed) {
       this.#early.drop([owed])
@@ -328,7 +382,8 @@ class EmbeddedStore implements Store {
       if (!job.early?.shown) this.#ordinary -= 1
       if ('error' in outcome) return job.reject(outcome.error)
       job.committed?.(outcome.value)
-      job.resolve(outcome.value)
+      if (lost) job.reject(lost)
+      else job.resolve(outcome.value)
     })
   }
 
@@ -349,26 +404,28 @@ class EmbeddedStore implements Store {
   }
 
   *#write(jobs: Job[], owed: WatchEvent | undefined): Generator<void, Written> {
-    const group: Group = { revision: Math.max(this.#storedRevision(), this.#revision), batches: [], changed: owed !== undefined }
+    const { rows } = this.#environment
+    const group: Group = { revision: Math.max(rows.begin(), this.#revision), batches: [], changed: owed !== undefined }
     if (owed) this.#put(owed.key, floorValue, '', owed.modRevision)
     const outcomes: Outcome[] = []
     for (const job of jobs) outcomes.push(yield* runJob(job, group))
-    if (group.changed) this.#environment.meta.putSync(revisionKey, Buffer.from(String(group.revision)))
     let mayShow = this.#mayShow
     if (jobs.some(job => job.early) && group.revision + allowance / 2 > mayShow) {
       mayShow = group.revision + allowance
-      this.#environment.meta.putSync(shownKey, Buffer.from(String(mayShow)))
+      rows.set('meta', metaKeys.shown, Buffer.from(String(mayShow)))
     }
-    return { group, outcomes, mayShow }
+    return { group, outcomes, mayShow, commits: rows.finish(group.changed ? group.revision : undefined) }
   }
 
   /** Reopens LMDB. Reads wait for it, usually a few ms. If it fails, the next read or write tries again. */
   #reopen(): Promise<void> {
     const work = async () => {
+      this.#files?.beforeReopen()
       if (this.#isOpen) await this.#close()
       Object.assign(this.#environment, await openEnvironment(join(this.#dir, 'store'), this.#temporary))
       this.#isOpen = true
       this.#failed = false
+      this.#files?.opened(this.#environment.rows.summary()!.commits)
     }
     this.#reopening = work().finally(() => (this.#reopening = undefined))
     return this.#reopening
@@ -385,6 +442,7 @@ class EmbeddedStore implements Store {
     try {
       await (this.#reopening ?? this.#reopen())
     } catch (error) {
+      if (error instanceof MeshError) throw error
       throw new MeshError('unavailable', `the store in ${this.#dir} cannot be opened: ${messageOf(error)}; check its disk`, {
         cause: error,
       })
@@ -392,15 +450,12 @@ class EmbeddedStore implements Store {
   }
 
   /** Rolls back jobs that could not be written. Watches must list again if they saw any of them, or early writes made on top of them. */
-  async #refuse(jobs: Job[], error: unknown): Promise<void> {
+  async #refuse(jobs: Job[], error: unknown, ofFiles?: MeshError): Promise<void> {
+    const isOfLmdb = !(error instanceof MeshError || error instanceof Damage)
     const reason = await failureOf(error)
-    this.#failed = true
-    this.#logger.error({ error: reason }, 'the store cannot write')
-    const failure = new MeshError(
-      'unavailable',
-      `the store in ${this.#dir} cannot write: ${reason}; ${isFull(this.#dir) ? 'its disk is full: free some space, and writes resume' : 'check its disk'}`,
-      { cause: error },
-    )
+    this.#failed ||= isOfLmdb
+    const failure = ofFiles ?? (isOfLmdb ? this.#guard.cannotWrite(reason, error) : this.#guard.explain(error))
+    this.#logger.error({ error: isOfLmdb && !ofFiles ? reason : failure.message }, 'the store cannot write')
     const undone = jobs.some(job => job.early?.shown)
     const refused = undone ? [...jobs, ...this.#queue.filter(job => job.early?.shown)] : jobs
     if (undone) {
@@ -475,7 +530,7 @@ class EmbeddedStore implements Store {
     const recent = this.#hub.since(notAfter)
     if (!recent) {
       const all = this.#environment.entries.getRange({ start: first, end: Buffer.concat([last, Buffer.from([0])]) })
-      for (const { value } of all) if (decodeRecord(value).modRevision > notAfter) return false
+      for (const { key, value } of all) if (this.#environment.rows.decode(key, value).modRevision > notAfter) return false
       return true
     }
     for (const { events } of [...recent, ...group.batches]) {
@@ -495,7 +550,7 @@ class EmbeddedStore implements Store {
     floors?.note(key, before?.value, value)
     this.#leases.hang(bytes, before?.lease ?? '', lease)
     const createRevision = before?.createRevision ?? revision
-    this.#environment.entries.putSync(bytes, encodeRecord({ createRevision, modRevision: revision, lease, value }))
+    this.#environment.rows.putRecord(bytes, { createRevision, modRevision: revision, lease, value }, before)
     return { key, value, createRevision, modRevision: revision }
   }
 
@@ -505,12 +560,12 @@ class EmbeddedStore implements Store {
     const key = bytes.toString()
     floors?.note(key, before.value, undefined)
     this.#leases.hang(bytes, before.lease, '')
-    this.#environment.entries.removeSync(bytes)
+    this.#environment.rows.removeRecord(bytes, before)
     return { key, value: null, createRevision: 0, modRevision: revision }
   }
 
   #storedRevision(): number {
-    return numberIn(this.#environment, revisionKey, 1)
+    return this.#environment.rows.revision()
   }
 
   #snapshot(): Snapshot {
@@ -521,9 +576,40 @@ class EmbeddedStore implements Store {
     }
   }
 
-  #record(key: Buffer): StoredRecord | undefined {
-    const bytes = this.#environment.entries.get(key)
-    return bytes && decodeRecord(bytes)
+  #record(key: Buffer): CheckedRecord | undefined {
+    return this.#environment.rows.record(key)
+  }
+
+  /** Runs a read outside of a group. */
+  #reading<T>(read: () => T): T {
+    this.#files?.beforeRead()
+    try {
+      return read()
+    } catch (error) {
+      this.#fail(error)
+    }
+  }
+
+  #fail(error: unknown): never {
+    throw error instanceof Damage ? this.#guard.explain(error) : error
+  }
+
+  #inspect(): void {
+    const { problem } = this
+    if (problem === this.#reported) return
+    if (problem === undefined) this.#logger.info('the store can write again')
+    else this.#logger.error({ error: problem }, 'the store cannot write')
+    this.#reported = problem
+  }
+
+  async #scrub(): Promise<void> {
+    while (this.#sliced) await this.#sliced
+    if (this.#closed || !this.#isOpen || this.problem !== undefined) return
+    const snapshot = this.#environment.root.useReadTransaction()
+    const steps = this.#guard.scrub()
+    const scan = forEachInSlices(steps, () => this.#isOpen || steps.return()).finally(() => snapshot.done())
+    this.#scans.add(scan)
+    await scan.finally(() => this.#scans.delete(scan))
   }
 
   #checkOpen(): void {
@@ -531,13 +617,13 @@ class EmbeddedStore implements Store {
   }
 }
 
-function numberIn({ meta }: Environment, key: Buffer, absent: number): number {
-  return Number(meta.get(key)?.toString() ?? absent)
+function shownIn({ meta }: Environment): number {
+  return Number(meta.get(metaKeys.shown)?.toString() ?? 0)
 }
 
 /** The highest revision that readers may have seen before this start. */
 function revisionOf(environment: Environment): number {
-  return Math.max(numberIn(environment, revisionKey, 1), numberIn(environment, shownKey, 0))
+  return Math.max(environment.rows.revision(), shownIn(environment))
 }
 
 /** A MeshError refuses this job only. Any other error comes from LMDB and rolls back the whole group. */

@@ -78,9 +78,9 @@ export class LeaseTable {
 
   /** Moves a key from lease `before` to `lease`; '' means none. */
   hang(key: Buffer, before: string, lease: string): void {
-    const { leased } = this.#environment
-    if (before !== '' && before !== lease) leased.removeSync(leasedKey(before, key))
-    if (lease !== '') leased.putSync(leasedKey(lease, key), nothing)
+    const { rows } = this.#environment
+    if (before !== '' && before !== lease) rows.set('leased', leasedKey(before, key), undefined)
+    if (lease !== '') rows.set('leased', leasedKey(lease, key), nothing)
   }
 
   async #renew(id: string): Promise<boolean> {
@@ -134,7 +134,7 @@ export class LeaseTable {
 
   #write(id: string, ttlMs: number): true {
     const record: LeaseRecord = { ttlMs, endsAtMs: this.#clock.nowMs() + ttlMs }
-    this.#environment.leases.putSync(Buffer.from(id), Buffer.from(JSON.stringify(record)))
+    this.#environment.rows.set('leases', Buffer.from(id), Buffer.from(JSON.stringify(record)))
     return true
   }
 
@@ -144,7 +144,7 @@ export class LeaseTable {
       keysUnder(this.#environment.leased, prefix).map(key => key.subarray(prefix.length)),
       group,
     )
-    this.#environment.leases.removeSync(Buffer.from(id))
+    this.#environment.rows.set('leases', Buffer.from(id), undefined)
     return true
   }
 }

@@ -4,24 +4,16 @@
  */
 import { chmodSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Database, RootDatabase } from 'lmdb'
+import type { RootDatabase } from 'lmdb'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { runInSlices } from '../../lib/slices.ts'
 import { rangeOf } from './record.ts'
-import { checkStoreFile } from './store-file.ts'
+import { Rows, type Table, type Tables } from './rows.ts'
 
-export type Table = Database<Buffer, Buffer>
-
-export interface Environment {
+/** Read from the tables, and write through `rows`. */
+export interface Environment extends Tables {
   root: RootDatabase<Buffer, Buffer>
-  /** key -> record. */
-  entries: Table
-  /** `revision` -> decimal text. */
-  meta: Table
-  /** lease id -> LeaseRecord as JSON. */
-  leases: Table
-  /** lease id, NUL, key -> empty: the keys attached to a lease. */
-  leased: Table
+  rows: Rows
 }
 
 function refuseNativeModule(cause: unknown): never {
@@ -34,10 +26,10 @@ function refuseNativeModule(cause: unknown): never {
   )
 }
 
+/** The file must be new or verified (`StoreGuard`): LMDB trusts it. */
 export async function openEnvironment(path: string, temporary: boolean): Promise<Environment> {
   const { open } = await import('lmdb').catch(refuseNativeModule)
   mkdirSync(path, { recursive: true, mode: 0o700 })
-  checkStoreFile(join(path, 'data.mdb'))
   const binary = { encoding: 'binary', keyEncoding: 'binary' } as const
   // overlappingSync, the default of lmdb-js, may resolve a write before it is on disk. Without it, a commit writes the data, calls
   // fdatasync, and then writes the meta page through O_DSYNC. eventTurnBatching creates a promise of its own that cannot be handled: a
@@ -46,7 +38,17 @@ export async function openEnvironment(path: string, temporary: boolean): Promise
   // The file contains the CA's keys.
   chmodSync(join(path, 'data.mdb'), 0o600)
   const table = (name: string): Table => root.openDB<Buffer, Buffer>(name, binary)
-  return { root, entries: table('entries'), meta: table('meta'), leases: table('leases'), leased: table('leased') }
+  const tables = { entries: table('entries'), meta: table('meta'), leases: table('leases'), leased: table('leased') }
+  return { root, ...tables, rows: new Rows(tables) }
+}
+
+/** Commits the writes of `work` before it returns. Returns the number of the commit, if there was one. */
+export function commitSync({ root, rows }: Environment, work: () => void): number | undefined {
+  return root.transactionSync(() => {
+    rows.begin()
+    work()
+    return rows.finish()
+  })
 }
 
 /** Collect the keys before deleting any: a cursor must not read pages that change. */

@@ -4,12 +4,10 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Environment } from './lmdb-environment.ts'
+import { commitSync, type Environment } from './lmdb-environment.ts'
 import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from './migration.ts'
-import { decodeRecord, encodeRecord, leasedKey } from './record.ts'
-
-const formatKey = Buffer.from('format')
-const revisionKey = Buffer.from('revision')
+import { leasedKey, type StoredRecord } from './record.ts'
+import { metaKeys } from './rows.ts'
 
 interface MigrationOptions {
   migrations?: readonly Migration[] | undefined
@@ -19,10 +17,10 @@ interface MigrationOptions {
 
 /** Refuses data of a newer format, and changes nothing then. */
 export function migrate(environment: Environment, revision: number, { migrations = [], dir, logger }: MigrationOptions): void {
-  const { meta, root } = environment
+  const { meta, rows } = environment
   const latest = latestFormat(migrations)
-  const isNew = meta.get(revisionKey) === undefined && [...environment.entries.getKeys({ limit: 1 })].length === 0
-  const format = Number(meta.get(formatKey)?.toString() ?? (isNew ? latest : firstFormat))
+  const isNew = rows.revision() === 1 && [...environment.entries.getKeys({ limit: 1 })].length === 0
+  const format = Number(meta.get(metaKeys.format)?.toString() ?? (isNew ? latest : firstFormat))
   if (!(format <= latest)) {
     throw new MeshError(
       'unavailable',
@@ -30,16 +28,18 @@ export function migrate(environment: Environment, revision: number, { migrations
     )
   }
   const steps = stepsFrom(format, migrations)
-  if (steps.length === 0 && meta.get(formatKey) !== undefined) return
+  const hasChecksums = rows.summary() !== undefined
+  if (steps.length === 0 && hasChecksums && meta.get(metaKeys.format) !== undefined) return
   const startedAt = performance.now()
   let entries = 0
-  root.transactionSync(() => {
+  commitSync(environment, () => {
+    if (!hasChecksums) rows.addChecksums()
     if (steps.length > 0) entries = migrateEntries(environment, steps)
     for (const { key, value } of steps.flatMap(step => step.adds ?? [])) {
       const record = { createRevision: revision, modRevision: revision, lease: '', value }
-      environment.entries.putSync(Buffer.from(key), encodeRecord(record))
+      rows.putRecord(Buffer.from(key), record, rows.record(Buffer.from(key)))
     }
-    meta.putSync(formatKey, Buffer.from(String(latest)))
+    rows.set('meta', metaKeys.format, Buffer.from(String(latest)))
   })
   if (steps.length === 0) return
   const facts = { from: format, to: latest, entries, ms: Math.round(performance.now() - startedAt) }
@@ -47,25 +47,25 @@ export function migrate(environment: Environment, revision: number, { migrations
 }
 
 /** Returns how many entries there are. */
-function migrateEntries({ entries, leased }: Environment, steps: readonly Migration[]): number {
+function migrateEntries({ entries, rows }: Environment, steps: readonly Migration[]): number {
   // Collect the keys first: a cursor must not read pages that change, and new keys must not be migrated again.
   const keys = [...entries.getKeys({})].map(key => Buffer.from(key))
-  const moved: { key: Buffer; bytes: Buffer }[] = []
+  const moved: { key: Buffer; record: StoredRecord }[] = []
   for (const key of keys) {
-    const record = decodeRecord(entries.get(key)!)
+    const record = rows.record(key)!
     const old = { key: key.toString(), value: record.value }
     const next = migrated(old, steps)
     if (next?.key === old.key) {
-      if (next.value !== old.value) entries.putSync(key, encodeRecord({ ...record, value: next.value }))
+      if (next.value !== old.value) rows.putRecord(key, { ...record, value: next.value }, record)
       continue
     }
-    if (next) moved.push({ key: Buffer.from(next.key), bytes: encodeRecord({ ...record, value: next.value }) })
-    entries.removeSync(key)
+    if (next) moved.push({ key: Buffer.from(next.key), record: { ...record, value: next.value } })
+    rows.removeRecord(key, record)
     if (record.lease === '') continue
-    leased.removeSync(leasedKey(record.lease, key))
-    if (next) leased.putSync(leasedKey(record.lease, Buffer.from(next.key)), Buffer.from([0]))
+    rows.set('leased', leasedKey(record.lease, key), undefined)
+    if (next) rows.set('leased', leasedKey(record.lease, Buffer.from(next.key)), Buffer.from([0]))
   }
   // An entry may take the place that another one leaves.
-  for (const { key, bytes } of moved) entries.putSync(key, bytes)
+  for (const { key, record } of moved) rows.putRecord(key, record, rows.record(key))
   return keys.length
 }

@@ -18,6 +18,11 @@ export interface Migration {
   entry(old: StoredValue): StoredValue | undefined
   /** The former value for a new one, written while several servers share the data and some of them do not read the new format. Absent: it is the same. */
   back?(next: StoredValue): Uint8Array
+  /**
+   * From this format on, servers that share a store write each value with a checksum; the embedded engine has its own. Returns true for the keys
+   * that get one at once, with a new revision. They must have no lease. Others get it with their next write.
+   */
+  checksumsAtOnce?(key: string): boolean
   /** Entries to add, with the newest revision. */
   adds?: readonly StoredValue[]
 }

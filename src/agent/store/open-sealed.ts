@@ -4,7 +4,16 @@
  */
 import { chmodSync, existsSync, rmSync, statSync } from 'node:fs'
 import { MeshError } from '../../lib/errors.ts'
-import { givenUpFileOf, keyFileOf, newClusterKey, readGivenUp, readKeyFile, rotationMarkOf, writeKeyFile } from './cluster-key.ts'
+import {
+  formerRotationMarkOf,
+  givenUpFileOf,
+  keyFileOf,
+  newClusterKey,
+  readGivenUp,
+  readKeyFile,
+  rotationMarkOf,
+  writeKeyFile,
+} from './cluster-key.ts'
 import type { EmbeddedStoreOptions } from './embedded.ts'
 import { findSecrets, sealStored } from './seal-stored.ts'
 import { Seal } from './seal.ts'
@@ -12,40 +21,43 @@ import type { SecretsOf } from './sealed-records.ts'
 import { SealedStore } from './sealed-store.ts'
 import type { Store } from './store.ts'
 
-export interface SealedStoreOptions extends Pick<EmbeddedStoreOptions, 'dir' | 'logger'> {
+export interface SealedStoreOptions extends Pick<EmbeddedStoreOptions, 'dir' | 'logger' | 'recovery'> {
   secretsOf: SecretsOf
+  /** Spares each start the other keys. Default: any key can have secrets. */
+  secretPrefixes?: readonly string[]
   openEngine: (options: EmbeddedStoreOptions) => Promise<Store>
 }
 
 export async function openSealedStore(options: SealedStoreOptions): Promise<SealedStore> {
-  const { dir: given, secretsOf, logger, openEngine } = options
+  const { dir: given, secretsOf, logger, recovery, openEngine } = options
   let opened: { seal: Seal; keyFile: string } | undefined
   const beforeOpen = async (dir: string) => {
     opened = { seal: await openSeal(dir, options), keyFile: keyFileOf(dir) }
   }
-  const engine = await openEngine({ dir: given, logger, beforeOpen })
+  const engine = await openEngine({ dir: given, logger, recovery, beforeOpen })
   return new SealedStore({ engine, ...opened!, secretsOf, logger })
 }
 
-async function openSeal(dir: string, { secretsOf, logger }: SealedStoreOptions): Promise<Seal> {
+async function openSeal(dir: string, { secretsOf, secretPrefixes = [''], logger }: SealedStoreOptions): Promise<Seal> {
   const path = keyFileOf(dir)
   const stored = readKeyFile(path)
   if (stored) hideFromOthers(path)
   const keys = stored ?? [newClusterKey()]
   const seal = new Seal(keys)
-  const { plain, former, closedWith } = await findSecrets(dir, seal, secretsOf)
+  const { plain, former, closedWith } = await findSecrets(dir, seal, secretsOf, secretPrefixes)
   const givenUp = closedWith.size > 0 ? readGivenUp(path) : ''
   for (const id of closedWith) if (id !== givenUp) throw missingKey(dir, path, id, stored !== undefined)
   // The key must be on disk before anything is sealed with it.
   if (!stored) writeKeyFile(path, keys)
-  if (plain > 0 || former > 0 || closedWith.size > 0 || existsSync(rotationMarkOf(path))) {
+  const marks = [rotationMarkOf(path), formerRotationMarkOf(path)]
+  if (plain > 0 || former > 0 || closedWith.size > 0 || marks.some(existsSync)) {
     await sealStored(dir, seal, secretsOf)
     if (plain > 0)
       logger.warn({ records: plain, keyFile: path }, 'secrets in the store are sealed now; back up the file of the cluster key')
     if (former > 0) logger.info({ records: former, keyId: seal.keyId }, 'the store is sealed with the new cluster key now')
     if (givenUp !== '') logger.warn({ keyId: givenUp }, 'everything that the lost cluster key sealed was deleted')
   }
-  for (const file of [givenUpFileOf(path), rotationMarkOf(path)]) rmSync(file, { force: true })
+  for (const file of [givenUpFileOf(path), ...marks]) rmSync(file, { force: true })
   return seal
 }
 

@@ -3,7 +3,7 @@
  * cluster is not in the store does not start: it would become a new one.
  */
 import { randomUUID } from 'node:crypto'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import os from 'node:os'
 import { join } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
@@ -11,6 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
 import { givenUpFileOf, keyFileOf, newClusterKey, readGivenUp, readKeyFile } from './cluster-key.ts'
+import { commitCountFileOf } from './commit-count.ts'
 import { lockDataDir } from './data-dir-lock.ts'
 import type { Migration } from './migration.ts'
 import { OwnRecords } from './own-records.ts'
@@ -61,8 +62,10 @@ export async function openSharedStore(options: SharedStoreOptions): Promise<Shar
     const giveUp = (keyId: string) => giveUpSecrets(engine!, keyFile, keyId, secretsOf)
     const key = await SharedKey.open({ ...options, engine, keyFile, giveUp })
     const id = known ?? newServerId(idFile)
+    // The cluster has moved out of this directory, and may move back in.
+    rmSync(commitCountFileOf(dir), { force: true })
     const sealed = { engine: new OwnRecords(engine, id), seal: key.seal, secretsOf, keyFile, logger }
-    const store = new SharedStore(sealed, { format, key, release })
+    const store = new SharedStore(sealed, { format, key, release, server: { id, file: idFile } })
     if (await key.hasNewKey()) await store.sealAgain()
     return store
   } catch (error) {
@@ -72,18 +75,27 @@ export async function openSharedStore(options: SharedStoreOptions): Promise<Shar
   }
 }
 
+interface SharedParts {
+  format: SharedFormat
+  key: SharedKey
+  release: () => void
+  server: { id: string; file: string }
+}
+
 /** Shares its cluster key and the format of the data with other servers, and gives up the data directory when it is closed. */
 export class SharedStore extends SealedStore {
   readonly format: SharedFormat
   readonly #key: SharedKey
   readonly #release: () => void
+  readonly #server: SharedParts['server']
 
-  constructor(options: ConstructorParameters<typeof SealedStore>[0], parts: { format: SharedFormat; key: SharedKey; release: () => void }) {
+  constructor(options: ConstructorParameters<typeof SealedStore>[0], parts: SharedParts) {
     super(options)
     const { format, key, release } = parts
     this.format = format
     this.#key = key
     this.#release = release
+    this.#server = parts.server
     const failed = (error: unknown) =>
       options.logger.warn({ error: messageOf(error) }, 'the local state of this server is still sealed with the previous cluster key')
     // The server that replaced the key seals everything else.
@@ -94,6 +106,12 @@ export class SharedStore extends SealedStore {
     this.presentKeys()
     await this.#key.publish()
     return this.sealRecords('')
+  }
+
+  protected override repairFiles(): void {
+    super.repairFiles()
+    const { id, file } = this.#server
+    if (!existsSync(file) || readFileSync(file, 'utf8').trim() !== id) replaceFile(file, `${id}\n`, 0o600)
   }
 
   override async close(): Promise<void> {
@@ -107,7 +125,11 @@ export class SharedStore extends SealedStore {
 function readServerId(path: string): string | undefined {
   try {
     const id = readFileSync(path, 'utf8').trim()
-    return /^[\w-]{8,64}$/.test(id) ? id : undefined
+    if (/^[\w-]{8,64}$/.test(id)) return id
+    throw new MeshError(
+      'invalid',
+      `${path} is damaged; put back a copy, or remove it and register the services of this server again that its configuration does not have`,
+    )
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error
     return undefined

@@ -7,7 +7,7 @@ import { StoreLayer } from './store-layer.ts'
 import { floorPrefix } from './store.ts'
 import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, WatchHandler } from './store.ts'
 
-const everyPartition = 'partition/'
+export const everyPartition = 'partition/'
 const everyFloor = `${floorPrefix}${everyPartition}`
 
 /** The record that exists as long as the partition takes writes. */

@@ -1,4 +1,6 @@
-/** Encoding of a stored value (two revisions and a lease id before the bytes), and key ranges of prefixes. */
+/** Encoding of a stored value (a checksum, two revisions and a lease id before the bytes), and key ranges of prefixes. */
+import { crc32 } from 'node:zlib'
+import { Damage, quoteKey } from './damage.ts'
 import type { Entry } from './store.ts'
 
 export interface StoredRecord {
@@ -9,27 +11,93 @@ export interface StoredRecord {
   value: Uint8Array
 }
 
-/** Bytes before the lease id: two float64 and its length. */
-const head = 17
+export interface CheckedRecord extends StoredRecord {
+  checksum: number
+}
 
-export function encodeRecord(record: StoredRecord): Buffer {
-  const bytes = Buffer.allocUnsafe(head + record.lease.length + record.value.length)
-  bytes.writeDoubleBE(record.createRevision, 0)
-  bytes.writeDoubleBE(record.modRevision, 8)
-  bytes.writeUInt8(record.lease.length, 16)
-  bytes.write(record.lease, head, 'latin1')
-  bytes.set(record.value, head + record.lease.length)
+/**
+ * Bytes before the lease id: the checksum, two revisions of 48 bits, and the length of the id. Formats before 6 have two float64 in place of the
+ * first three. The value has the same position in both, because earlier builds read secrets before they refuse the format.
+ */
+const head = 17
+export const checksumBytes = 4
+/** Leaves half of the 48 bits to the writes after a restore. */
+export const maxRestoredRevision = 2 ** 47
+
+/** The checksum covers the key, too: a record under an altered key is another record. */
+export function encodeRecord(key: Buffer, record: StoredRecord): Buffer {
+  const bytes = withLeaseAndValue(record)
+  bytes.writeUIntBE(record.createRevision, 4, 6)
+  bytes.writeUIntBE(record.modRevision, 10, 6)
+  bytes.writeUInt32BE(checksumOfRecord(key, bytes, record.value), 0)
   return bytes
 }
 
-export function decodeRecord(bytes: Buffer): StoredRecord {
+/** Throws `Damage` unless the checksum matches. */
+export function decodeRecord(key: Buffer, bytes: Buffer): CheckedRecord {
+  const start = head + (bytes[16] ?? 0)
+  const value = bytes.subarray(start)
+  const checksum = checksumOfRecord(key, bytes, value)
+  if (bytes.length < start || bytes.readUInt32BE(0) !== checksum)
+    throw new Damage(`the record ${quoteKey(key)} does not match its checksum`)
+  return {
+    createRevision: bytes.readUIntBE(4, 6),
+    modRevision: bytes.readUIntBE(10, 6),
+    lease: start === head ? '' : bytes.toString('latin1', head, start),
+    value,
+    checksum,
+  }
+}
+
+/** The CRC-32 of key and value. */
+export function checksumOf(key: Uint8Array, value: Uint8Array): number {
+  return crc32(value, continued(0, key, 0, key.length))
+}
+
+/** The CRC-32 of the key and of the record after its checksum. `value` has the last bytes of the record. */
+function checksumOfRecord(key: Uint8Array, bytes: Uint8Array, value: Uint8Array): number {
+  const start = continued(continued(0, key, 0, key.length), bytes, checksumBytes, bytes.length - value.length)
+  return value.length === 0 ? start : crc32(value, start)
+}
+
+/** Continues a CRC-32. For a few bytes, this loop costs less than a native call. */
+function continued(start: number, bytes: Uint8Array, from: number, to: number): number {
+  let crc = ~start
+  for (let i = from; i < to; i += 1) crc = crcTable[(crc ^ bytes[i]!) & 0xff]! ^ (crc >>> 8)
+  return ~crc >>> 0
+}
+
+const crcTable = Int32Array.from({ length: 256 }, (_, byte) => {
+  let crc = byte
+  for (let bit = 0; bit < 8; bit += 1) crc = crc & 1 ? 0xedb88320 ^ (crc >>> 1) : crc >>> 1
+  return crc
+})
+
+/** Encodes a record of the formats before 6. */
+export function encodeFormerRecord(record: StoredRecord): Buffer {
+  const bytes = withLeaseAndValue(record)
+  bytes.writeDoubleBE(record.createRevision, 0)
+  bytes.writeDoubleBE(record.modRevision, 8)
+  return bytes
+}
+
+export function decodeFormerRecord(bytes: Buffer): CheckedRecord {
   const start = head + bytes.readUInt8(16)
   return {
     createRevision: bytes.readDoubleBE(0),
     modRevision: bytes.readDoubleBE(8),
     lease: bytes.toString('latin1', head, start),
     value: bytes.subarray(start),
+    checksum: 0,
   }
+}
+
+function withLeaseAndValue({ lease, value }: StoredRecord): Buffer {
+  const bytes = Buffer.allocUnsafe(head + lease.length + value.length)
+  bytes.writeUInt8(lease.length, 16)
+  if (lease !== '') bytes.write(lease, head, 'latin1')
+  bytes.set(value, head + lease.length)
+  return bytes
 }
 
 /** Attaches a key to a lease. */

@@ -6,8 +6,8 @@
 import { closeSync, existsSync, fsyncSync, linkSync, openSync, renameSync, rmSync, statSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Seal } from './seal.ts'
-import { openEnvironment, type Environment, type Table } from './lmdb-environment.ts'
-import { decodeRecord, encodeRecord } from './record.ts'
+import { keysUnder, openEnvironment, commitSync, type Environment } from './lmdb-environment.ts'
+import { metaKeys, plainTables, type Table } from './rows.ts'
 import { hasPlainSecret, keyIdsOf, openRecord, sealRecord, type SecretsOf } from './sealed-records.ts'
 
 const maxBatch = { entries: 4096, bytes: 16 * 1024 * 1024 } as const
@@ -24,19 +24,19 @@ const fileOf = (dataDir: string) => join(dataDir, 'store', 'data.mdb')
 const workOf = (dataDir: string) => join(dataDir, 'store-sealing')
 const formerOf = (dataDir: string) => join(workOf(dataDir), 'former.mdb')
 
-/** Looks through the store for secrets. */
-export async function findSecrets(dataDir: string, seal: Seal, secretsOf: SecretsOf): Promise<StoredSecrets> {
+/** Looks for secrets under these prefixes. */
+export async function findSecrets(dataDir: string, seal: Seal, secretsOf: SecretsOf, prefixes: readonly string[]): Promise<StoredSecrets> {
   finishErasing(dataDir)
   const found: StoredSecrets = { plain: 0, former: 0, closedWith: new Set() }
   if (!existsSync(fileOf(dataDir))) return found
-  const { root, entries } = await openEnvironment(join(dataDir, 'store'), false)
+  const { root, entries, rows } = await openEnvironment(join(dataDir, 'store'), false)
   try {
     // Keys first: most values are no secrets and need not be read.
-    for (const key of entries.getKeys({})) {
+    for (const key of prefixes.flatMap(prefix => keysUnder(entries, Buffer.from(prefix)))) {
       const name = key.toString()
       const secrets = secretsOf(name)
       if (secrets === undefined) continue
-      const record = decodeRecord(entries.get(key)!)
+      const record = rows.record(key)!
       if (hasPlainSecret(record.value, secrets)) found.plain += 1
       if (keyIdsOf(record.value, secrets).some(id => id !== seal.keyId)) found.former += 1
       for (const id of openRecord(seal, name, record.value, secrets).closed) if (!seal.knows(id)) found.closedWith.add(id)
@@ -52,16 +52,21 @@ export async function sealStored(dataDir: string, seal: Seal, secretsOf: Secrets
   const from = await openEnvironment(join(dataDir, 'store'), false)
   const to = await openEnvironment(workOf(dataDir), false)
   try {
-    copyTable(from.meta, to, 'meta')
-    copyTable(from.leases, to, 'leases')
-    copyTable(from.leased, to, 'leased')
-    copyTable(from.entries, to, 'entries', (key, value) => {
+    // Data without checksums get them from the migration, together with their format.
+    const summary = from.rows.summary()
+    if (summary) commitSync(to, () => to.rows.addChecksums(summary))
+    for (const name of plainTables) {
+      copyTable(from[name], to, (key, value) => {
+        if (name !== 'meta' || !key.equals(metaKeys.summary)) to.rows.set(name, key, value)
+      })
+    }
+    copyTable(from.entries, to, (key, bytes) => {
       const name = key.toString()
       const secrets = secretsOf(name)
-      if (secrets === undefined) return value
-      const record = decodeRecord(value)
+      const record = from.rows.decode(key, bytes)
+      if (secrets === undefined) return to.rows.putRecord(key, record, undefined)
       const opened = openRecord(seal, name, record.value, secrets).value
-      return opened && encodeRecord({ ...record, value: sealRecord(seal, name, opened, secrets) })
+      if (opened) to.rows.putRecord(key, { ...record, value: sealRecord(seal, name, opened, secrets) }, undefined)
     })
   } finally {
     await Promise.all([from.root.close(), to.root.close()])
@@ -69,27 +74,20 @@ export async function sealStored(dataDir: string, seal: Seal, secretsOf: Secrets
   replaceStore(dataDir)
 }
 
-function copyTable(
-  from: Table,
-  to: Environment,
-  name: 'entries' | 'meta' | 'leases' | 'leased',
-  convert: (key: Buffer, value: Buffer) => Buffer | undefined = (_key, value) => value,
-): void {
+function copyTable(from: Table, to: Environment, put: (key: Buffer, value: Buffer) => void): void {
   let batch: [Buffer, Buffer][] = []
   let bytes = 0
   const write = () => {
-    to.root.transactionSync(() => {
-      for (const [key, value] of batch) to[name].putSync(key, value)
+    commitSync(to, () => {
+      for (const [key, value] of batch) put(key, value)
     })
     batch = []
     bytes = 0
   }
   for (const { key, value } of from.getRange({})) {
-    const converted = convert(key, value)
-    if (!converted) continue
     // Both are views of memory that LMDB reuses.
-    batch.push([Buffer.from(key), Buffer.from(converted)])
-    bytes += converted.length
+    batch.push([Buffer.from(key), Buffer.from(value)])
+    bytes += value.length
     if (batch.length >= maxBatch.entries || bytes >= maxBatch.bytes) write()
   }
   write()

@@ -20,9 +20,16 @@ interface Derived {
 export class Seal {
   /** The first one seals. */
   #keys: readonly Derived[]
+  #clusterKeys: readonly ClusterKey[]
 
   constructor(keys: readonly ClusterKey[]) {
     this.#keys = keys.map(derived)
+    this.#clusterKeys = keys
+  }
+
+  /** For writing the key file again. */
+  get clusterKeys(): readonly ClusterKey[] {
+    return this.#clusterKeys
   }
 
   /** The id of the key that seals. */
@@ -33,6 +40,7 @@ export class Seal {
   /** Takes over what the key file holds now. */
   replaceKeys(keys: readonly ClusterKey[]): void {
     this.#keys = keys.map(derived)
+    this.#clusterKeys = keys
   }
 
   seal(value: Uint8Array, boundTo: string): string {

@@ -1,10 +1,11 @@
 /** A store whose engine never sees a secret in plain text: secrets are sealed as they are written and opened as they are read. */
 import { writeFileSync } from 'node:fs'
+import { dirname } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { mapInSlices } from '../../lib/slices.ts'
 import { batches } from './batches.ts'
-import { readKeyFile, rotationMarkOf, withFirst, type ClusterKey } from './cluster-key.ts'
+import { readKeyFile, repairKeyFile, rotationMarkOf, withFirst, type ClusterKey } from './cluster-key.ts'
 import type { Seal } from './seal.ts'
 import { keyIdsOf, openRecord, sealRecord, type SecretsOf } from './sealed-records.ts'
 import { StoreLayer } from './store-layer.ts'
@@ -12,6 +13,7 @@ import type { Entry, Op, Store, Txn, TxnResult, Watch, WatchBatch, WatchEvent, W
 
 /** Records that are sealed again in one transaction, which has a condition for each. */
 const maxCompared = 64
+const repairEveryMs = 5000
 
 /** `engine` has the same records as they are stored, for backups. */
 export class SealedStore extends StoreLayer {
@@ -24,6 +26,8 @@ export class SealedStore extends StoreLayer {
   /** Sees each transaction before it is sealed, and may add to it: for the audit log. */
   aroundWrite: ((txn: Txn, write: (txn: Txn) => Promise<TxnResult>) => Promise<TxnResult>) | undefined
   readonly #logger: Logger
+  readonly #timer = setInterval(() => this.#repair(), repairEveryMs).unref()
+  #isClosed = false
 
   constructor(options: { engine: Store; seal: Seal; secretsOf: SecretsOf; keyFile: string; logger: Logger }) {
     super(options.engine)
@@ -31,6 +35,16 @@ export class SealedStore extends StoreLayer {
     this.secretsOf = options.secretsOf
     this.keyFile = options.keyFile
     this.#logger = options.logger
+  }
+
+  override get problem(): string | undefined {
+    return this.engine.problem ?? this.#repair()
+  }
+
+  override close(): Promise<void> {
+    this.#isClosed = true
+    clearInterval(this.#timer)
+    return super.close()
   }
 
   override async get(key: string): Promise<Entry | undefined> {
@@ -48,7 +62,10 @@ export class SealedStore extends StoreLayer {
   }
 
   #write(txn: Txn): Promise<TxnResult> {
-    const write = this.engine.txn({ ...txn, ops: txn.ops.map(op => this.#sealed(op)) })
+    const ops = txn.ops.map(op => this.#sealed(op))
+    // A restart needs the key for what is sealed now.
+    if (ops.some((op, i) => op.op === 'put' && op !== txn.ops[i] && this.secretsOf(op.key) === 'all')) this.#repair()
+    const write = this.engine.txn({ ...txn, ops })
     this.onWrite?.(write)
     return write
   }
@@ -80,6 +97,22 @@ export class SealedStore extends StoreLayer {
     if (keys[0]!.id !== this.seal.keyId) writeFileSync(rotationMarkOf(this.keyFile), '')
     this.seal.replaceKeys(keys)
     return this.sealRecords('')
+  }
+
+  /** Writes the files again that a restart needs beside the store, if they were deleted or damaged. Throws if that fails. */
+  protected repairFiles(): void {
+    if (repairKeyFile(this.keyFile, this.seal.clusterKeys))
+      this.#logger.warn({ keyFile: this.keyFile }, 'the file of the cluster key was missing or damaged, and was written again')
+  }
+
+  /** Returns the problem if the files cannot be repaired. */
+  #repair(): string | undefined {
+    try {
+      if (!this.#isClosed) this.repairFiles()
+      return undefined
+    } catch (error) {
+      return `a restart would not find the cluster key or the id of this agent in ${dirname(this.keyFile)}: ${messageOf(error)}; put the directory back or make it writable, and the agent writes them again`
+    }
   }
 
   /** The keys of the file, which must have the one that seals now. */

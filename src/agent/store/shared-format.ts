@@ -1,14 +1,18 @@
 /**
  * The format of data that several servers share. A newer build reads the former format, and writes it until every living server can read its own; then the
  * leading server converts what is stored (`servers/format-change.ts`). A build that cannot read the format of the store ends.
+ * This layer also adds and verifies the checksums of values, which etcd does not have.
  */
+import { verified, withChecksum } from '../../lib/checked-json.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { mapInSlices } from '../../lib/slices.ts'
 import { batches } from './batches.ts'
+import { quoteKey } from './damage.ts'
 import { latestFormat, migrated, stepsFrom, type Migration } from './migration.ts'
 import { ownerKeyOf } from './own-records.ts'
 import { StoreLayer } from './store-layer.ts'
-import type { Entry, Op, Store, Txn, TxnResult, Watch, WatchHandler } from './store.ts'
+import type { Entry, Op, Store, Txn, TxnResult, Watch, WatchEvent, WatchHandler } from './store.ts'
 
 export interface SharedFormatOptions {
   engine: Store
@@ -38,6 +42,9 @@ export class SharedFormat extends StoreLayer {
   #forward: readonly Migration[] = []
   /** From the latest format to that of the store. */
   #back: readonly Migration[] = []
+  #writesChecksums = false
+  /** Keys whose newest value does not match its checksum. */
+  readonly #damaged = new Set<string>()
   #watch: Watch | undefined
 
   private constructor(options: SharedFormatOptions) {
@@ -65,6 +72,11 @@ export class SharedFormat extends StoreLayer {
     return this.#stored.from < this.latest
   }
 
+  override get problem(): string | undefined {
+    const [key] = this.#damaged
+    return this.engine.problem ?? (key === undefined ? undefined : damaged(key).message)
+  }
+
   override async get(key: string): Promise<Entry | undefined> {
     const entry = await this.engine.get(key)
     return entry && this.#read(entry)
@@ -72,22 +84,20 @@ export class SharedFormat extends StoreLayer {
 
   override async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
     const listed = await this.engine.list(prefix)
-    return this.#forward.length === 0 ? listed : { ...listed, entries: listed.entries.flatMap(entry => this.#read(entry) ?? []) }
+    return { ...listed, entries: await mapInSlices(listed.entries, entry => this.#read(entry)) }
   }
 
   override txn(txn: Txn): Promise<TxnResult> {
     if (this.#stored.format > this.latest) return Promise.reject(this.#outdated())
-    return this.engine.txn(this.#back.length === 0 ? txn : { ...txn, ops: txn.ops.map(op => this.#written(op)) })
+    return this.engine.txn({ ...txn, ops: txn.ops.map(op => this.#written(op)) })
   }
 
   override watch(prefix: string, afterRevision: number, handler: WatchHandler): Watch {
     return this.engine.watch(prefix, afterRevision, {
       onBatch: batch => {
-        if (this.#forward.length === 0) return handler.onBatch(batch)
-        const events = batch.events.map(event =>
-          event.value === null ? event : (this.#read(event as Entry) ?? { ...event, value: null, createRevision: 0 }),
-        )
-        handler.onBatch({ ...batch, events })
+        // A large deletion has nothing to verify.
+        const isPlain = this.#damaged.size === 0 && batch.events.every(({ value }) => value === null)
+        handler.onBatch(isPlain ? batch : { ...batch, events: batch.events.flatMap(event => this.#readEvent(event) ?? []) })
       },
       onCompacted: revision => handler.onCompacted(revision),
     })
@@ -114,14 +124,16 @@ export class SharedFormat extends StoreLayer {
     const { entries } = await this.engine.list('')
     const changed = entries.flatMap((entry): (Entry & { next: Uint8Array | undefined })[] => {
       const next = this.#read(entry)?.value
-      return next && Buffer.compare(next, entry.value) === 0 ? [] : [{ ...entry, next }]
+      const stored = verified(entry.value, entry.key)!
+      const lacksChecksum = stored === entry.value && this.#forward.some(step => step.checksumsAtOnce?.(entry.key))
+      return next && Buffer.compare(next, stored) === 0 && !lacksChecksum ? [] : [{ ...entry, next }]
     })
     const revisions = new Map(changed.map(({ key, modRevision }) => [key, modRevision]))
     const ops = changed.map(({ key, next }): Op => (next ? { op: 'put', key, value: next } : { op: 'delete', key }))
     for (const batch of batches(ops, maxCompared)) {
       const compare = batch.flatMap(op => ('key' in op ? { key: op.key, modRevision: revisions.get(op.key)! } : []))
       // What was written meanwhile has the latest format, or is found by the next call.
-      await this.engine.txn({ compare, ops: batch })
+      await this.txn({ compare, ops: batch })
     }
     return changed.length
   }
@@ -159,6 +171,7 @@ export class SharedFormat extends StoreLayer {
   #see({ value }: Entry): void {
     const { migrations } = this.#options
     this.#stored = JSON.parse(Buffer.from(value).toString()) as Stored
+    this.#writesChecksums = migrations.some(step => 'checksumsAtOnce' in step && step.format <= this.#stored.format)
     this.#forward = stepsFrom(this.#stored.from, migrations)
     this.#back = stepsFrom(this.#stored.format, migrations).toReversed()
   }
@@ -170,15 +183,38 @@ export class SharedFormat extends StoreLayer {
   }
 
   #read(entry: Entry): Entry | undefined {
-    const next = migrated({ key: ownerKeyOf(entry.key), value: entry.value }, this.#forward)
-    return next && (next.value === entry.value ? entry : { ...entry, value: next.value })
+    const value = verified(entry.value, entry.key)
+    if (value) return this.#migrated(entry, value)
+    this.#noteDamage(entry.key)
+    throw damaged(entry.key)
+  }
+
+  /** Undefined for a damaged value, so that watchers keep the last intact one. */
+  #readEvent(event: WatchEvent): WatchEvent | undefined {
+    const value = event.value && verified(event.value, event.key)
+    if (value === undefined) {
+      this.#noteDamage(event.key)
+      return undefined
+    }
+    this.#damaged.delete(event.key)
+    return value === null ? event : (this.#migrated(event as Entry, value) ?? { ...event, value: null, createRevision: 0 })
+  }
+
+  #migrated(entry: Entry, value: Uint8Array): Entry | undefined {
+    const next = this.#forward.length === 0 ? value : migrated({ key: ownerKeyOf(entry.key), value }, this.#forward)?.value
+    return next && (next === entry.value ? entry : { ...entry, value: next })
+  }
+
+  #noteDamage(key: string): void {
+    if (!this.#damaged.has(key)) this.#options.logger.error(damaged(key).message)
+    this.#damaged.add(key)
   }
 
   #written(op: Op): Op {
     if (op.op !== 'put') return op
     const key = ownerKeyOf(op.key)
     const value = this.#back.reduce((next, step) => step.back?.({ key, value: next }) ?? next, op.value)
-    return { ...op, value }
+    return { ...op, value: this.#writesChecksums ? withChecksum(value, op.key) : value }
   }
 
   #outdated(): MeshError {
@@ -187,4 +223,11 @@ export class SharedFormat extends StoreLayer {
       `the data of this cluster have format ${this.#stored.format}, and this isthmus reads formats up to ${this.latest}; install the version that the other servers have`,
     )
   }
+}
+
+function damaged(key: string): MeshError {
+  return new MeshError(
+    'unavailable',
+    `the store in etcd is damaged: the record ${quoteKey(key)} does not match its checksum; replace the etcd member that has the damage, or delete the record with etcdctl and write it again (docs/backup.md#recover-a-damaged-store)`,
+  )
 }

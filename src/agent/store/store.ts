@@ -163,7 +163,7 @@ export interface Store {
   catchUp(): Promise<void> | undefined
   /** Milliseconds since the engine last confirmed that this process sees all writes; 0 for an engine within this process. */
   readonly lagMs: number
-  /** Why nothing is confirmed although the engine answers, and what an operator has to do. */
+  /** Why the store cannot write or confirm although it answers, and what an operator has to do. */
   readonly problem?: string | undefined
   /**
    * For operators; may take a second. Fails with `unavailable` if no member answers. Undefined, or not there, for an engine within this process.

@@ -103,7 +103,7 @@ export class Traffic {
     return {
       ...this.reports.read(),
       refused: this.refusals.list(),
-      writeFailure: writes.message,
+      writeFailure: servers.storeProblem ?? writes.message,
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
     }
   }

@@ -333,3 +333,23 @@ t.test('a public key at infinity is refused', async t => {
   const method = AuthMethod.parse({ name: 'sso', type: 'jwt', config: { ...jwtConfig, JWTValidationPubKeys: [key] } })
   await t.rejects(async () => logins.writeMethod(method), /error parsing public key/)
 })
+
+t.test('a restart deletes the tokens of an auth method whose deletion a crash interrupted', async t => {
+  const dir = t.testdir()
+  let agent = await agentParts({ grpc: false, dir, acl: {} })
+  t.teardown(() => agent.close())
+  const secrets: string[] = []
+  for (const name of ['deleted', 'Kept']) {
+    const { logins } = agent.parts.acl
+    await logins.writeMethod(
+      AuthMethod.parse({ name, type: 'jwt', config: { ...jwtConfig, JWTValidationPubKeys: [pem], JWTSupportedAlgs: ['ES256'] } }),
+    )
+    await logins.writeRule(rule(name, '', 'service', 'web'))
+    secrets.push((await logins.login({ authMethod: name, bearerToken: tokenOf(claims), meta: {} })).secretId)
+  }
+  await agent.store.txn({ ops: [{ op: 'delete', key: 'acl/auth-method/deleted' }] })
+  await agent.close()
+  agent = await agentParts({ grpc: false, dir, acl: {} })
+  t.equal(agent.parts.acl.tokens.bySecret(secrets[0]!), undefined, 'the token of the deleted method is gone')
+  t.ok(agent.parts.acl.tokens.bySecret(secrets[1]!), 'the token of the other method stays')
+})

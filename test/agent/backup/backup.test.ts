@@ -1,7 +1,7 @@
 /** Snapshots: a saved state is restored completely, in the same cluster and in another, and a damaged archive changes nothing. */
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { gunzipSync, gzipSync } from 'node:zlib'
@@ -91,6 +91,35 @@ t.test('each start after a restore that was cut short logs an error, until a res
   t.notMatch((await unpack(await save(agent.parts.backup))).state.toString(), 'cluster/restore')
   await agent.parts.backup.restore([archive])
   t.equal(await errorsOfNextStart(), '')
+})
+
+t.test('the next start completes a restore that a crash interrupted', async t => {
+  const root = t.testdir()
+  const [dir, crashed] = [join(root, 'data'), join(root, 'crashed')]
+  const agent = await agentParts({ dir })
+  t.teardown(() => agent.close())
+  const names = Array.from({ length: 300 }, (_, i) => `k${1000 + i}`)
+  const writeAll = (text: string) => Promise.all(names.map(name => agent.parts.kv.put(name, Buffer.from(text))))
+  await writeAll('saved')
+  const archive = await save(agent.parts.backup)
+  await writeAll('later')
+  const txn = agent.store.txn.bind(agent.store)
+  agent.store.txn = each => {
+    // A copy of the directory between two batches is what a crash leaves.
+    if (each.ops.some(op => 'key' in op && op.key === 'kv/k1200'))
+      cpSync(dir, crashed, { recursive: true, filter: path => !/isthmus\.l[^/]*$/.test(path) })
+    return txn(each)
+  }
+  await agent.parts.backup.restore([archive])
+  t.notOk(existsSync(join(dir, 'restore-pending')), 'a restore that ends leaves no archive')
+  t.notMatch(readFileSync(join(crashed, 'restore-pending'), 'utf8'), archive.toString('base64').slice(0, 20), 'the archive is sealed')
+
+  const next = await agentParts({ dir: crashed })
+  t.teardown(() => next.close())
+  const values = next.parts.tables.kvList('k').value.map(({ value }) => Buffer.from(value!, 'base64').toString())
+  t.strictSame(values, Array(300).fill('saved'), 'all keys are those of the backup')
+  t.equal((await next.parts.backup.status()).unfinishedRestore, undefined, 'the restore has finished')
+  t.notOk(existsSync(join(crashed, 'restore-pending')), 'the archive is deleted')
 })
 
 t.test('another cluster becomes the one that was saved, CA included', async t => {

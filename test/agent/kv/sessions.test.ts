@@ -279,3 +279,50 @@ t.test('keys that a server left locked when it ended a session, and then ended i
   await eventually(() => tables.kv('k').value?.session === undefined)
   t.ok(tables.session(other).value)
 })
+
+for (const behavior of ['delete', 'release']) {
+  t.test(`a restart completes the end of a session with many keys: ${behavior}`, async t => {
+    const made = await scene(t)
+    const id = await made.sessions.create(session({ behavior }))
+    await Promise.all(Array.from({ length: 150 }, (_, i) => made.kv.put(`many/${i}`, value, { acquire: id })))
+    const write = made.store.txn.bind(made.store)
+    let writes = 0
+    Object.assign(made.store, { txn: (txn: Txn) => ((writes += 1) > 1 ? Promise.reject(new Error('crash')) : write(txn)) })
+    await made.sessions.destroy(id)
+    t.equal(made.tables.keysHeldBy(id).length, 54, 'the end was interrupted')
+    await made.reopened()
+    const { tables } = made
+    t.equal(tables.kvList('many/').value.length, behavior === 'delete' ? 0 : 150, 'the behavior applies to all keys')
+    t.equal(tables.keysHeldBy(id).length, 0, 'no key stays locked')
+    t.equal(Array.from({ length: 150 }).filter((_, i) => tables.isLockDelayed(`many/${i}`)).length, 150, 'each key has its lock delay')
+    t.equal(tables.sessionLocks().size, 0, 'nothing of the session is left')
+  })
+}
+
+t.test('a restart deletes the prepared queries of a session that has ended', async t => {
+  const made = await scene(t)
+  const ending = await made.sessions.create(session())
+  const queries = new Queries({ store: made.store, tables: made.tables, datacenter: 'dc1' })
+  await queries.create(PreparedQuery.parse({ service: { service: 'web' }, session: ending }))
+  await made.store.txn({ ops: [{ op: 'delete', key: `session/${ending}` }] })
+  await made.reopened()
+  t.same(made.tables.preparedQueries().value, [])
+})
+
+for (const way of ['put', 'transaction']) {
+  t.test(`a lock taken by a ${way} while its session ends is released in the transaction that ends the session`, async t => {
+    const { sessions, kv, transactions, tables, store } = await scene(t)
+    const id = await sessions.create(session({ lockDelayMs: 0 }))
+    const lock: Operation = { kind: 'kv', verb: 'lock', key: 'k', value: null, flags: '0', index: 0, session: id }
+    const heldWithoutSession: number[] = []
+    store.watch('', store.revision, {
+      onBatch: ({ revision }) => void (!tables.session(id).value && tables.keysHeldBy(id).length > 0 && heldWithoutSession.push(revision)),
+      onCompacted: () => {},
+    })
+    // Both are computed before either is committed.
+    await Promise.all([way === 'put' ? kv.put('k', value, { acquire: id }) : transactions.run([lock]), sessions.destroy(id)])
+    t.equal(tables.kv('k').value?.lockIndex, 1, 'the lock came first')
+    t.same(heldWithoutSession, [], 'no revision shows a key of an ended session')
+    t.equal(tables.sessionLocks().size, 0, 'nothing of the session is left')
+  })
+}

@@ -1,9 +1,10 @@
 /** A rolling upgrade to a made-up next format of stored data: servers of both builds read and write them, and the data change when all can read the new one. */
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
-import { migrations } from '../../../src/agent/catalog/open-store.ts'
+import { checksumFormat, migrations } from '../../../src/agent/catalog/open-store.ts'
 import { latestFormat, type Migration, type StoredValue } from '../../../src/agent/store/migration.ts'
 import type { Store } from '../../../src/agent/store/store.ts'
+import { verified } from '../../../src/lib/checked-json.ts'
 import { FakeClock, passTime } from '../../support/fake-clock.ts'
 import { severalServers } from '../../support/several-servers.ts'
 import { eventually } from '../../support/until.ts'
@@ -24,7 +25,10 @@ function renamed({ value }: StoredValue, from: string, to: string): Uint8Array {
 }
 
 const write = (store: Store, key: string, value: string) => store.txn({ ops: [{ op: 'put', key, value: Buffer.from(value) }] })
-const read = async (store: Store, key: string) => Buffer.from((await store.get(key))!.value).toString()
+const read = async (store: Store, key: string) =>
+  Buffer.from((await store.get(key))!.value)
+    .toString()
+    .trimEnd()
 
 t.test('stored data keep their format until all servers read the next one', async t => {
   const clock = new FakeClock()
@@ -87,4 +91,55 @@ t.test('a backup takes the steps of its data, and one of a newer format is refus
   await updated.parts.backup.restore([before])
   t.equal(await read(updated.store, 'kv/a'), '{"value":"","marks":1}')
   await t.rejects(old.parts.backup.restore([after]), { code: 'invalid', message: `its data have format ${format}` })
+})
+
+t.test('shared records get checksums once every server reads them', async t => {
+  const clock = new FakeClock()
+  const cluster = await severalServers({ clock })
+  t.teardown(() => cluster.close())
+  const old = await cluster.start(
+    'one',
+    migrations.filter(step => step.format < checksumFormat),
+  )
+  const updated = await cluster.start('two')
+  const hasChecksum = async (key: string) => {
+    const { value } = (await updated.view.get(key))!
+    return verified(value, key)!.length < value.length
+  }
+  const [rule, key] = ['config/service-defaults/api', 'kv/a']
+  await write(updated.store, rule, '{"kind":"service-defaults","name":"api"}')
+  const { revision } = await write(updated.store, key, '{"value":"","flags":1}')
+  t.notOk(await hasChecksum(rule), 'not while an older server lives')
+  await old.closing.close()
+  await eventually(async () => {
+    await passTime(clock, updated.view, 10_000)
+    return (await read(updated.view, 'cluster/format')).includes(`"from":${format - 1}`)
+  })
+  t.ok(await hasChecksum(rule), 'a rule gets one at once')
+  t.equal((await updated.store.get(key))!.modRevision, revision, 'a key keeps its index')
+  await write(updated.store, key, '{"value":"","flags":2}')
+  t.ok(await hasChecksum(key), 'and gets one with its next write')
+})
+
+t.test('an altered shared record is reported, and never served', async t => {
+  const cluster = await severalServers()
+  t.teardown(() => cluster.close())
+  const { store, view, parts } = await cluster.start('one')
+  await parts.kv.put('a', Buffer.from('1'), { flags: 4n })
+  await write(
+    view,
+    'kv/a',
+    Buffer.from((await view.get('kv/a'))!.value)
+      .toString()
+      .replace('"4"', '"5"'),
+  )
+  await parts.tables.catchUp()
+  const message = /the store in etcd is damaged: the record "kv\/a" does not match its checksum/
+  t.equal(parts.tables.kv('a').value?.flags, '4', 'the running server keeps the intact value')
+  t.match(parts.traffic.heard().writeFailure, message, 'it reports the problem')
+  await t.rejects(cluster.start('two'), { message }, 'another server does not start')
+  await view.txn({ ops: [{ op: 'delete', key: 'kv/a' }] })
+  await parts.tables.catchUp()
+  t.equal(store.problem, undefined, 'the advised deletion ends the problem')
+  await t.resolves(cluster.start('two'), 'and lets servers start')
 })

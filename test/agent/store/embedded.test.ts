@@ -213,7 +213,7 @@ void t.test('one process holds a data directory', async t => {
   const next = `stop it or choose another data_dir (if it is not an isthmus agent, remove ${join(dir, 'isthmus.lock')})`
   t.equal(stdout, `conflict data directory ${dir} is in use by process ${process.pid}; ${next}\n`)
   await store.close()
-  t.same(readdirSync(dir), ['store'], 'closing leaves no lock')
+  t.same(readdirSync(dir), ['store', 'store-commits'], 'closing leaves no lock')
   await (await openEmbeddedStore({ dir, logger })).close()
 })
 
@@ -234,7 +234,7 @@ void t.test('a lock whose holder is dead, reused, cut short or silent in another
   for (const [what, text] of stale) {
     writeFileSync(path, text)
     await (await openEmbeddedStore({ dir, logger })).close()
-    t.same(readdirSync(dir), ['store'], what)
+    t.same(readdirSync(dir), ['store', 'store-commits'], what)
   }
   writeFileSync(path, JSON.stringify({ ...mine, realm: 'elsewhere' }))
   const heart = setInterval(() => utimesSync(path, new Date(), new Date()), 50)
@@ -282,7 +282,7 @@ void t.test('a holder in another container keeps the directory while it lives, a
   })
   t.notMatch(lines.join(), 'for its heartbeat', 'no heartbeat is waited for')
   await store.close()
-  t.same(readdirSync(dir), ['store'])
+  t.same(readdirSync(dir), ['store', 'store-commits'])
 })
 
 void t.test(
@@ -337,7 +337,7 @@ void t.test('a store file that is foreign or was cut short is refused in words, 
   const whole = readFileSync(file)
   const half = whole.subarray(0, whole.length / 2)
   const cases: [Buffer, RegExp][] = [
-    [half, new RegExp(`: data.mdb is truncated, it has ${half.length} of ${whole.length} bytes; restore it from a copy`)],
+    [half, new RegExp(`: data.mdb is truncated, it has ${half.length} of ${whole.length} bytes; put back a copy`)],
     [whole.subarray(0, 3 * 4096), /data.mdb is truncated/],
     [whole.subarray(0, 4096), /data.mdb is not a store, or is corrupt/],
     [Buffer.from('short'), /data.mdb is not a store, or is corrupt/],

@@ -106,7 +106,7 @@ t.test('data of an earlier release are sealed at the first start, and no page of
     secrets.map(secret => filesWith(dir, secret)),
     secrets.map(() => []),
   )
-  t.same(readdirSync(dir).sort(), ['cluster-key', 'store'])
+  t.same(readdirSync(dir).sort(), ['cluster-key', 'store', 'store-commits'])
 })
 
 t.test('without the right key the start names the file and the ways out', async t => {
@@ -138,7 +138,7 @@ t.test('without the right key the start names the file and the ways out', async 
   const reset = await open(dir)
   t.same((await reset.list('')).entries.map(text), ['{"name":"a"}'], 'what the lost key sealed is given up')
   await reset.close()
-  t.same(readdirSync(dir).sort(), ['cluster-key', 'cluster-key.away', 'store'])
+  t.same(readdirSync(dir).sort(), ['cluster-key', 'cluster-key.away', 'store', 'store-commits'])
 })
 
 t.test('each class of keys is known to be secret or not', t => {
@@ -155,7 +155,7 @@ t.test('each class of keys is known to be secret or not', t => {
     'aclToken',
     'aclAuthMethod',
   ]
-  const open = `restore node service configEntry kv session queryName peering trustBundle imported importedChunk virtualIp virtualAddress
+  const open = `restore node service configEntry kv session sessionLocks queryName peering trustBundle imported importedChunk virtualIp virtualAddress
     caConfiguration caRoot caLedger member joinToken aclSecret aclPolicy aclRole aclName aclBindingRule aclBootstrap aclMode localNode localConfigured localEpoch lockDelay leader lostNode removedNode generation server clusterKey
     proxySightings importedFreshness autopilot dataFormat partition partialRestore partialBackup latestBackup audit clusterIp`
   const ofSeveral = 'ofQuery importedChunks importedGeneration importedPrefixes localAll localRecordOf'

@@ -92,7 +92,11 @@ function serverStats(call: Call): object {
 
 /** An agent on another host knows its servers, and no other members. */
 function clientStats({ agent }: Call): object {
-  return { consul: { acl: agent.acl.mode === 'off' ? 'disabled' : 'enabled', known_servers: '1', server: 'false' } }
+  const problem = agent.storeProblem?.()
+  return {
+    consul: { acl: agent.acl.mode === 'off' ? 'disabled' : 'enabled', known_servers: '1', server: 'false' },
+    ...(problem !== undefined && { store: { problem } }),
+  }
 }
 
 /** Only settings that known clients read. Never add directories, keys or tokens. */

@@ -47,7 +47,12 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
     : []
   yield [
     'agent',
-    [ok(`${client.address} responds, in the cluster ${summary.datacenter}`), ...partly, ...problems(/^(?:store|server|agent)-/)],
+    [
+      ok(`${client.address} responds, in the cluster ${summary.datacenter}`),
+      ...partly,
+      ...(await checkOwnStore(client)),
+      ...problems(/^(?:store|server|agent)-/),
+    ],
   ]
   yield [
     'certificates',
@@ -75,6 +80,12 @@ function resultOf({ severity, text, advice }: Problem): Result {
 
 function orElse(results: Result[], text: string): Result[] {
   return results.length > 0 ? results : [ok(text)]
+}
+
+/** The summary comes from the servers, which do not know the disk of a client agent. A token without `agent:read` learns nothing here. */
+async function checkOwnStore(client: AgentClient): Promise<Result[]> {
+  const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
+  return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
 }
 
 async function checkRoot(client: AgentClient): Promise<Result[]> {

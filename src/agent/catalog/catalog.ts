@@ -175,9 +175,10 @@ export class Catalog {
     return this.#imports.collect()
   }
 
-  /** Deletes checks of a service separately when they do not fit into one transaction with it. */
+  /** Deletes checks of a service separately when they do not fit into one transaction with it. Failing ones stay, so a crash makes no instance healthy. */
   async #deregisterManyChecks(node: string, serviceId: string): Promise<void> {
-    const many = this.#tables.checksOfInstance(node, serviceId).slice(maxChecksAtOnce)
+    const rank = ({ status }: { status: string }) => ['warning', 'critical'].indexOf(status)
+    const many = [...this.#tables.checksOfInstance(node, serviceId)].sort((a, b) => rank(b) - rank(a)).slice(maxChecksAtOnce)
     for (let i = 0; i < many.length; i += maxChecksAtOnce) {
       const ops = many.slice(i, i + maxChecksAtOnce).map((check): Op => ({ op: 'delete', key: keys.check(node, check.checkId) }))
       const { revision } = await this.#store.txn({ ops })

@@ -50,17 +50,17 @@ void t.test('the certificate is renewed between 60 and 90 % of its life, and bri
   const scene = await joinScene(t)
   const { membership } = await member(t, scene)
   const first = membership.identity
-  await scene.clock.advance(53 * hourMs)
+  await scene.clock.advance(52 * hourMs)
   t.equal(membership.identity, first)
   await scene.ca.rotate()
-  await scene.clock.advance(2 * hourMs)
+  await scene.clock.advance(3 * hourMs)
   await eventually(() => membership.identity !== first)
   const { nodeId, privateKeyPem, roots, certPem } = membership.identity
   t.same([nodeId, privateKeyPem, roots.length], [first.nodeId, first.privateKeyPem, 2])
   t.ok(validityOf({ certPem }).validBeforeMs > scene.clock.nowMs() + 70 * hourMs)
 })
 
-void t.test('a certificate with a long life is renewed before the former root stops to count', async t => {
+void t.test('a certificate with a long life is renewed within three days, for servers that announce no new roots', async t => {
   const scene = await joinScene(t)
   await scene.ca.setConfiguration({ Provider: 'consul', Config: { LeafCertTTL: '2000h' } })
   const { membership } = await member(t, scene)

@@ -54,7 +54,10 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   const code = `(${detail === '' ? reason : `${reason}, ${detail}`})`
   if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
   if (reason === 'endpoint-unreachable' && /UNABLE_TO_(?:GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/.test(detail))
-    return { cause: `the server's certificate is not accepted ${code}`, advice: 'For a terminating gateway, check CAFile and SNI.' }
+    return {
+      cause: `the server's certificate is not accepted ${code}`,
+      advice: 'Its proxy may lack the current root: see its log. For a terminating gateway, check CAFile and SNI.',
+    }
   // The proxy cannot tell these apart.
   if (reason === 'no-endpoint' && partition) {
     const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh ${code}`

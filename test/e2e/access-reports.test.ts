@@ -93,6 +93,13 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
     t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'only the sidecar tells callers apart')
     t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'a repetition checks again')
     t.match(await isthmus(`unshare db --peer ${eastName}`), { code: 0, stderr: named }, 'the gateway refuses the whole peer')
+    const stale = `Still open: a sidecar of db that has not confirmed may admit callers of ${eastName} whose access was revoked`
+    t.match(
+      await isthmus(`share db --with other@${eastName}`),
+      { code: 0, stderr: stale },
+      'a new export lets former callers reach it again',
+    )
+    t.equal((await isthmus(`unshare db --peer ${eastName}`)).code, 0, 'the advised command ends that')
     t.match(await isthmus('intention create --deny job db'), { code: 0, stderr: named }, "Consul's commands warn")
   })
   await whileFrozen(west.proxies.get('gateway')!, async () =>

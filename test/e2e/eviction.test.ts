@@ -132,3 +132,12 @@ t.test('a host that joined with a leaked token is named, and evicted', async t =
   t.notMatch((await isthmus('members')).output, 'stray')
   t.notMatch((await isthmus('acl token list')).output, 'stray', 'the token of its agent is gone')
 })
+
+t.test('evict names a token that the workload has from an earlier enrolment', async t => {
+  const enrol = async () => sidecar('twice', `--join ${(await joinToken('--service mail')).path} --as mail --node mail--a --port ${https}`)
+  await (await enrol()).stop()
+  await enrol()
+  const { output } = await isthmus('evict mail--a')
+  const accessor = /the token (\S+) was enrolled for mail too.* To end it: isthmus evict \1/.exec(output)?.[1]
+  t.match(await isthmus(`evict ${accessor}`), { code: 0, output: `- token ${accessor}` }, 'the advised command deletes it')
+})

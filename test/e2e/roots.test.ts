@@ -1,6 +1,8 @@
 // Changes of the CA's root in a secure cluster with a peer, a host and an enrolled proxy: who follows, who returns later, and who is named.
 import { readFileSync } from 'node:fs'
 import t from 'tap'
+import { IdentityFile } from '../../src/agent/client/link/identity.ts'
+import { newerRoots } from '../../src/agent/client/link/joining.ts'
 import { startCaMesh } from '../support/ca-mesh.ts'
 
 t.setTimeout(900_000)
@@ -55,6 +57,17 @@ t.test('dropping all roots heals everyone who is connected, and nobody trusts th
   )
   await mesh.restart('server', 'host', 'api')
   await mesh.works()
+})
+
+t.test('a host that has missed a drop returns with the advised token, and its old token cannot bring a dropped root back', async t => {
+  await running.host.stop('SIGKILL')
+  t.match((await isthmus('connect ca drop-roots --all')).output, /the host host .* still trusts the dropped one.* needs a new join token/)
+  const old = readFileSync(mesh.file('join'), 'utf8')
+  mesh.file('join', /^eyJ.*/m.exec((await isthmus('join-token create')).output)![0])
+  mesh.launch('host')
+  await mesh.works()
+  mesh.file('join', old)
+  t.same(newerRoots({ token: old }, new IdentityFile(mesh.file('host-data/client')).read()!), [])
 })
 
 t.test('a host that was forced to leave does not return with its key', async t => {

@@ -159,8 +159,8 @@ export class CertificateAuthority {
     return this.#keeper.setConfiguration(input)
   }
 
-  rotate(): Promise<void> {
-    return this.#keeper.rotate()
+  rotate(isDryRun?: boolean): Promise<void> {
+    return this.#keeper.rotate(isDryRun)
   }
 
   activate(stagedId: string): Promise<void> {

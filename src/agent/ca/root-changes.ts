@@ -57,17 +57,17 @@ export function activation({ active }: CaState, root: CaRoot): Op[] {
   return [putRoot({ ...active.root, active: false }), putRoot({ ...root, active: true, isStaged: undefined })]
 }
 
-/** The staged root becomes a former one, and is removed like those. */
+/** A root that was staged by mistake must not stay trusted. */
 export function cancelStaging({ staged }: CaState): Op[] {
-  return staged ? [putRoot({ ...staged.root, isStaged: undefined })] : []
+  return staged ? deleteRoot(staged.root) : []
 }
 
 /**
  * Makes `kept` the only root, without cross-certificates. Former roots always go together: the holder of one's key could use its public
  * cross-certificate to pass for the root before it.
  */
-export function dropRoots({ roots }: CaState, kept: CaRoot, staged?: CaRoot): { ops: Op[]; dropped: CaRoot[] } {
-  const dropped = roots.filter(({ id }) => id !== kept.id && id !== staged?.id)
+export function dropRoots({ roots }: CaState, kept: CaRoot): { ops: Op[]; dropped: CaRoot[] } {
+  const dropped = roots.filter(({ id }) => id !== kept.id)
   return {
     ops: [...dropped.flatMap(deleteRoot), putRoot({ ...kept, active: true, isStaged: undefined, intermediateCerts: null })],
     dropped,

@@ -97,13 +97,13 @@ export class RootKeeper {
   }
 
   /** Replaces the built-in root, or asks the company's CA for a new issuer. */
-  async rotate(): Promise<void> {
+  async rotate(isDryRun = false): Promise<void> {
     const source = this.#source()
-    if (source) return this.#renewIssuer(source, true).then(() => this.issuer.reset())
+    if (source) return isDryRun ? undefined : this.#renewIssuer(source, true).then(() => this.issuer.reset())
     return this.#change(async state => {
       if (isSupplied(state))
         throw providerError('this CA was supplied, so it is never replaced automatically; give the next one: isthmus connect ca set-config')
-      return { ops: await this.#changeRoot(state, await this.#newRoot(state.settings), false) }
+      return isDryRun ? undefined : { ops: await this.#changeRoot(state, await this.#newRoot(state.settings), false) }
     })
   }
 
@@ -120,10 +120,14 @@ export class RootKeeper {
       const { configuration, active, staged } = state
       if (isActiveToo && !staged && isSupplied(state))
         throw providerError(
-          'the active root was supplied, so it cannot be replaced here; give the next CA first, and then drop the former roots',
+          'the active root was supplied, so it cannot be replaced here; give the next CA first, and then use --all while it is staged, or --former once it is active',
         )
+      if (!isActiveToo && staged)
+        throw providerError(`the root ${active.root.id} is still active, because its successor is staged; to drop it now, use --all`)
+      if (!isActiveToo && state.roots.length === 1 && !active.root.intermediateCerts && !configuration.droppedRootIds)
+        throw providerError('there is no former root; to drop the active one, use --all')
       const kept = isActiveToo ? (staged ?? (await this.#newRoot(state.settings))) : active
-      const change = dropRoots(state, kept.root, staged?.root)
+      const change = dropRoots(state, kept.root)
       dropped = change.dropped
       const droppedRootIds = [...(configuration.droppedRootIds ?? []), ...dropped.map(root => root.id)]
       return isDryRun
@@ -200,7 +204,7 @@ export class RootKeeper {
     const { provider } = configuration
     if (provider === 'files' || (provider === 'vault' && Object.keys(credentials).length === 0))
       throw providerError(
-        `the cluster uses the provider ${provider}, but this server does not; set connect.ca_provider and ca_config on every server`,
+        `the cluster uses the provider ${provider}, but this server does not; set connect.ca_provider and ca_config on every server, or return to the built-in CA: echo '{}' | isthmus connect ca set-config --config-file -`,
       )
     return issuerSource(this.#state, 'api')
   }

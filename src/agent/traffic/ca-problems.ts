@@ -31,8 +31,12 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield { ...expiring, text, advice: 'Give the CA a new anchor in time: it becomes active only once every peer has it.' }
   }
   if (sourceProblem !== undefined) {
-    const text = `The issuer of the CA cannot be renewed: ${sourceProblem}.`
-    yield { kind: 'certificate-source', text, advice: `The current one signs for another ${shortTime(Math.max(0, leftMs))}.` }
+    const text = `The issuer of the CA signs for another ${shortTime(Math.max(0, leftMs))}, and cannot be renewed: ${sourceProblem}.`
+    yield {
+      kind: 'certificate-source',
+      text,
+      advice: 'Fix that; the leading server retries by itself, and isthmus connect ca rotate at once.',
+    }
   }
   if (awaited.length > 0) {
     const more = awaited.length > maxNamed ? ` and ${awaited.length - maxNamed} more` : ''

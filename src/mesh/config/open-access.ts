@@ -114,7 +114,8 @@ export function returnedAccess(before: AccessRules, after: AccessRules): OpenAcc
   return [
     ...granted.map(rule => {
       const later = former.get(ruleKey(rule))
-      const replaced = later && isInForce(later, before) ? ` instead of (${termsText(later)})` : ''
+      const replaced =
+        later && isInForce(later, before) && termsText(later) !== termsText(rule.source) ? ` instead of (${termsText(later)})` : ''
       return allowed(rule.source, rule.service, `(${termsText(rule.source)})${replaced}, as in the backup`)
     }),
     ...liftedDenials.filter(each => !regranted.has(ruleKey(each))).flatMap(({ service, source }) => accessOf(source, service, after)),

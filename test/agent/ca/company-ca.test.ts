@@ -60,7 +60,8 @@ void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', 
   t.ok(verifies(dir, first!.cert, await chain(), '-partial_chain'), 'the first one still signs')
 
   await ca.setConfiguration({ Config: { RootCert: first!.cert } })
-  t.equal(staged(), undefined, 'naming the active root cancels the change')
+  t.equal(roots().length, 1, 'naming the active root cancels the change, and the successor is no longer trusted')
+  await t.rejects(ca.dropRoots(false), { message: /there is no former root/ })
   await ca.setConfiguration(supplied(second!))
   await ca.setConfiguration({ Config: ca.configuration().config, ForceWithoutCrossSigning: true })
   t.ok(verifies(dir, second!.cert, await chain(), '-partial_chain'), 'forcing activates it')
@@ -136,6 +137,7 @@ void t.test('a running cluster moves to an anchor under a cross-certificate, and
   clock.setWallClock(nowMs)
   t.ok(verifies(dir, corp.cert, await chain()), 'which a corrected clock undoes')
 
+  await t.rejects(ca.dropRoots(false), { message: /is still active, because its successor is staged/ })
   await ca.dropRoots(true)
   t.same(
     roots().map(root => root.rootCert),
@@ -173,9 +175,11 @@ void t.test("the company's CA outlives a lost key and a server without its setti
   await store.txn({ ops: (await store.list('ca-key/')).entries.map(({ key }) => ({ op: 'delete', key })) })
   await open(options)
   t.ok(verifies(dir, corp.cert, await chain()), 'the key is read again')
-  await open()
+  const ca = await open()
   await polled('the missing settings are reported', () => /uses the provider files, but this server does not/.test(problems().join()))
   t.equal(roots().length, 1, 'no other root was made')
+  await ca.setConfiguration({})
+  await polled('the advised return to the built-in CA works', () => problems().length === 0 && roots().some(root => root.isStaged))
 })
 
 void t.test('the self-issued form of an anchor verifies what the anchor does, and nothing else', t => {

@@ -24,6 +24,8 @@ const StoredIdentity = z.object({
   certPem: z.string(),
   /** Roots of the cluster. */
   roots: z.array(z.string()).min(1),
+  /** Digests of roots that the cluster no longer has. A join token does not make them trusted again, because they may be compromised. */
+  formerRoots: z.array(z.string()).optional(),
   trustDomain: z.string(),
   datacenter: z.string(),
   /** Servers that the join token named, `host:port`. */

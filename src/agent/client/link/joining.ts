@@ -19,6 +19,7 @@ import {
   nodeApi,
   nodeLinkVersion,
   partitionLinkVersion,
+  rootsDigest,
   ServerProof,
   type JoinProof,
   type JoinRequest,
@@ -154,7 +155,7 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
     ways.push({
       what: 'its join token',
       addresses: merged(addresses, named),
-      trustAt: () => serversOf(token),
+      trustAt: () => serversOf(former ? { ...token, roots: [...former.roots, ...newerRoots(means, former)] } : token),
       datacenter: token.datacenter,
       prove: () => ({ kind: 'token', secret: token.secret }),
     })
@@ -182,6 +183,13 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
     'invalid',
     'this agent has no credentials for joining; give it a join token, which "isthmus join-token create" makes on a server (isthmus agent --join @FILE), or the "encrypt" of the servers, or "ca_file" and acl.tokens.agent',
   )
+}
+
+/** The roots in the join token that a member has never had. The operator gives such a token to a host that has missed a change of the root. */
+export function newerRoots({ token }: Pick<JoinMeans, 'token'>, { roots, formerRoots = [] }: Identity): string[] {
+  const known = new Set([...formerRoots, ...roots.map(pem => rootsDigest([pem]))])
+  const named = token === undefined ? [] : (readJoinToken(token, true)?.roots ?? [])
+  return named.filter(pem => !known.has(rootsDigest([pem])))
 }
 
 /** A host that has joined needs its token no more, so that one which cannot be read does not stop it. */

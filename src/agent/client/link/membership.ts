@@ -16,7 +16,7 @@ import { defaultPartition } from '../../../mesh/partition-name.ts'
 import { type Greeting, JoinReply, KnownRoots, nodeApi, type RenewRequest, rootsDigest, rootsWaitMs } from '../../../wire/node-link.ts'
 import type { ServerAddress } from './dial.ts'
 import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
-import { addressOf, givenTo, join, JoinError, namedBy, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
+import { addressOf, givenTo, join, JoinError, namedBy, newerRoots, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
 import type { SeenServers } from './connection.ts'
 import type { ServerLink } from './server-link.ts'
 
@@ -180,6 +180,8 @@ export class Membership implements SeenServers {
         if (this.#retry === undefined && rootsDigest(this.#identity.roots) === own.digest) await this.#renew()
       } catch (error) {
         if (signal.aborted) return
+        // The server may have a root that this host cannot verify.
+        if (!link.isUp && newerRoots(this.#means, this.#identity).length > 0) this.refused()
         await pause(clock, error instanceof MeshError && error.code === 'unsupported' ? rootsWaitMs : renewalRetry.firstMs, signal)
       }
     }
@@ -210,7 +212,13 @@ export class Membership implements SeenServers {
       if (this.#closing.signal.aborted) return
       const wasRefused = this.#isRefused
       const living = identity.living ?? this.#identity.living
-      this.#identity = { ...identity, generation: this.generation, ...(living && { living }) }
+      const formerRoots = this.#formerRoots(identity)
+      this.#identity = {
+        ...identity,
+        generation: this.generation,
+        ...(living && { living }),
+        ...(formerRoots.length > 0 && { formerRoots }),
+      }
       this.#isRefused = false
       this.#backoff.reset()
       this.#keep(this.#identity)
@@ -226,6 +234,16 @@ export class Membership implements SeenServers {
     } finally {
       this.#isRenewing = false
     }
+  }
+
+  /** The roots that this host or its join token has had, and that the next identity lacks. */
+  #formerRoots(next: Identity): string[] {
+    const { roots, formerRoots = [] } = this.#identity
+    const digests = (pems: readonly string[]) => pems.map(pem => rootsDigest([pem]))
+    const current = digests(next.roots)
+    return [...new Set([...formerRoots, ...digests([...roots, ...newerRoots(this.#means, this.#identity)])])].filter(
+      each => !current.includes(each),
+    )
   }
 
   async #newIdentity(): Promise<Identity> {

@@ -71,6 +71,8 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const [exportedBefore, exportedAfter] = (['before', 'after'] as const).map(side => exports.flatMap(each => exportsOf(each[side])))
   const stillExported = new Set(exportedAfter!.map(({ service, to }) => `${service} ${originKey(to)}`))
   const unexported = exportedBefore!.filter(({ service, to }) => !stillExported.has(`${service} ${originKey(to)}`))
+  const wasExported = new Set(exportedBefore!.map(({ service, to }) => `${service} ${originKey(to)}`))
+  const reexported = exportedAfter!.filter(({ service, to }) => to.peer && !wasExported.has(`${service} ${originKey(to)}`))
   const ofDeleted = exportsOf(tables.configEntry('exported-services', call.partition).value).filter(({ to }) =>
     peers.includes(to.peer ?? ''),
   )
@@ -104,6 +106,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
     ...[...affected].flatMap(peer => accessOfPeer(peer, concerned.services, visible)),
     ...peers.flatMap(peer => leftoversOf(peer, all)),
+    ...(unconfirmed.some(each => each.lacking === 'sidecar') ? reexported.map(staleCallers) : []),
     ...(mayRevoke && envoys.some(each => each.kind === 'sidecar')
       ? [{ Text: envoyRevocationNote, Advice: 'To end them now, restart that Envoy.' }]
       : []),
@@ -127,6 +130,14 @@ export function reportOf(
 
 export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Call): EnforcingParts {
   return { tables, traffic, servers, ...(others && { others }) }
+}
+
+/** Without the export, the gateways refused these callers. */
+function staleCallers({ service, to }: { service: string; to: { peer?: string | undefined } }): OpenAccess {
+  return {
+    Text: `a sidecar of ${service} that has not confirmed may admit callers of ${to.peer} whose access was revoked while it was cut off.`,
+    Advice: `Reconnect or stop it. Until then, to end it: isthmus unshare ${shellWord(service)} --peer ${shellWord(to.peer!)}`,
+  }
 }
 
 function leftoversOf(peer: string, rules: AccessRules): OpenAccess[] {

@@ -59,7 +59,7 @@ function partiesOf(cluster: AgentParts): Party[] {
         hasRoots: each.roots === current,
         dialsUs: true,
         isAwaited: !each.isAbsent,
-        repair: `a new join token: isthmus join-token create${flag}`,
+        repair: `a new join token (isthmus join-token create${flag}), and a restart of its agent with it`,
       })),
     ]
   })

@@ -33,10 +33,8 @@ function reply({ agent }: Call, change: Partial<RootChange>): Reply {
 
 async function rotate(call: Call): Promise<Reply> {
   const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
-  return reply(
-    call,
-    dryRun ? { Absent: absentParties(clusterOf(call)) } : { Access: await withRootReport(call, () => call.agent.ca.rotate()) },
-  )
+  const Access = await withRootReport(call, () => call.agent.ca.rotate(dryRun))
+  return reply(call, dryRun ? { Absent: absentParties(clusterOf(call)) } : { Access })
 }
 
 async function drop(call: Call): Promise<Reply> {

@@ -7,7 +7,7 @@ import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../wire/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../catalog/liveness-check.ts'
 import { currentActor } from '../../audit/actor.ts'
-import { admittedBy, agentlessNodes, certificateAccess, identitiesOf, unreachedAgents } from '../access/credentials.ts'
+import { admittedBy, agentlessNodes, certificateAccess, enrolledDescription, identitiesOf, unreachedAgents } from '../access/credentials.ts'
 import { confirmChange, proxyStreams } from '../access/enforcement.ts'
 import { servicesOn } from '../access/nodes.ts'
 import { partsOf, reportOf, viewerOf } from '../access/report.ts'
@@ -87,6 +87,7 @@ async function evict(call: Call): Promise<Reply> {
   const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
   const open = [
     ...ways,
+    ...idleEnrolments(call, tokens, uses),
     ...stranded.map(({ node, service, proxyId }) => ({
       Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
       Advice: `Give it another token, or run there: isthmus services deregister --id ${shellWord(tables.serviceOf(node, proxyId)?.proxy.destinationServiceId || proxyId)}`,
@@ -160,6 +161,20 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
       )
   }
   return found
+}
+
+/** A workload that has enrolled more than once keeps its earlier tokens, and nothing ties them to its node. */
+function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly Use[]): OpenAccess[] {
+  const services = new Set(deleted.flatMap(identitiesOf))
+  const used = new Set(uses.map(each => each.accessorId))
+  return aclOf(call)
+    .tokens.list({})
+    .value.filter(each => each.description.startsWith(enrolledDescription('')) && !used.has(each.accessorId))
+    .flatMap(token => {
+      const same = identitiesOf(token).filter(each => services.has(each))
+      const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
+      return same.length > 0 ? [{ Text, Advice: `To end it: isthmus evict ${token.accessorId}` }] : []
+    })
 }
 
 /** The credentials that stay with an evicted node. `isCertain`: it has them. */

@@ -53,7 +53,7 @@ void t.test('the certificate is renewed between 60 and 90 % of its life, and bri
   await scene.clock.advance(52 * hourMs)
   t.equal(membership.identity, first)
   await scene.ca.rotate()
-  await scene.clock.advance(3 * hourMs)
+  await scene.clock.advance(2 * hourMs)
   await eventually(() => membership.identity !== first)
   const { nodeId, privateKeyPem, roots, certPem } = membership.identity
   t.same([nodeId, privateKeyPem, roots.length], [first.nodeId, first.privateKeyPem, 2])

@@ -76,22 +76,24 @@ export class LogFile implements LogSink {
     const ending = extname(this.path)
     const stem = this.path.slice(0, -ending.length)
     try {
-      renameSync(this.path, `${stem}-${this.#now()}${ending}`)
+      // The names keep their order if the clock is set back, or the newest files would be removed first.
+      const times = this.#rotatedTimes(basename(stem), ending)
+      const time = Math.max(this.#now(), (times.at(-1) ?? 0) + 1)
+      renameSync(this.path, `${stem}-${time}${ending}`)
       this.close()
-      this.#removeOld(basename(stem), ending)
+      const { keep } = this.#options
+      const old = keep === 0 ? [] : [...times, time].slice(0, Math.max(0, times.length + 1 - Math.max(0, keep)))
+      for (const each of old) rmSync(`${stem}-${each}${ending}`, { force: true })
     } catch {
       this.#openedMs = this.#now()
     }
   }
 
-  #removeOld(stem: string, ending: string): void {
-    const { keep } = this.#options
-    if (keep === 0) return
-    const directory = dirname(this.path)
-    const isAside = (name: string) =>
-      name.startsWith(`${stem}-`) && name.endsWith(ending) && /^\d+$/.test(name.slice(stem.length + 1, -ending.length))
-    const aside = readdirSync(directory).filter(isAside).sort()
-    for (const name of aside.slice(0, Math.max(0, aside.length - Math.max(0, keep)))) rmSync(join(directory, name), { force: true })
+  /** From the names of the rotated files, oldest first. */
+  #rotatedTimes(stem: string, ending: string): number[] {
+    const names = readdirSync(dirname(this.path)).filter(name => name.startsWith(`${stem}-`) && name.endsWith(ending))
+    const times = names.map(name => name.slice(stem.length + 1, -ending.length)).filter(text => /^\d+$/.test(text))
+    return times.map(Number).sort((a, b) => a - b)
   }
 
   #now(): number {

@@ -104,6 +104,14 @@ t.test('a log file is put aside by its size and age, and the oldest go', t => {
   t.end()
 })
 
+t.test('the newest files are kept after the clock was set back', async t => {
+  const dir = t.testdir({ 'isthmus-9000.log': 'old\n' })
+  const file = new LogFile({ path: `${dir}/`, maxBytes: 10, maxAgeMs: 60_000, keep: 1, now: () => 1000 })
+  for (const line of ['aaaaaa\n', 'bbbbbb\n']) file.write(line)
+  file.close()
+  t.same(readdirSync(dir).sort(), ['isthmus-9001.log', 'isthmus.log'])
+})
+
 t.test(
   'syslog gets each line with its severity, through the program that the system has for it',
   { skip: process.platform === 'win32' },

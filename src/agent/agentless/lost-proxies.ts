@@ -21,6 +21,7 @@ export const LostNode = z.object({
 })
 export type LostNode = z.infer<typeof LostNode>
 
+const maxSpared = 100
 const accessorNote = 'Registered with the token '
 
 /** The notes of a node's liveness check. Peers do not get them. */
@@ -44,11 +45,12 @@ export class LostProxies {
     this.#store = store
   }
 
-  /** Also deletes those that were lost before `sinceMs`. */
+  /** Also deletes those that were lost before `sinceMs`, except the latest ones: the clock may be wrong. */
   async list(sinceMs = 0): Promise<LostNode[]> {
     const { entries } = await this.#store.list(keys.lostNode(''))
     const all = entries.flatMap(({ value }) => LostNode.safeParse(JSON.parse(Buffer.from(value).toString())).data ?? [])
-    for (const { node } of all.filter(each => each.lostAt < sinceMs).slice(0, 100)) this.forget(node).catch(() => {})
+    const over = all.filter(each => each.lostAt < sinceMs).sort((a, b) => b.lostAt - a.lostAt)
+    for (const { node } of over.slice(maxSpared, maxSpared + 100)) this.forget(node).catch(() => {})
     return all.filter(each => each.lostAt >= sinceMs)
   }
 

@@ -450,7 +450,9 @@ export class LocalAgent {
     // Add aliases last, because they read the other checks.
     const ordered = checks.toSorted((a, b) => Number(a.check.type === 'alias') - Number(b.check.type === 'alias'))
     for (const stored of ordered) {
-      const { check, definition, expiresAtMs } = stored
+      const { check, definition } = stored
+      // A clock that was set back must not lengthen the TTL.
+      const expiresAtMs = stored.expiresAtMs && Math.min(stored.expiresAtMs, clock.nowMs() + (definition?.ttlMs ?? 0))
       const isTtl = Boolean(definition?.ttlMs)
       const inCatalog = [this.#node, ...former].map(name => tables.checkOf(name, check.checkId)).find(Boolean)
       // Until its first run, a polled check keeps the status that the catalog showed while this agent was down.

@@ -23,6 +23,8 @@ export interface ReturningNodesOptions {
   logger: Logger
 }
 
+/** The latest removals are remembered whatever the clock says, because it may be ahead. */
+const maxSpared = 100
 const removed = 'the node was removed from the cluster; its agent has to join again'
 
 export class ReturningNodes {
@@ -65,12 +67,13 @@ export class ReturningNodes {
   }
 }
 
-/** The changes that make a server remember that it removed a node, and forget those whose certificates have expired. */
+/** The changes that make a server remember that it removed a node, and forget old ones whose certificates have expired. */
 export async function removalOps(store: Store, id: string, nowMs: number): Promise<Op[]> {
   const [{ ledger }, { entries }] = await Promise.all([readLedger(store), store.list(keys.removedNode(''))])
   const untilMs = Math.max(nowMs, ...Object.values(ledger.neededUntilMs))
   const isOver = (value: Uint8Array) => (JSON.parse(Buffer.from(value).toString()) as { untilMs: number }).untilMs < nowMs
-  const over = entries.filter(({ key, value }) => key !== keys.removedNode(id) && isOver(value)).slice(0, 100)
+  const old = entries.toSorted((a, b) => b.modRevision - a.modRevision).slice(maxSpared)
+  const over = old.filter(({ key, value }) => key !== keys.removedNode(id) && isOver(value)).slice(0, 100)
   return [putRecord(keys.removedNode(id), { untilMs }), ...over.map(({ key }): Op => ({ op: 'delete', key }))]
 }
 

@@ -111,11 +111,11 @@ export class SharedFreshness {
   }
 
   #read(value: Uint8Array): void {
-    const { clock } = this.#options
+    const { clock, store } = this.#options
     const { success, data } = Report.safeParse(JSON.parse(Buffer.from(value).toString()))
     if (!success) return
-    // A server that was cut off from the store gets the record late.
-    const lateMs = Math.max(0, clock.nowMs() - data.writtenMs)
+    // A server that was cut off from the store gets the record late. Any other difference is the skew of the two clocks.
+    const lateMs = Math.max(0, Math.min(clock.nowMs() - data.writtenMs, store.lagMs))
     this.#report = { peers: data.peers, atMs: clock.monotonicMs() - lateMs }
   }
 }

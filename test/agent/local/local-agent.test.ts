@@ -286,6 +286,16 @@ t.test('everything comes back after a restart: services, ports, reports, mainten
   t.equal(made.agent.checks().get('service:api:1')?.status, 'critical')
 })
 
+t.test('a restart with a clock that was set back does not lengthen the TTL of a check', async t => {
+  const made = await scene(t)
+  await made.agent.registerService({ name: 'web', check: { ttlMs: 1000 } })
+  await made.agent.updateTtl('service:web', 'passing', '')
+  made.clock.setWallClock(made.clock.nowMs() - 86_400_000)
+  await made.restart()
+  await made.clock.advance(1000)
+  t.equal(made.agent.checks().get('service:web')?.status, 'critical')
+})
+
 t.test('after a restart the catalog forgets what nobody asked this agent for', async t => {
   const made = await scene(t)
   await made.agent.registerService({ name: 'mine', port: 1 })

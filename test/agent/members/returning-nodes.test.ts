@@ -4,7 +4,7 @@ import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { openResolver } from '../../../src/agent/acl/resolver.ts'
 import { NodeRecords } from '../../../src/agent/members/node-records.ts'
-import { ReturningNodes } from '../../../src/agent/members/returning-nodes.ts'
+import { removalOps, ReturningNodes } from '../../../src/agent/members/returning-nodes.ts'
 import type { Op } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { joinScene } from './join-scene.ts'
@@ -43,7 +43,7 @@ t.test('a node that is unknown to a server which was not restored has to join ag
 })
 
 t.test('a removed node stays removed after a restore, until it joins with a token', async t => {
-  const { join, joins, tokens, restore, records, connect, members, store, clock } = await scene(t)
+  const { join, joins, tokens, restore, records, connect, members } = await scene(t)
   const identity = await join('app-1')
   await records.forget(identity.nodeId)
   await restore(identity.nodeId)
@@ -54,15 +54,15 @@ t.test('a removed node stays removed after a restore, until it joins with a toke
   const again = await joins('app-1', { token: (await tokens.create({})).text }, { applicant: { nodeId: identity.nodeId } })
   t.equal(again.nodeId, identity.nodeId)
   t.equal((await (await connect(again)).call('/who', Buffer.alloc(0))).toString(), identity.nodeId)
+})
 
-  await records.forget(again.nodeId)
-  const other = await join('app-2')
-  await clock.advance(80 * 3_600_000)
-  await records.forget(other.nodeId)
-  const { entries } = await store.list(keys.removedNode(''))
-  t.strictSame(
-    entries.map(({ key }) => key),
-    [keys.removedNode(other.nodeId)],
-    'it is remembered as long as its certificate was valid',
-  )
+t.test('removals are forgotten once their certificates have expired, except the latest hundred', async t => {
+  const { write, store, clock } = await scene(t)
+  const remove = async (id: string, nowMs = clock.nowMs()) => write(...(await removalOps(store, id, nowMs)))
+  const has = async (id: string) => (await store.get(keys.removedNode(id))) !== undefined
+  for (let i = 0; i <= 101; i += 1) await remove(`n${i}`)
+  t.ok(await has('n0'), 'none is forgotten before its time')
+  await remove('late', clock.nowMs() + 80 * 3_600_000)
+  t.notOk(await has('n1'), 'old ones are forgotten')
+  t.ok(await has('n2'), 'a clock that is ahead does not delete the others')
 })

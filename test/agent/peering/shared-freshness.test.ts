@@ -42,12 +42,22 @@ void t.test('the others count on from the age that the leader knows, also when i
 })
 
 void t.test('a record that comes late makes nothing look fresher', async t => {
-  const { leading, other, leader, follower, term, seen } = await scene(t)
+  const { store, leading, other, leader, follower, term, seen } = await scene(t)
   other.setWallClock(other.nowMs() + 310_000)
+  Object.defineProperty(store, 'lagMs', { value: 400_000 })
   leader.start(term)
   await leading.advance(10_000)
   await eventually(() => follower.of('west') !== undefined)
   t.same(seen(), { state: 'STALE', ageMs: 309_000, evidence: 'digest' })
+})
+
+void t.test('a server whose clock is 30 minutes ahead of the leader finds the data fresh', async t => {
+  const { leading, other, leader, follower, term, seen } = await scene(t)
+  other.setWallClock(other.nowMs() + 1_800_000)
+  leader.start(term)
+  await leading.advance(10_000)
+  await eventually(() => follower.of('west') !== undefined)
+  t.same(seen(), { state: 'FRESH', ageMs: 9000, evidence: 'digest' })
 })
 
 void t.test('without digests, the age of the last change says nothing about each service', async t => {

@@ -127,6 +127,8 @@ type TokenHeader = NonNullable<JwtProviderResource['locations'][number]['header'
 interface Checked extends Pick<Token, 'header' | 'claims'> {
   /** Undefined if no key of the provider has signed the token. */
   signer: Key | undefined
+  /** The earliest end that the wall clock has implied for it, on the monotonic clock. */
+  endsByMs?: number
 }
 
 interface Valid extends Checked {
@@ -222,8 +224,11 @@ class Provider {
     return tokensOf(this.#resource, request).slice(0, verifierLimits.tokensPerRequest)
   }
 
-  #claimsProblem({ claims }: Checked): string | undefined {
-    return claimsProblem(claims, this.#resource, Date.now() / 1000)
+  /** A token stays expired if the clock is set back, for as long as it is remembered. */
+  #claimsProblem(token: Checked): string | undefined {
+    const [nowMs, monotonicMs] = [Date.now(), performance.now()]
+    token.endsByMs = Math.min(token.endsByMs ?? Infinity, monotonicMs + endOf(token.claims, this.#resource) - nowMs)
+    return monotonicMs >= token.endsByMs ? 'has expired' : claimsProblem(token.claims, this.#resource, nowMs / 1000)
   }
 
   #check(text: string): Checked | false {

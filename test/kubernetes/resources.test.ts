@@ -103,6 +103,21 @@ t.test('an expired source becomes a denial', async t => {
   t.equal(renewalAdvice(entry, entry.sources[0]!), 'to renew it, set a later expiresAt: kubectl edit serviceintentions api -n shop')
 })
 
+t.test('a clock that is set back does not revive an expired source', async t => {
+  const { parts, apply } = await startScene(t)
+  const nowMs = Date.now()
+  const web = { name: 'web', peer: 'west', action: 'allow', expiresAt: new Date(nowMs + 3_600_000).toISOString() }
+  const actionAfter = async (...sources: object[]) => {
+    await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources })
+    return parts.tables.configEntry('service-intentions', 'api').value?.sources.find(each => each.name === 'web')?.action
+  }
+  const { restore } = t.capture(Date, 'now', () => nowMs + 7_200_000)
+  t.equal(await actionAfter(web), 'deny', 'it has expired')
+  restore()
+  t.equal(await actionAfter(web, { name: 'job', action: 'allow' }), 'deny', 'the next change of the resource keeps the denial')
+  t.equal(await actionAfter({ ...web, expiresAt: new Date(nowMs + 3_601_000).toISOString() }), 'allow', 'another expiresAt renews it')
+})
+
 t.test('a resource removes its own restrictions, but not by omission those that were set outside Kubernetes', async t => {
   const { parts, apply } = await startScene(t)
   const peerLimits = [{ peer: 'west', maxConnections: 5 }]

@@ -151,3 +151,16 @@ t.test('without the keys of a file or a URI, an explanation judges the claims an
   t.same(explained({}), [undefined, { iss: 'me' }, 'the token may be valid: only the sidecar has the keys to check its signature'])
   t.same(explained({ exp: 1 }), [undefined, undefined, 'the token has expired'])
 })
+
+t.test('a token that has expired stays expired when the clock is set back', async t => {
+  const read = readerOf([{ kty: 'oct', k: secret.toString('base64url') }])
+  const nowMs = Date.now()
+  const make = (sub: string) =>
+    signed({ alg: 'HS256' }, { ...claims, sub, exp: nowMs / 1000 + 3600 }, data => createHmac('sha256', secret).update(data).digest())
+  t.ok(read(make('old')), 'it is valid at first')
+  const restore = t.capture(Date, 'now', () => nowMs + 7_200_000).restore
+  t.notOk(read(make('old')), 'it expires')
+  restore()
+  t.notOk(read(make('old')), 'it is not revived')
+  t.ok(read(make('new')), 'other tokens go by the corrected clock')
+})

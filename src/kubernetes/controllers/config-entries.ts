@@ -8,7 +8,8 @@ import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-
 import { Mesh, type ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { entryNotes } from '../../mesh/config/entry-notes.ts'
 import { omittedRestrictions } from '../../mesh/config/restrictions.ts'
-import { deniedIfExpired } from '../../mesh/config/shares.ts'
+import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
+import { deniedIfExpired, expiryOf, hasExpired, isCaller } from '../../mesh/config/shares.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
@@ -94,7 +95,13 @@ async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResour
   }
   const entry = { ...defined, meta: { 'external-source': 'kubernetes', [sourceMeta]: source } }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
-  if (entry.kind === 'service-intentions') entry.sources = entry.sources.map(each => deniedIfExpired(each, Date.now()))
+  if (entry.kind === 'service-intentions') {
+    const expired = stored?.kind === 'service-intentions' ? stored.sources.filter(hasExpired) : []
+    // A recorded expiry stands, even if the clock was set back.
+    const isRecorded = ({ name: caller, peer = '', expiresAt }: IntentionSource) =>
+      expired.some(each => isCaller(each, { name: caller, peer }) && expiryOf(each) === expiresAt)
+    entry.sources = entry.sources.map(each => deniedIfExpired(each, isRecorded(each) ? Infinity : Date.now()))
+  }
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
   const [omitted] = stored?.meta?.[sourceMeta] ? [] : omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName))
   if (omitted)

@@ -29,6 +29,13 @@ export function isNothingAnswers(error: unknown): boolean {
   return messageOf(error).includes(`\n${nothingAnswers} `)
 }
 
+/** True if the error, or one that it was made from, says that the agent's certificate is expired or not yet valid. A corrected clock may end that. */
+export function isOutOfDate(error: unknown): boolean {
+  if (!(error instanceof Error)) return false
+  const { code } = error as NodeJS.ErrnoException
+  return code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID' || isOutOfDate(error.cause)
+}
+
 /** An HTTPS port answers plain HTTP with this; so does Consul's. */
 export function isForHttps(status: number, body: Buffer): boolean {
   return status === 400 && body.includes('HTTP request to an HTTPS server')

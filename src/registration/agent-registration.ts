@@ -7,7 +7,7 @@ import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/user-input.ts'
 import { dedicatedKey } from '../mesh/proxy-settings.ts'
 import { listenAddress, ServiceDefinition } from '../mesh/service.ts'
-import { isNothingAnswers, statusOf, doing } from '../api-client/errors.ts'
+import { isNothingAnswers, isOutOfDate, statusOf, doing } from '../api-client/errors.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import { type AgentClient, type Answer, warnOf } from '../api-client/client.ts'
 import type { Registration } from './registration.ts'
@@ -64,7 +64,7 @@ export class AgentRegistration implements Registration {
       const answer = await doing(`registering ${serviceId}`, this.#register())
       if (context) warnOf(answer, serviceId, context)
     } catch (error) {
-      if (!isKept && !awaitsServer(error)) throw error
+      if (!isKept && !awaitsServer(error) && !isOutOfDate(error)) throw error
       // It can serve from its cache, or from the plan that the agent has kept; register it once that is possible.
       this.again()
     }

@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto'
 import { hostname } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { isLoopbackHost, type HostPort } from '../lib/address.ts'
+import { isOutOfDate } from '../api-client/errors.ts'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { systemClock } from '../lib/clock.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
@@ -55,6 +56,7 @@ const hurryMs = { proxy: 100, app: 500 } as const
 type Hurried = keyof typeof hurryMs
 const settleEveryMs = 1000
 const notYet = 'the server does not answer yet; registering once it does'
+const wrongTime = 'the certificate of the server is not valid now; check the clocks of this host and of the server. Retrying'
 
 export class NodeRegistration implements Registration {
   readonly proxyId: string
@@ -295,14 +297,14 @@ export class NodeRegistration implements Registration {
       } catch (error) {
         if (error instanceof MeshError && error.code === 'conflict' && this.#rename()) continue
         if (error instanceof MeshError && error.code !== 'unavailable') throw refused(error)
-        if (isUntrusted(error)) {
+        if (isUntrusted(error) && !isOutOfDate(error)) {
           const { url } = this.#options.server
           throw new UserError(`cannot trust the server at ${url}: ${messageOf(error)}; give its CA (--ca-file, or ISTHMUS_CACERT)`, 1, {
             cause: error,
           })
         }
         this.#reports!.problem = messageOf(error)
-        logger.warn({ problem: messageOf(error) }, notYet)
+        logger.warn({ problem: messageOf(error) }, isOutOfDate(error) ? wrongTime : notYet)
         return
       }
     }

@@ -88,6 +88,25 @@ tests:
               summary: The certificate of a proxy of api is overdue for renewal.
               description: Read its log; check its agent, its token and the clock of its host.
 
+  - name: ClockSkew, in either direction, not a few seconds
+    interval: 10s
+    input_series:
+      - { series: 'isthmus_peering_clock_skew_seconds{peer="west"}', values: -75+0x40 }
+      - { series: 'isthmus_peering_clock_skew_seconds{peer="north"}', values: 3+0x40 }
+      - { series: 'isthmus_node_clock_skew_seconds{node="app-1"}', values: 90+0x40 }
+    alert_rule_test:
+      - alertname: IsthmusClockSkew
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, peer: west }
+            exp_annotations:
+              summary: The clock of west differs from that of a server by more than a minute.
+              description: Enable NTP on both; calls may fail when they differ by more than 30 minutes.
+          - exp_labels: { severity: warning, node: app-1 }
+            exp_annotations:
+              summary: The clock of app-1 differs from that of a server by more than a minute.
+              description: Enable NTP on both; calls may fail when they differ by more than 30 minutes.
+
   - name: RootExpiring, the root of a peer
     interval: 10s
     input_series:

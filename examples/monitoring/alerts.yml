@@ -57,6 +57,14 @@ groups:
           summary: 'The certificate of a proxy of {{ $labels.service }} is overdue for renewal.'
           description: Read its log; check its agent, its token and the clock of its host.
 
+      - alert: IsthmusClockSkew
+        expr: abs(isthmus_peering_clock_skew_seconds or isthmus_node_clock_skew_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The clock of {{ $labels.peer }}{{ $labels.node }} differs from that of a server by more than a minute.'
+          description: Enable NTP on both; calls may fail when they differ by more than 30 minutes.
+
       - alert: IsthmusRootExpiring
         expr: |
           min by (datacenter) (isthmus_ca_root_expiry_seconds) < 30 * 86400

@@ -4,6 +4,7 @@
  */
 import { join } from 'node:path'
 import { systemClock, type Clock } from '../lib/clock.ts'
+import { ClusterClock } from '../lib/cluster-clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
 import { followAddress } from '../lib/follow-address.ts'
@@ -56,6 +57,7 @@ import { factsOf, ownNode } from './own-facts.ts'
 import { OwnHost } from './snapshots/own-host.ts'
 import { warnOfRestartSettings } from './reloading.ts'
 import type { Store } from './store/store.ts'
+import { ClockFile } from './client/clock-file.ts'
 
 export interface ClientOptions {
   logger: Logger
@@ -136,6 +138,11 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   )
   membership.follow(connection)
   measureLink(connection, metrics, clock)
+  const clusterClock = new ClusterClock(clock)
+  if (dataDir) {
+    const path = join(dataDir, clientDirectory, 'clock.json')
+    closing.keep(new ClockFile({ path, clusterClock, link: connection, clock, logger }), each => each.close())
+  }
 
   const secret = membership.identity.privateKeyPem
   const { downPolicy } = config.acl.remote
@@ -155,6 +162,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       dataDir,
       node: nodeName,
       clock,
+      clusterClock,
       logger,
     }),
     each => each.close(),
@@ -287,6 +295,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       request: (path, headers) => relay.request(path, headers),
       metrics,
       clock,
+      clusterClock,
       logger,
     }),
     each => each.close(),

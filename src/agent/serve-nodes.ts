@@ -196,7 +196,7 @@ function servePartition(
       return asJson({})
     },
     [nodeApi.roots]: rootsCall(cluster.ca, records, clock),
-    ...accessCalls(acl, tables),
+    ...accessCalls(acl, tables, clock),
     [nodeApi.dns]: (body, from, signal) => {
       names ??= new NameService({ tables, resolver, query, freshness, partitionOf, datacenter, clock })
       return names.answer(body, from, signal)
@@ -210,6 +210,7 @@ function servePartition(
     calls,
     connected: (node, answers) => liveness.connected(node, answers),
     otherAgentOf: node => liveness.otherAgentOf(node),
+    noteClock: (node, nowMs) => traffic.clocks.note(node, nowMs),
     logger,
   }
   return { records, liveness, access, roster: new Roster({ ...watching, members, liveness, records, logger }) }

@@ -363,7 +363,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
     const awaited = (signal: AbortSignal) => awaitedParties(parts, signal)
     closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }), each => each.close())
-    meshMetrics(metrics, { tables, peerings, ca, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
+    meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     await closing.keep(backup, each => each.close()).completeRestore({ isAlone: servers.isAlone })
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }

@@ -65,17 +65,17 @@ export class InternalClient {
   }
 
   /** Sends JSON and returns the JSON of a 200 response. Throws for any other. */
-  put(path: string, body: unknown, signal: AbortSignal): Promise<unknown> {
-    return this.#exchange('PUT', path, body, signal)
+  put(path: string, body: unknown, signal: AbortSignal, headers?: Record<string, string>): Promise<unknown> {
+    return this.#exchange('PUT', path, body, signal, headers)
   }
 
   get(path: string, signal: AbortSignal): Promise<unknown> {
     return this.#exchange('GET', path, undefined, signal)
   }
 
-  #exchange(method: string, path: string, body: unknown, signal: AbortSignal): Promise<unknown> {
+  #exchange(method: string, path: string, body: unknown, signal: AbortSignal, headers?: Record<string, string>): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const request = this.#request(method, path, { 'content-type': 'application/json' }, signal)
+      const request = this.#request(method, path, { ...headers, 'content-type': 'application/json' }, signal)
       request.on('error', reject)
       request.setTimeout(answerLimits.timeoutMs, () => request.destroy(new Error('no response from the agent')))
       request.on('response', answer => {

@@ -110,3 +110,9 @@ export const peerNamePattern = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/
 export function hasEnded({ state }: { state: string }): boolean {
   return state === 'TERMINATED' || state === 'DELETING'
 }
+
+export interface PeerClock {
+  peer: string
+  /** How far its clock is ahead. Absent if its certificate was refused for its dates. */
+  skewMs?: number
+}

@@ -129,6 +129,9 @@ export const PeerCondition = z.object({
 })
 export type PeerCondition = z.infer<typeof PeerCondition>
 
+/** Less than the warning may be the delay of a report. Calls fail from 30 minutes on. */
+export const skewLimitsMs = { warning: 10_000, critical: 600_000 } as const
+
 /** Causes come before their symptoms. */
 export const problemKinds = [
   'store-failing',

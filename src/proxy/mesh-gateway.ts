@@ -45,6 +45,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       sockets,
       connections: this.connections,
       ledger: this.ledger,
+      earliestMs: () => this.control.earliestMs(),
       reportWay,
       firstWorker: options.sockets?.firstWorker,
       proxyProtocolFrom: options.proxyProtocolFrom,

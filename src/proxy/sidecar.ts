@@ -99,6 +99,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       connections: connections.group('inbound'),
       ledger: this.ledger,
+      earliestMs: () => this.control.earliestMs(),
       refusesCallers: options.refusesCallers,
       callerShare: newShare(),
       appShare: newShare(),

@@ -53,7 +53,18 @@ class TerminatingGateway extends ProxyBase {
     const onProgress = () => queueMicrotask(() => this.#progress())
     // One connection for all services: a request at once for each would exceed the agent's limit for this host.
     const agent = new InternalClient(options.agent, { keepAlive: true })
-    this.#serviceOptions = { proxyId, agent, cacheDir, dnsServers, metrics, recorder, logger, ledger: this.ledger, onProgress }
+    this.#serviceOptions = {
+      proxyId,
+      agent,
+      cacheDir,
+      dnsServers,
+      metrics,
+      recorder,
+      logger,
+      ledger: this.ledger,
+      earliestMs: () => this.control.earliestMs(),
+      onProgress,
+    }
     const services = () => [...this.#services.values()]
     const sum = (count: (upstream: Upstream) => number) =>
       services().reduce((all, { subsets }) => [...subsets.values()].reduce((total, each) => total + count(each.upstream), all), 0)

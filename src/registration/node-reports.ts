@@ -8,7 +8,7 @@ import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { encode } from '../lib/shape.ts'
 import { InternalClient } from '../api-client/internal-client.ts'
-import { internalApi, proxyReportMs } from '../wire/internal-api.ts'
+import { clockHeader, internalApi, proxyReportMs } from '../wire/internal-api.ts'
 import { ProxyNodeReport } from '../wire/proxy-node-report.ts'
 
 const timeoutMs = 5000
@@ -45,7 +45,9 @@ export class NodeReports {
     const request = (this.#request = new AbortController())
     const timer = setTimeout(() => request.abort(), timeoutMs)
     try {
-      await this.#client.put(internalApi.proxyNode(name), encode(ProxyNodeReport, report), request.signal)
+      await this.#client.put(internalApi.proxyNode(name), encode(ProxyNodeReport, report), request.signal, {
+        [clockHeader]: String(Date.now()),
+      })
     } catch (error) {
       if (!request.signal.aborted) throw error
       throw new MeshError('unavailable', `no answer from the server within ${timeoutMs / 1000} s`, { cause: error })

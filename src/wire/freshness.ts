@@ -1,6 +1,6 @@
 /**
  * The fields that two isthmus clusters add to Consul's peering protocol to verify imported data; Consul ignores them as unknown fields. A
- * dialer marks its Open, and names the term of its cluster's leader; an acceptor that sees the mark sends a marked Heartbeat. Then Heartbeats carry digest requests, digests, and
+ * dialer marks its Open, and names the term of its cluster's leader; an acceptor that sees the mark sends a marked Heartbeat. Then Heartbeats carry digest requests, digests with the sender's time, and
  * requests to send buckets again.
  * A digest names the request that it answers and confirms the state after that request was sent, so network delay cannot make data look
  * fresher. Apart from the mark in Open, no field is sent to a peer that has not shown the mark. All input is untrusted.
@@ -15,6 +15,7 @@ const digestField = 1000
 const resendField = 1001
 const requestField = 1002
 const answerField = 1003
+const clockField = 1004
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
@@ -22,6 +23,7 @@ const digestTag = tagOf(digestField, WireType.LengthDelimited)
 const resendTag = tagOf(resendField, WireType.LengthDelimited)
 const requestTag = tagOf(requestField, WireType.Varint)
 const answerTag = tagOf(answerField, WireType.Varint)
+const clockTag = tagOf(clockField, WireType.Varint)
 
 /** Version of the digest's format and coverage. */
 const version = 2
@@ -60,9 +62,10 @@ export function digestRequestHeartbeat(digestRequest: number): ReplicationMessag
   return heartbeatWith({ [requestTag]: number(digestRequest) })
 }
 
-/** `hashes` are the concatenated hashes of all buckets, read after request number `answers` arrived. */
-export function digestHeartbeat(hashes: Uint8Array, answers: number): ReplicationMessage {
-  return heartbeatWith({ [digestTag]: bytes(hashes), [answerTag]: number(answers) })
+/** `hashes` are the concatenated hashes of all buckets, read after request number `answers` arrived. `wallMs` is the sender's clock. */
+export function digestHeartbeat(hashes: Uint8Array, answers: number, wallMs?: number): ReplicationMessage {
+  const clock = wallMs !== undefined && wallMs >= 0 && { [clockTag]: new BinaryWriter().uint64(Math.floor(wallMs)).finish() }
+  return heartbeatWith({ [digestTag]: bytes(hashes), [answerTag]: number(answers), ...clock })
 }
 
 /** Requests all resources in these buckets again. */
@@ -81,6 +84,8 @@ export interface HeartbeatFields {
   digestRequest: number
   /** Buckets to send again. */
   resend: number[]
+  /** The wall clock of the peer when it sent the digest. Earlier releases do not send it. */
+  wallMs?: number
 }
 
 /** Reads the fields of a Heartbeat; undefined if it has none, like Consul's. Fields of unknown form count as absent. */
@@ -90,7 +95,9 @@ export function readHeartbeat(message: ReplicationMessage): HeartbeatFields | un
   const resend = unknown && bytesOf(unknown[resendTag])
   const digestRequest = numberOf(unknown?.[requestTag])
   if (!digest && !resend && digestRequest === 0) return undefined
+  const clock = unknown?.[clockTag]?.at(-1)
   return {
+    ...(clock && { wallMs: Number(new BinaryReader(clock).uint64()) }),
     marked: digest !== undefined,
     digest: digest?.length === digestBytes ? digest : undefined,
     answers: numberOf(unknown?.[answerTag]),

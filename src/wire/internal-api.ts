@@ -52,6 +52,9 @@ export const internalApi = {
 /** A proxy without an agent repeats its report after this time. */
 export const proxyReportMs = 5000
 
+/** A header of that report: the wall clock of the proxy, in ms. It is not in the body, which the server does not parse while it stays the same. */
+export const clockHeader = 'x-isthmus-clock'
+
 /** A node whose name begins so belongs to the service: its token may register it. */
 export function ownNodePrefix(service: string): string {
   return `${service}--`

@@ -59,6 +59,8 @@ export const Generations = z.object({
   generation: z.number().int().nonnegative(),
   /** The agent reads `refusal` in the answer. To others, a server that takes no agents only closes the connection. */
   readsRefusal: z.boolean().optional(),
+  /** The wall clock of the agent. Earlier releases do not send it. */
+  nowMs: z.number().optional(),
 })
 export type Generations = z.infer<typeof Generations>
 

@@ -49,6 +49,8 @@ export interface ShareRow {
   Exported: boolean
   /** RFC 3339, also after the expiry; empty for never. */
   ExpiresAt: string
+  /** The share has expired although `ExpiresAt` is in the future: the clock of a server was ahead. */
+  ExpiredEarly?: boolean | undefined
   /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
   Renewal?: string | undefined
   /** As PUT accepts them; for an expired share, those of a renewal. Absent if they do not express its rules. */

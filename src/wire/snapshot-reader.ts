@@ -25,6 +25,7 @@ const Sync = z.object({
   revision: z.number(),
   ageMs: z.number().optional(),
   isHeld: z.boolean().optional(),
+  nowMs: z.number().optional(),
   asks: Asks.optional(),
 })
 

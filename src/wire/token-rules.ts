@@ -45,6 +45,8 @@ export const TokenAnswer = z.object({
   cluster: ClusterAcl,
   /** In the order of the question; null for a token whose version is the present one. */
   tokens: z.array(TokenRules.nullable()),
+  /** The wall clock of the server. Earlier releases do not send it. */
+  nowMs: z.number().optional(),
 })
 export type TokenAnswer = z.infer<typeof TokenAnswer>
 

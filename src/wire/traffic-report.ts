@@ -159,6 +159,8 @@ export const HeardProxies = z.object({
   writeFailure: z.string().optional(),
   /** Its wall clock; only in the partition `default`. */
   clock: z.object({ node: z.string(), nowMs: z.number() }).optional(),
+  /** The wall clocks of the client agents and agentless proxies that it hears, by node. */
+  nodeClocks: z.array(z.tuple([z.string(), z.number()])).optional(),
 })
 export type HeardProxies = z.infer<typeof HeardProxies>
 

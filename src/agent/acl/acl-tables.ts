@@ -3,7 +3,7 @@
  * secret, so that the time of a lookup does not depend on how much of a guessed secret is right.
  */
 import { createHash, hash, randomBytes } from 'node:crypto'
-import type * as z from 'zod'
+import * as z from 'zod'
 import { AclPolicy, AclRole, AclToken, AuthMethod, BindingRule } from '../../mesh/acl/records.ts'
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import { aclModes, type AclMode } from '../../mesh/acl/settings.ts'
@@ -23,9 +23,13 @@ const maxFound = 4096
 /** Touched when the mode changes. Every result that depends on permissions depends on it. */
 export const aclModeTopic = 'acl-mode'
 
+/** `hasExpired` is only stored: the API does not show such a token. */
+const StoredToken = AclToken.extend({ hasExpired: z.boolean().optional() })
+export type StoredToken = z.infer<typeof StoredToken>
+
 export class AclTables {
   readonly #topics: Topics
-  readonly tokens: RecordTable<AclToken>
+  readonly tokens: RecordTable<StoredToken>
   readonly policies: RecordTable<AclPolicy>
   readonly roles: RecordTable<AclRole>
   readonly authMethods: RecordTable<AuthMethod>
@@ -47,6 +51,8 @@ export class AclTables {
   readonly #found = new Map<string, AclToken>()
   /** When tokens expire (wall clock, ms), by accessor. Has only tokens that expire. */
   readonly expiries = new Map<string, number>()
+  /** The same for the tokens whose expiry is recorded, which are not in `expiries`. */
+  readonly expired = new Map<string, number>()
   /** Undefined in a cluster whose mode was never set. */
   mode: AclMode | undefined
   /** Kept with the mode, so that a configuration without `acl` does not open the cluster. */
@@ -93,7 +99,7 @@ export class AclTables {
       rules('acl/role/', AclRole, this.roles),
       table(
         'acl/token/',
-        AclToken,
+        StoredToken,
         change => this.#applyToken(change),
         () => this.#clearTokens(),
       ),
@@ -174,7 +180,8 @@ export class AclTables {
     this.tokens.apply(change)
     const after = this.tokens.get(change.path[0]!).value
     this.expiries.delete(change.path[0]!)
-    if (after?.expirationTime) this.expiries.set(change.path[0]!, Date.parse(after.expirationTime))
+    this.expired.delete(change.path[0]!)
+    if (after?.expirationTime) (after.hasExpired ? this.expired : this.expiries).set(change.path[0]!, Date.parse(after.expirationTime))
     if (!after?.secretId) return
     const next = this.#digest(after.secretId)
     this.#bySecret.set(next, after.accessorId)
@@ -196,6 +203,7 @@ export class AclTables {
     this.cluster.#foundElsewhere.clear()
     for (const digest of this.#bySecret.keys()) this.#forget(digest)
     this.expiries.clear()
+    this.expired.clear()
     this.rulesVersion += 1
   }
 

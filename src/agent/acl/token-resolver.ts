@@ -17,7 +17,7 @@ import type { AclPolicy, AclRole, AclToken, Grants } from '../../mesh/acl/record
 import { parseRules, type ParsedRules, type PartitionRules } from '../../mesh/acl/rules.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { AclMode } from '../../mesh/acl/settings.ts'
-import { aclModeTopic, type AclTables } from './acl-tables.ts'
+import { aclModeTopic, type AclTables, type StoredToken } from './acl-tables.ts'
 import type { AgentTokens } from './agent-tokens.ts'
 import type { Asking, Denials } from './denials.ts'
 import type { Resolved, Resolver } from './resolver.ts'
@@ -248,6 +248,6 @@ export class TokenResolver implements Resolver {
   }
 }
 
-export function isExpired({ expirationTime }: Pick<AclToken, 'expirationTime'>, nowMs: number): boolean {
-  return expirationTime !== undefined && expirationTime !== '' && !(nowMs < Date.parse(expirationTime))
+export function isExpired({ expirationTime, hasExpired }: Pick<StoredToken, 'expirationTime' | 'hasExpired'>, nowMs: number): boolean {
+  return hasExpired === true || (expirationTime !== undefined && expirationTime !== '' && !(nowMs < Date.parse(expirationTime)))
 }

@@ -1,12 +1,14 @@
 /**
- * Creates, changes and deletes tokens. An expired token is rejected at once. Its record is deleted right after that, which ends the blocking
- * queries and streams that use it. Errors name the accessor and never the secret.
+ * Creates, changes and deletes tokens. An expired token is rejected at once. The expiry is recorded right after that (lib/expiry.ts), which
+ * ends the blocking queries and streams that use the token. Errors name the accessor and never the secret.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
+import { expiryPollMs, isEarly } from '../../lib/expiry.ts'
 import type { Logger } from '../../lib/log.ts'
+import { whenDue } from '../../lib/validity.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'
@@ -23,7 +25,7 @@ import { isExpired } from './token-resolver.ts'
 
 export interface TokensOptions {
   store: Store
-  /** Deletes expired tokens. Default: `store`. */
+  /** Records expiries. Default: `store`. */
   leaderStore?: Store
   /** This server is the leader. Default: it always is. */
   isLeading?: () => boolean
@@ -35,8 +37,11 @@ export interface TokensOptions {
 
 /** The upper limit is that of Consul: its longest duration, about 292 years. */
 export const tokenTtl = { minMs: 60_000, maxMs: 9_223_372_036_854 } as const
-/** Longest time between two checks for expired tokens: the wall clock may be changed. */
-const lookEveryMs = 15_000
+const retryMs = 15_000
+/** Expired tokens are deleted by their number, never by a clock: those with the latest expiration times stay. */
+const maxExpired = 1000
+/** Each has a condition and up to two writes. */
+const batchTokens = Math.floor(storeLimits.batchOps / 3)
 
 type Content = Pick<
   AclToken,
@@ -63,7 +68,7 @@ export class Tokens {
     this.#options = options
   }
 
-  /** Starts deleting expired tokens, and those whose auth method is gone. */
+  /** Starts recording expiries, and deleting the tokens whose auth method is gone. */
   async start(): Promise<void> {
     this.#subscription ??= this.#options.tables.subscribe(
       () => ['acl-token'],
@@ -128,6 +133,9 @@ export class Tokens {
       if (id === '') continue
       if (isReservedId(id)) throw invalid(`Invalid Token: ${member} - UUIDs with the prefix ${JSON.stringify(reservedIds)} are reserved`)
       if (!isUuid(id)) throw invalid(`Invalid Token: ${member} - not a valid UUID`)
+      // An expired token does not reserve its ids.
+      const holder = records.tokens.get(id.toLowerCase()).value ?? records.token(id)
+      if (holder && isExpired(holder, clock.nowMs())) await this.delete(holder.accessorId)
       if (records.isInUse(id)) throw invalid(`Invalid Token: ${member} is already in use`)
     }
     if (login === undefined && request.authMethod) throw invalid('AuthMethod field is disallowed outside of login')
@@ -170,6 +178,29 @@ export class Tokens {
     if (!token) throw new MeshError('permission-denied', 'token does not exist: ACL not found')
     if (token.authMethod) throw invalid('Cannot clone a token created from an auth method')
     return this.create({ ...token, accessorId: '', secretId: '', description: description || token.description })
+  }
+
+  /** The tokens that expired by a clock that was ahead, or that would be valid by one that is behind now. */
+  expiredEarly(): AclToken[] {
+    const { records, clock } = this.#options
+    const early = [...records.expired].filter(([, expiry]) => isEarly(expiry, clock.nowMs()))
+    return early.map(([accessorId]) => this.#shown(records.tokens.get(accessorId).value!))
+  }
+
+  /** Makes a token that expired early valid again, with its secret and its expiration time. */
+  reinstate(accessorId: string): Promise<AclToken> {
+    const { records, clock } = this.#options
+    return this.#write(() => {
+      const current = records.tokens.get(accessorId.toLowerCase()).value
+      if (!current) throw new MeshError('not-found', `there is no token ${JSON.stringify(accessorId)}; create a new one`)
+      const token = { ...current, hasExpired: undefined }
+      if (isExpired(token, clock.nowMs()))
+        throw new MeshError(
+          'bad-request',
+          `the token ${accessorId} ended at ${token.expirationTime}; create a new one, or correct the clock of this server if that is in the future`,
+        )
+      return token
+    })
   }
 
   /** Returns false if there is no such token. */
@@ -244,10 +275,11 @@ export class Tokens {
     this.#timer?.cancel()
     if (this.#closed) return
     const { records, clock } = this.#options
-    let next = Infinity
+    let next = records.expired.size > maxExpired ? -Infinity : Infinity
     for (const expiry of records.expiries.values()) if (expiry < next) next = expiry
     if (next === Infinity) return
-    this.#timer = clock.after(Math.min(lookEveryMs, Math.max(0, next - clock.nowMs())), () => void this.#reap())
+    const leftMs = () => Math.max(0, next - clock.nowMs())
+    this.#timer = whenDue(clock, leftMs, () => void this.#expire(), expiryPollMs)
   }
 
   /** The server that deletes an auth method deletes its tokens afterwards, unless it crashes in between. */
@@ -269,27 +301,33 @@ export class Tokens {
 
   #reapOrphansLater(): void {
     this.#orphanTimer?.cancel()
-    if (!this.#closed) this.#orphanTimer = this.#options.clock.after(lookEveryMs, () => void this.#reapOrphans())
+    if (!this.#closed) this.#orphanTimer = this.#options.clock.after(retryMs, () => void this.#reapOrphans())
   }
 
-  async #reap(): Promise<void> {
-    const { store, leaderStore = store, isLeading = () => true, records, clock, logger } = this.#options
-    if (!isLeading()) return void (this.#timer = clock.after(lookEveryMs, () => void this.#reap()))
+  /** The holder of a login's token logs in again, so that token is deleted. */
+  async #expire(): Promise<void> {
+    const { store, leaderStore = store, isLeading = () => true, tables, records, clock, logger } = this.#options
+    if (!isLeading()) return void (this.#timer = clock.after(retryMs, () => void this.#expire()))
     const now = clock.nowMs()
     const due = [...records.expiries].filter(([, expiry]) => !(now < expiry))
-    const expired = due.flatMap(([accessorId]) => records.tokens.get(accessorId).value ?? [])
-    const batch = expired.slice(0, storeLimits.batchOps / 2)
+    const surplus = [...records.expired].sort((a, b) => b[1] - a[1]).slice(maxExpired)
+    const batch = [...due, ...surplus].slice(0, batchTokens).flatMap(([accessorId]) => records.tokens.get(accessorId).value ?? [])
+    const ops = batch.flatMap(token =>
+      token.authMethod || token.hasExpired ? deletion(token) : putRecord(keys.aclToken(token.accessorId), { ...token, hasExpired: true }),
+    )
+    const compare = batch.map(token => unchanged(keys.aclToken(token.accessorId), token))
     try {
-      if (batch.length > 0) await actingAs({ operation: 'token expiry' }, () => leaderStore.txn({ ops: batch.flatMap(deletion) }))
+      if (batch.length > 0)
+        await tables.reached((await actingAs({ operation: 'token expiry' }, () => leaderStore.txn({ ops, compare }))).revision)
       if (this.#closed) return
       this.#schedule()
     } catch (error) {
       if (this.#closed) return
       logger.warn(
         { tokens: batch.length, error: messageOf(error) },
-        'cannot delete expired tokens; they stay rejected, and deleting is retried',
+        'cannot record the expiry of tokens; they stay rejected, and the write is retried',
       )
-      this.#timer = clock.after(lookEveryMs, () => void this.#reap())
+      this.#timer = clock.after(retryMs, () => void this.#expire())
     }
   }
 }

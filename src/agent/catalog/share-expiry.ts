@@ -1,7 +1,9 @@
 /** Turns expired shares into denials and removes their exports, while this server leads. Proxies enforce an expiry by themselves (proxy/control/expiring-intentions.ts). */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { expiryPollMs } from '../../lib/expiry.ts'
 import type { Logger } from '../../lib/log.ts'
+import { whenDue } from '../../lib/validity.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { expire, hasLostTerms } from '../../mesh/config/shares.ts'
 import { actingAs } from '../audit/actor.ts'
@@ -9,7 +11,7 @@ import type { ConfigEntries } from './config-entries.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
 import type { Tables } from './tables.ts'
 
-/** The wall clock may be changed, and a write may fail. */
+/** After a write that failed. */
 const recheckMs = 15_000
 /** Changes of intentions within this time cost one scan. */
 const settleMs = 500
@@ -26,6 +28,7 @@ export class ShareExpiry {
   readonly #options: ShareExpiryOptions
   #subscription: { close(): void } | undefined
   #timer: Timer | undefined
+  #nextExpiry: Timer | undefined
   #dueMs = Infinity
   /** By service, the index of the entry whose lost terms were looked up in the audit log. */
   readonly #searched = new Map<string, number>()
@@ -47,6 +50,7 @@ export class ShareExpiry {
   stop(): void {
     this.#subscription?.close()
     this.#subscription = undefined
+    this.#nextExpiry?.cancel()
     this.#timer?.cancel()
   }
 
@@ -61,11 +65,18 @@ export class ShareExpiry {
   async #check(): Promise<void> {
     const { tables, clock } = this.#options
     this.#dueMs = Infinity
+    let nextMs = Infinity
     for (const { name, sources } of tables.configEntries('service-intentions').value) {
-      const leftMs = sources.reduce((first, each) => Math.min(first, expiryMsOf(each)), Infinity) - clock.nowMs()
-      if (leftMs <= 0 && this.#subscription) await this.#expire(name)
-      if (leftMs < Infinity) this.#checkWithin(leftMs > 0 ? Math.min(leftMs, recheckMs) : recheckMs)
+      const endMs = sources.reduce((first, each) => Math.min(first, expiryMsOf(each)), Infinity)
+      if (endMs > clock.nowMs()) nextMs = Math.min(nextMs, endMs)
+      else if (this.#subscription) {
+        await this.#expire(name)
+        this.#checkWithin(recheckMs)
+      }
     }
+    this.#nextExpiry?.cancel()
+    const leftMs = () => Math.max(0, nextMs - clock.nowMs())
+    if (this.#subscription && nextMs < Infinity) this.#nextExpiry = whenDue(clock, leftMs, () => this.#checkWithin(0), expiryPollMs)
     await this.#recoverTerms()
   }
 

@@ -4,9 +4,11 @@
  */
 import { hash, randomBytes, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'
-import type { Clock } from '../../lib/clock.ts'
+import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { expiryPollMs } from '../../lib/expiry.ts'
+import { whenDue } from '../../lib/validity.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { encodeJoinToken } from '../../wire/join-token.ts'
 import { actingAs } from '../audit/actor.ts'
@@ -27,6 +29,8 @@ export const JoinToken = z.object({
   /** Wall-clock ms. */
   createdAt: z.number(),
   expiresAt: z.number(),
+  /** See lib/expiry.ts. */
+  hasExpired: z.boolean().optional(),
 })
 export type JoinToken = z.infer<typeof JoinToken>
 
@@ -34,6 +38,9 @@ export const joinTokenRules = { defaultTtlMs: 3_600_000, maxTtlMs: 365 * 86_400_
 
 /** For so long an expired token is listed, and its users learn why it is refused. */
 const rememberedMs = 86_400_000
+/** After that, so many with uses left are still stored, because the clock may be wrong. */
+const maxForgotten = 100
+const retryMs = 15_000
 /** The `node` of a token for workloads. No agent can have this name, so a server of an earlier release admits none with it. */
 const noNode = '<workload>'.padEnd(300)
 const makeAnother = 'create another on a server with "isthmus join-token create"'
@@ -71,6 +78,9 @@ export interface FoundToken {
 
 export class JoinTokens {
   readonly #options: JoinTokensOptions
+  #timer: Timer | undefined
+  #nextMs = Infinity
+  #closed = false
 
   constructor(options: JoinTokensOptions) {
     this.#options = options
@@ -97,9 +107,11 @@ export class JoinTokens {
       throw new MeshError('unsupported', 'this server accepts no agents of other hosts; set ports.server to a port, such as 8300')
     }
     const nowMs = clock.nowMs()
-    const present = await this.list()
-    const gone = present.filter(each => each.expiresAt + rememberedMs < nowMs)
-    if (present.length - gone.length >= maxTokens) {
+    const present = await this.#stored()
+    const forgotten = present.filter(each => isForgotten(each, nowMs)).sort((a, b) => b.expiresAt - a.expiresAt)
+    const spared = new Set(forgotten.filter(each => each.used < each.uses).slice(0, maxForgotten))
+    const gone = forgotten.filter(each => !spared.has(each))
+    if (present.length - forgotten.length >= maxTokens) {
       throw new MeshError(
         'too-large',
         `there are ${maxTokens} join tokens; revoke some with "isthmus join-token revoke ID", or use one for several hosts`,
@@ -120,11 +132,72 @@ export class JoinTokens {
     const deletions = gone.slice(0, 100).map<Op>(each => ({ op: 'delete', key: keys.joinToken(each.id) }))
     if (deletions.length > 0) await actingAs({ operation: 'join-token expiry' }, () => store.txn({ ops: deletions }))
     await store.txn({ ops: [putRecord(keys.joinToken(id), token)] })
+    this.#watch([...present, token])
     return { text: encodeJoinToken({ secret: `${id}.${secret}`, addresses, ...facts }), token }
   }
 
   /** The newest first, with those that expired or were used up lately. */
   async list(): Promise<JoinToken[]> {
+    return (await this.#stored()).filter(each => !isForgotten(each, this.#options.clock.nowMs()))
+  }
+
+  /** Records the expiries that are due, and from now on those of the other stored tokens. Never fails: it retries. */
+  async recordExpiries(): Promise<void> {
+    const { store, clock } = this.#options
+    try {
+      const { entries } = await store.list(keys.joinToken(''))
+      const pending: JoinToken[] = []
+      for (const entry of entries) {
+        const token = read(entry)
+        if (!token || token.hasExpired) continue
+        const write = () => this.#replace(entry, { ...token, hasExpired: true })
+        if (clock.nowMs() < token.expiresAt || !(await actingAs({ operation: 'join-token expiry' }, write))) pending.push(token)
+      }
+      this.#watch(pending)
+    } catch {
+      // The store reports its own failures.
+      if (!this.#closed) this.#timer = clock.after(retryMs, () => void this.recordExpiries())
+    }
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#timer?.cancel()
+  }
+
+  /** Makes a token that expired early valid again, until its own end. `authorize` may throw. */
+  async reinstate(id: string, authorize: (token: JoinToken) => void): Promise<JoinToken> {
+    const entry = await this.#options.store.get(keys.joinToken(id))
+    const stored = entry && read(entry)
+    if (!entry || !stored) throw notFound(id)
+    authorize(stored)
+    if (this.#options.clock.nowMs() >= stored.expiresAt)
+      throw new MeshError('bad-request', `the join token ${id} ended at ${new Date(stored.expiresAt).toISOString()}; ${makeAnother}`)
+    const token = { ...stored, hasExpired: undefined }
+    if (!(await this.#replace(entry, token)))
+      throw new MeshError('conflict', `the join token ${id} was changed at the same time; try again`)
+    await this.recordExpiries()
+    return token
+  }
+
+  async #replace({ key, modRevision }: Entry, token: JoinToken): Promise<boolean> {
+    return (await this.#options.store.txn({ compare: [{ key, modRevision }], ops: [putRecord(key, token)] })).ok
+  }
+
+  /** The earliest end counts, also of a list that another request read at the same time. */
+  #watch(tokens: readonly JoinToken[]): void {
+    const { clock } = this.#options
+    this.#nextMs = tokens.reduce((first, each) => (each.hasExpired ? first : Math.min(first, each.expiresAt)), this.#nextMs)
+    this.#timer?.cancel()
+    if (this.#closed || this.#nextMs === Infinity) return
+    const due = () => {
+      this.#nextMs = Infinity
+      void this.recordExpiries()
+    }
+    this.#timer = whenDue(clock, () => Math.max(0, this.#nextMs - clock.nowMs()), due, expiryPollMs)
+  }
+
+  async #stored(): Promise<JoinToken[]> {
     const { entries } = await this.#options.store.list(keys.joinToken(''))
     return entries.flatMap(entry => read(entry) ?? []).sort((a, b) => b.createdAt - a.createdAt || (a.id < b.id ? -1 : 1))
   }
@@ -133,8 +206,7 @@ export class JoinTokens {
   async revoke(id: string): Promise<void> {
     const key = keys.joinToken(id)
     const entry = await this.#options.store.get(key)
-    if (!entry)
-      throw new MeshError('not-found', `there is no join token ${JSON.stringify(id)}; "isthmus join-token list" shows those that exist`)
+    if (!entry) throw notFound(id)
     await this.#options.store.txn({ ops: [{ op: 'delete', key }] })
   }
 
@@ -147,9 +219,10 @@ export class JoinTokens {
       throw unknownToken()
     }
     const { expiresAt, uses, used } = token
-    if (this.#options.clock.nowMs() >= expiresAt) {
-      throw refused(`the join token ${id} expired at ${new Date(expiresAt).toISOString()}; ${makeAnother}`)
-    }
+    const nowMs = this.#options.clock.nowMs()
+    if (nowMs >= expiresAt) throw refused(`the join token ${id} expired at ${new Date(expiresAt).toISOString()}; ${makeAnother}`)
+    if (token.hasExpired)
+      throw refused(`the join token ${id} expired while the clock of a server was ahead; run "isthmus join-token reinstate ${id}" there`)
     if ((node === undefined) !== (token.services !== undefined))
       throw refused(`the join token ${id} is for ${token.services ? 'a workload' : 'an agent'}; ${makeAnother}`)
     if (node !== undefined && token.node !== '' && !isSameName(token.node, node)) {
@@ -168,6 +241,14 @@ export class JoinTokens {
 
 export function unknownToken(): MeshError {
   return refused(`the join token is not known here: it was revoked, or expired more than a day ago; ${makeAnother}`)
+}
+
+function notFound(id: string): MeshError {
+  return new MeshError('not-found', `there is no join token ${JSON.stringify(id)}; "isthmus join-token list" shows those that exist`)
+}
+
+function isForgotten({ expiresAt }: JoinToken, nowMs: number): boolean {
+  return expiresAt + rememberedMs < nowMs
 }
 
 function read(entry: Entry): JoinToken | undefined {

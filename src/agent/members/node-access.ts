@@ -18,7 +18,7 @@ import type { ProofsOptions } from './proofs.ts'
 import { ReturningNodes } from './returning-nodes.ts'
 
 /** What each partition has of its own. */
-export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'connected' | 'otherAgentOf'> {
+export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'connected' | 'otherAgentOf' | 'noteClock'> {
   store: Store
   tables: Tables
   members: MemberTable
@@ -57,7 +57,7 @@ export class NodeAccess {
   /** For the default partition. The others come from `ofPartition`. */
   constructor(cluster: NodeAccessOptions, other?: { options: PartitionAccessOptions; listener: NodeListener }) {
     const { datacenter, advertiseAddr, serverAddresses, ca, clock } = cluster
-    const { store, tables, members, resolver, calls, connected, otherAgentOf, logger } = other?.options ?? cluster
+    const { store, tables, members, resolver, calls, connected, otherAgentOf, noteClock, logger } = other?.options ?? cluster
     const partition = tables.partitionName
     this.#cluster = cluster
     this.#partition = partition
@@ -82,6 +82,7 @@ export class NodeAccess {
       calls,
       connected,
       otherAgentOf,
+      noteClock,
       problemOf: (id, certificate) => returning.problemOf(id, certificate),
       nameOf: id => members.get(id)?.name ?? '',
     }
@@ -99,11 +100,13 @@ export class NodeAccess {
   }
 
   start(serve: (tunnel: Duplex, origin: Origin) => void): Promise<void> {
+    void this.joinTokens.recordExpiries()
     return this.#listener.start(serve)
   }
 
   /** Opens the port if something needs it now: a restored archive may have nodes, too. The default partition asks for all. */
   openIfNeeded(): Promise<void> {
+    void this.joinTokens.recordExpiries()
     return this.#listener.openIfNeeded(this.#partition === defaultPartition ? undefined : [this.#served])
   }
 
@@ -129,6 +132,7 @@ export class NodeAccess {
 
   /** The port closes with the default partition. */
   async close(): Promise<void> {
+    this.joinTokens.close()
     if (this.#partition === defaultPartition) await this.#listener.close()
     else this.#listener.remove(this.#partition, this.#served)
   }

@@ -16,6 +16,8 @@ export interface NodeHandlers {
   problemOf: (id: string, certificate: X509Certificate) => string | undefined | Promise<string | undefined>
   /** The present name of a node; empty before its first report. */
   nameOf: (id: string) => string
+  /** Called with the wall clock of a node's agent, about once a minute. */
+  noteClock?: ((node: string, nowMs: number) => void) | undefined
   /** Where another agent is, connected to whatever server, that uses the certificate of the same node and came first. */
   otherAgentOf?: ((node: JoinedNode) => string | undefined) | undefined
   /**

@@ -251,7 +251,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
     })
     session.on('stream', (stream, headers) => {
       stream.on('error', () => stream.destroy())
-      if (headers[path] === nodeApi.hello) return void answer(stream, () => greet(stream, isNode(node)))
+      if (headers[path] === nodeApi.hello) return void answer(stream, () => greet(stream, isNode(node) ? node : undefined))
       if (node instanceof MeshError) return refuse(stream, node)
       if (node === undefined) return void answer(stream, () => joinOver(socket, stream, headers))
       const process = headers[agentProcess]
@@ -307,17 +307,18 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
 
   let isReplaced = false
   /** Tells an agent the generation of this server. An agent that has seen a higher one goes on to another server. */
-  async function greet(stream: ServerHttp2Stream, isFromNode: boolean): Promise<Uint8Array> {
-    const { generation: seen } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
+  async function greet(stream: ServerHttp2Stream, node: ConnectedNode | undefined): Promise<Uint8Array> {
+    const { generation: seen, nowMs } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
+    if (node?.name && nowMs !== undefined) node.handlers.noteClock?.(node.name, nowMs)
     const generation = (await options.generation?.()) ?? 0
-    if (seen > generation && isFromNode && !isReplaced) {
+    if (seen > generation && node && !isReplaced) {
       isReplaced = true
       logger.error(
         { generation, seen },
         'this server was replaced by another one, which was restored from its backup; stop it: hosts refuse it, and what is changed here has no effect on them',
       )
     }
-    return asJson({ ...greeting(generation), ...(isFromNode && options.shouldMove?.() && { shouldMove: true }) } satisfies Greeting)
+    return asJson({ ...greeting(generation), ...(node && options.shouldMove?.() && { shouldMove: true }) } satisfies Greeting)
   }
 
   function greeting(generation = 0): Greeting {

@@ -3,6 +3,7 @@
  * change, so a revoked token is refused there at once. What those agents deny gets into this server's report.
  */
 import { createHash } from 'node:crypto'
+import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import { nodeApi } from '../../wire/node-link.ts'
@@ -18,12 +19,12 @@ export type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'denia
 }
 
 /** The calls of this file, by path. */
-export function accessCalls(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>): Record<string, NodeCall> {
-  return { [nodeApi.token]: answerTokens(acl, tables), [nodeApi.denied]: noteDenied(acl) }
+export function accessCalls(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>, clock: Clock): Record<string, NodeCall> {
+  return { [nodeApi.token]: answerTokens(acl, tables, clock), [nodeApi.denied]: noteDenied(acl) }
 }
 
 /** Answers `nodeApi.token`. */
-function answerTokens(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>): NodeCall {
+function answerTokens(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>, clock: Clock): NodeCall {
   return async (body, _from, signal) => {
     const question = parsed(TokenQuestion, body)
     const untilMs = performance.now() + question.waitMs
@@ -31,7 +32,8 @@ function answerTokens(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>): N
     for (;;) {
       const { answer, topics } = answerNow(acl, question)
       const leftMs = untilMs - performance.now()
-      if (leftMs <= 0 || signal.aborted || hasNews(question, answer)) return asJson(answer)
+      if (leftMs <= 0 || signal.aborted || hasNews(question, answer))
+        return asJson({ ...answer, nowMs: clock.nowMs() } satisfies TokenAnswer)
       await tables.waitFor(topics, tables.revision, leftMs, signal)
     }
   }

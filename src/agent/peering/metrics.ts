@@ -55,6 +55,11 @@ export function peeringMetrics(registry: Registry, read: () => PeeringCondition[
     seen => (seen.rttMs === undefined ? undefined : seen.rttMs / 1000),
   )
   gauge(
+    'isthmus_peering_clock_skew_seconds',
+    "How far the peer's clock is ahead of this server's; negative if it is behind. Absent without a stream, and for Consul peers.",
+    ({ status }) => (status?.connected && status.peerSkewMs !== undefined ? Math.round(status.peerSkewMs) / 1000 : undefined),
+  )
+  gauge(
     'isthmus_peering_imported_services',
     'Services on the last list that the peer sent.',
     seen => seen.status?.importedServices?.length ?? 0,

@@ -81,6 +81,11 @@ export class PeeringRuntime {
     return this.#driver?.silentMs
   }
 
+  /** Why the last stream ended, until the peer answers on another one. */
+  get lastError(): string | undefined {
+    return this.#driver?.status.alive ? undefined : this.#last?.error?.message
+  }
+
   get rttMs(): number | undefined {
     return this.#driver?.rttMs
   }

@@ -1,7 +1,7 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/freshness.ts'
-import { hasEnded, type Peering, type StreamStatus } from '../../mesh/peering.ts'
+import { hasEnded, type PeerClock, type Peering, type StreamStatus } from '../../mesh/peering.ts'
 import { sidecarSuffix } from '../../mesh/service-name.ts'
 import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
@@ -9,7 +9,7 @@ import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, 
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import type { PeeringCondition } from './metrics.ts'
 import type { SessionStatus } from './session-state.ts'
-import { tokenWarning, warningsOf } from './warnings.ts'
+import { isDateError, tokenWarning, warningsOf } from './warnings.ts'
 import { waysOf } from './ways.ts'
 
 export interface PeeringStatusOptions {
@@ -57,6 +57,15 @@ export class PeeringStatus {
   acknowledgedRoots(id: string): string[] {
     const bundle = this.#options.live(id)?.status?.acknowledgedBundle
     return bundle ? PeeringTrustBundle.decode(bundle).RootPEMs : []
+  }
+
+  clocks(): PeerClock[] {
+    return this.#options.tables.peerings().value.flatMap((peering): PeerClock[] => {
+      const live = hasEnded(peering) ? undefined : this.#options.live(peering.id)
+      const status = live?.status
+      if (status?.connected && status.peerSkewMs !== undefined) return [{ peer: peering.name, skewMs: status.peerSkewMs }]
+      return isDateError(live?.lastError ?? '') ? [{ peer: peering.name }] : []
+    })
   }
 
   freshness(peer: string, id: string): Freshness {

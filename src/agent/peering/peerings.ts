@@ -12,7 +12,7 @@ import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import type { Locality } from '../../mesh/node.ts'
-import { hasEnded, type Peering, type StoredPeering } from '../../mesh/peering.ts'
+import { hasEnded, type PeerClock, type Peering, type StoredPeering } from '../../mesh/peering.ts'
 import { encodeToken, type PeeringToken } from '../../mesh/peering-token.ts'
 import { peeringServerName } from '../../mesh/sni.ts'
 import { actingAs } from '../audit/actor.ts'
@@ -464,6 +464,10 @@ export class Peerings {
 
   silentMs(id: string): number | undefined {
     return this.#view.silentMs(id)
+  }
+
+  clocks(): PeerClock[] {
+    return this.#view.clocks()
   }
 
   list(): Reading<Peering[]> {

@@ -40,6 +40,8 @@ export interface SessionStatus {
   connected: boolean
   /** Wall clock minus monotonic clock, at the last step. */
   clockOffsetMs: number
+  /** How far the peer's clock is ahead of this one. Undefined if it has not sent its time on this stream. */
+  peerSkewMs?: number | undefined
   /** The peer has sent at least one message on this stream. */
   alive: boolean
   importedServices: string[] | undefined
@@ -153,6 +155,7 @@ export function newSession(identity: Identity, now: Now, previous?: SessionStatu
       ...previous,
       connected: false,
       alive: false,
+      peerSkewMs: undefined,
       storing: false,
       oversized: [],
       digestCheck: newDigestCheck(now, previous?.digestCheck),
@@ -172,10 +175,18 @@ export function followClock(status: SessionStatus, { monoMs, wallMs }: Now): voi
   const stepMs = wallMs - monoMs - status.clockOffsetMs
   if (Math.abs(stepMs) < clockStepMs) return
   status.clockOffsetMs += stepMs
+  if (status.peerSkewMs !== undefined) status.peerSkewMs -= stepMs
   for (const date of ['lastHeartbeatMs', 'lastReceiveMs', 'lastSendMs'] as const) {
     const before = status[date]
     if (before !== undefined) status[date] = before + stepMs
   }
+}
+
+/** The peer read its clock at some time since the request. The smallest skew that fits counts, so that a slow link shows none. */
+export function compareClocks(status: SessionStatus, peerMs: number | undefined, requestedMs: number | undefined, now: Now): void {
+  if (peerMs === undefined || requestedMs === undefined) return
+  const leastMs = peerMs - now.wallMs
+  status.peerSkewMs = Math.max(leastMs, Math.min(0, leastMs + now.monoMs - requestedMs))
 }
 
 /** When the next `tick` is due, in monotonic time. */

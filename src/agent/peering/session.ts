@@ -12,6 +12,7 @@ import { digestOf } from './resource-digest.ts'
 import { flush, handOver, hasRoom, oversizedOf, sendAgain, subscribe, setExported, type ExportedResources } from './outbox.ts'
 import { beginRead, mayResend, recordRequest, scheduleRead } from './digest-reply.ts'
 import {
+  compareClocks,
   followClock,
   heartbeatMs,
   silenceMs,
@@ -153,6 +154,7 @@ function receiveFields(state: SessionState, message: ReplicationMessage, effects
   }
   const { digest, answers } = fields
   if (digest) {
+    compareClocks(state.status, fields.wallMs, digestCheck.requests.get(answers), now)
     const { ask: again, excess: names } = compare(digestCheck, { digest, answers }, now, isBusy(state))
     if (again.length > 0) effects.push({ type: 'send', message: resendHeartbeat(again) })
     for (const name of names) enqueue(state.importQueue, excess(name))
@@ -262,7 +264,7 @@ function prove(state: SessionState, exported: ExportedResources, effects: Effect
   if (sendDue(state, effects, now) && hasRoom(outbox)) {
     const digest = digestOf(outbox.resourceDigest)
     handOver(outbox, digest.length)
-    effects.push({ type: 'send', message: digestHeartbeat(digest, digestReply.answering) })
+    effects.push({ type: 'send', message: digestHeartbeat(digest, digestReply.answering, now.wallMs) })
   } else digestReply.heldBack = true
 }
 

@@ -12,7 +12,12 @@ function adviceOn(error: string): string {
   if (/unknown PeerID|marked as deleted/.test(error))
     return '; it was deleted there: delete it here, or establish it again with a new token'
   if (/invalid peering stream secret|must be re-established/.test(error)) return '; establish it again with a new token'
-  return ''
+  return isDateError(error) ? '; check the clock of this server and of the peer' : ''
+}
+
+/** gRPC reports a failed handshake only as a text. */
+export function isDateError(error: string): boolean {
+  return /certificate (?:is not yet valid|has expired)/.test(error)
 }
 
 /** For a peering whose secrets were lost, by a restore without the cluster key or with the key itself. */

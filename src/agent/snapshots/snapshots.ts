@@ -314,6 +314,7 @@ class SnapshotStream {
   #say(resources: readonly Resource[], isHeld = false): void {
     this.#heartbeat?.cancel()
     this.#heartbeat = this.#parts.clock.after(nextHeartbeatMs(this.#parts.clock.monotonicMs()), () => this.#say([]))
-    this.#parts.onLines([...resources, { kind: 'sync', revision: this.#parts.tables.revision, ...(isHeld && { isHeld }) }])
+    const { tables, clock } = this.#parts
+    this.#parts.onLines([...resources, { kind: 'sync', revision: tables.revision, ...(isHeld && { isHeld }), nowMs: clock.nowMs() }])
   }
 }

@@ -179,7 +179,8 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
   for (const name of [service, '*']) {
     const entry = tables.configEntry('service-intentions', name).value
     const source = entry?.sources.find(each => isCaller(each, caller) || isCaller(each, { ...caller, name: '*' }))
-    if (entry && source) return hasExpired(source) ? { text: expiryText(entry, source), next: renewalAdvice(entry, source) } : undefined
+    if (entry && source)
+      return hasExpired(source) ? { text: expiryText(entry, source), next: renewalAdvice(entry, source, Date.now()) } : undefined
   }
   return undefined
 }

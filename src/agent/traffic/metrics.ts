@@ -4,15 +4,18 @@ import type { Clock } from '../../lib/clock.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import type { Peering } from '../../mesh/peering.ts'
+import { skewLimitsMs } from '../../mesh/traffic-summary.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { CaCondition } from '../ca/condition.ts'
 import { caProblems } from './ca-problems.ts'
 import { closedUpstreams } from './closed-upstreams.ts'
+import type { NodeClocks } from './node-clocks.ts'
 import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from './registered-proxies.ts'
 
 export interface MeshPart {
   tables: Tables
   peerings: { list(): { value: Peering[] } }
+  traffic: { clocks: Pick<NodeClocks, 'list'> }
 }
 
 /** `tables` and `peerings` are those of the partition `default`. */
@@ -66,6 +69,16 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
       tables.trustBundles().value.flatMap(({ peer, rootPems }): Series[] => {
         const left = rootPems.flatMap(pem => endOf(pem) ?? []).map(secondsUntil)
         return left.length === 0 ? [] : [[{ peer }, Math.max(...left)]]
+      }),
+  )
+  gaugeByPartition(
+    'isthmus_node_clock_skew_seconds',
+    "How far the clock of a client agent or an agentless proxy is ahead of this server's; negative if it is behind. Absent below 10 s.",
+    ['node'],
+    ({ traffic }) =>
+      traffic.clocks.list().flatMap(([node, itsMs]): Series[] => {
+        const skewMs = itsMs - options.clock.nowMs()
+        return Math.abs(skewMs) < skewLimitsMs.warning ? [] : [[{ node }, Math.round(skewMs / 1000)]]
       }),
   )
   gaugeByPartition(

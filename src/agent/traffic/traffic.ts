@@ -9,7 +9,7 @@ import { compareText } from '../../lib/order.ts'
 import { encode } from '../../lib/shape.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
-import type { Peering } from '../../mesh/peering.ts'
+import type { PeerClock, Peering } from '../../mesh/peering.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/traffic-summary.ts'
 import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../wire/server-link.ts'
@@ -18,9 +18,10 @@ import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import { backupProblems } from './backup-problems.ts'
-import { clockProblems } from './clock-problems.ts'
+import { clockProblems, peerClockProblems } from './clock-problems.ts'
 import { Confirmations, isConcerned } from './confirmations.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
+import { NodeClocks } from './node-clocks.ts'
 import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
 import { RefusedProxies } from './refused-proxies.ts'
@@ -38,7 +39,7 @@ export interface TrafficOptions {
   tables: Tables
   servers: Servers
   others: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> } | undefined
-  peerings: { list(): { value: Peering[] }; silentMs(id: string): number | undefined }
+  peerings: { list(): { value: Peering[] }; silentMs(id: string): number | undefined; clocks(): PeerClock[] }
   writes: Pick<WriteFailures, 'message'>
   /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
@@ -63,6 +64,7 @@ interface Round {
   scene: TrafficScene
   servers: ServerFacts
   left: LeftNode[]
+  peerClocks: PeerClock[]
   backup: BackupStatus | undefined
   ca: CaCondition
   /** By authorizer. */
@@ -81,6 +83,7 @@ export class Traffic {
   readonly reports: ProxyReports
   readonly refusals: RefusedProxies
   readonly taps: Taps
+  readonly clocks: NodeClocks
   readonly confirmations: Confirmations
   readonly #options: TrafficOptions
   /** Undefined for `default`. */
@@ -91,6 +94,7 @@ export class Traffic {
   constructor(options: TrafficOptions) {
     this.#options = options
     this.#partition = otherPartition(options.tables.partitionName, defaultPartition)
+    this.clocks = new NodeClocks(options.clock)
     this.taps = new Taps(options)
     this.confirmations = new Confirmations(options.tables)
     this.reports = new ProxyReports(options.clock)
@@ -104,6 +108,7 @@ export class Traffic {
       ...this.reports.read(),
       refused: this.refusals.list(),
       writeFailure: servers.storeProblem ?? writes.message,
+      nodeClocks: this.clocks.list(),
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
     }
   }
@@ -174,6 +179,7 @@ export class Traffic {
         },
         servers: { ownNode: servers.own.node, health, silent, writeFailures },
         left,
+        peerClocks: peerings.clocks(),
         backup,
         ca: this.#options.ca.condition,
         views: new LRUCache({ max: 8 }),
@@ -198,7 +204,7 @@ function cachedView(round: Round, by: Authorizer): View {
   return round.views.get(by.id)!
 }
 
-function viewOf({ scene, servers, left, backup, ca }: Round, by: Authorizer): View {
+function viewOf({ scene, servers, left, peerClocks, backup, ca }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
@@ -206,6 +212,7 @@ function viewOf({ scene, servers, left, backup, ca }: Round, by: Authorizer): Vi
   const problems = problemsOf(rows, clusterFacts(scene, by), [
     ...ofServers,
     ...clockProblems(scene.heard, scene.nowMs, by),
+    ...peerClockProblems(peerClocks, by),
     ...dormantProblems(scene.tables, by),
     ...ofBackups,
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),

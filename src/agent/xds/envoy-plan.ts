@@ -18,7 +18,7 @@ import { compile, type Plan, type Resources as Snapshot, type SidecarPlan } from
 import { names } from '../../mesh/plan/snapshot.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { DestinationAddresses } from '../../proxy/control/destination-addresses.ts'
-import { ExpiryWatch, withExpired } from '../../proxy/control/expiring-intentions.ts'
+import { ExpiringIntentions } from '../../proxy/control/expiring-intentions.ts'
 import { SnapshotClient } from '../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../wire/envoy/discovery.ts'
 import { bytesOf, readJson } from '../../wire/envoy/messages.ts'
@@ -71,7 +71,7 @@ export class EnvoyPlan {
   /** What the configuration of an Envoy was made from, and its bytes. */
   #translated: (Compiled & { resources: Resources }) | undefined
   readonly #refused: RefusedSettings
-  readonly #expiring = new ExpiryWatch()
+  readonly #expiring = new ExpiringIntentions()
   readonly #destinations = new DestinationAddresses()
   #resolving: NodeJS.Timeout | undefined
   #isClosed = false
@@ -139,8 +139,7 @@ export class EnvoyPlan {
   }
 
   #compile(received: Snapshot, revision: number): void {
-    const snapshot = withExpired(received)
-    this.#expiring.watch(snapshot, () => this.#compile(received, revision))
+    const snapshot = this.#expiring.apply(received, this.#snapshots.clusterClock, () => this.#compile(received, revision))
     const before = this.#plan
     const plan = (this.#plan = compile(snapshot, before, revision))
     this.#snapshot = snapshot

@@ -10,7 +10,7 @@ import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'
 
 /** A row of GET /v1/operator/join-tokens. */
-interface TokenView {
+export interface TokenView {
   ID: string
   /** The only node that may use it; empty for any. */
   Node: string
@@ -19,6 +19,8 @@ interface TokenView {
   Used: number
   CreateTime: string
   ExpirationTime: string
+  /** A clock that was ahead has expired it. */
+  ExpiredEarly?: boolean
 }
 
 interface CreateFlags {
@@ -79,6 +81,13 @@ export function registerJoinToken(program: Command, context: CliContext): void {
     await doing('revoking the join token', client.call('DELETE', apiPath`/v1/operator/join-token/${id}`))
     say(context, `Revoked the join token ${id}`)
   })
+
+  agentCommand(token, 'reinstate <id>', 'Restore a join token that a wrong clock expired', context, async ({ client, args }) => {
+    const id = idOf(args[0] ?? '')
+    if (id === '') throw new UserError('Name the token to reinstate; "isthmus join-token list" shows the ids')
+    const asking = client.json<TokenView>('PUT', apiPath`/v1/operator/join-token/${id}/reinstate`)
+    say(context, `The join token ${id} is valid until ${(await doing('reinstating the join token', asking)).ExpirationTime}`)
+  })
 }
 
 /** Also accepts the token itself, whose secret must not reach a path or a message. */
@@ -87,6 +96,7 @@ function idOf(text: string): string {
   return /"JoinSecret":"([\w-]+)\./.exec(Buffer.from(text, 'base64').toString())?.[1] ?? ''
 }
 
-function stateOf({ ExpirationTime: end }: TokenView): string {
+function stateOf({ ExpirationTime: end, ExpiredEarly }: TokenView): string {
+  if (ExpiredEarly) return `${end} (expired early, by a wrong clock)`
   return Date.parse(end) <= Date.now() ? `${end} (expired)` : end
 }

@@ -147,4 +147,9 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
     row.ExpiresAt || 'never',
   ])
   say(context, table([['Service', 'Caller', 'Access', 'Limits per instance', 'Expires'], ...cells]))
+  const early = rows.filter(row => row.ExpiredEarly)
+  printNotes(
+    context,
+    early.map(row => `a wrong clock expired ${row.Service} for ${row.Caller}@${row.Peer} early; ${row.Renewal}`),
+  )
 }

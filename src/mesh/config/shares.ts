@@ -3,6 +3,7 @@
  * changes to the exported-services and service-intentions entries.
  */
 import { MeshError } from '../../lib/errors.ts'
+import { isEarly } from '../../lib/expiry.ts'
 import { isSameJson } from '../../lib/same-json.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { neverExported } from '../routing/exported.ts'
@@ -185,6 +186,11 @@ export function expiryOf(source: IntentionSource): string | undefined {
   return hasExpired(source) ? source.description!.slice(expiredMark.length).split(' ')[0] : source.expiresAt
 }
 
+/** A clock that was ahead has expired the source. */
+export function hasExpiredEarly(source: IntentionSource, nowMs: number): boolean {
+  return hasExpired(source) && isEarly(Date.parse(expiryOf(source)!), nowMs)
+}
+
 /** The source as it allows calls, now or after a renewal. Undefined for a denial, and for an expired source whose terms are lost. */
 function grantOf(source: ExpiredSource): IntentionSource | undefined {
   if (!hasExpired(source)) return source.action === 'deny' ? undefined : source
@@ -208,12 +214,15 @@ export function expiryText({ name }: ServiceIntentions, source: IntentionSource)
   return `the share of ${name} with ${source.name}@${source.peer} ${source.description}`
 }
 
-/** How to renew an expired source, or to extend one that will expire. Ends with the command. */
-export function renewalAdvice({ name, meta }: ServiceIntentions, source: IntentionSource): string {
+/** How to renew an expired source, or to extend one that will expire. Ends with the command, which for one that expired early keeps its end. */
+export function renewalAdvice({ name, meta }: ServiceIntentions, source: IntentionSource, nowMs = Infinity): string {
   const verb = hasExpired(source) ? 'renew' : 'extend'
   const [namespace, resource] = meta?.['k8s-resource']?.split('/').map(shellWord) ?? []
   if (resource) return `to ${verb} it, set a later expiresAt: kubectl edit serviceintentions ${resource} -n ${namespace}`
-  const command = `isthmus share ${shellWord(name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for 30d`
+  const leftMinutes = Math.floor((Date.parse(expiryOf(source) ?? '') - nowMs) / 60_000)
+  const left = leftMinutes < 600 ? `${leftMinutes}m` : `${Math.floor(leftMinutes / 60)}h`
+  const ttl = hasExpiredEarly(source, nowMs) ? left : '30d'
+  const command = `isthmus share ${shellWord(name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for ${ttl}`
   if (grantOf(source)) return `to ${verb} it on the same terms: ${command}`
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
   return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`

@@ -339,6 +339,8 @@ export interface SyncMarker {
   ageMs?: number | undefined
   /** The snapshot is the one that the agent said it has (wire/snapshot-digest.ts). */
   isHeld?: boolean | undefined
+  /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
+  nowMs?: number | undefined
   asks?: Asks | undefined
 }
 

@@ -7,6 +7,7 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
+import { SavedClock } from '../../lib/cluster-clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/replace-file.ts'
@@ -70,6 +71,14 @@ export class ProxyCache {
     this.#write('leaf', JSON.stringify({ certPem, keyPem }))
   }
 
+  saveClock(clock: SavedClock): void {
+    this.#write('clock', JSON.stringify(clock))
+  }
+
+  loadClock(): SavedClock | undefined {
+    return this.#read('clock', text => SavedClock.parse(JSON.parse(text)))
+  }
+
   /** The last snapshot. Undefined if there is none or it cannot be read. */
   loadResources(): SavedResources | undefined {
     return this.#read('snapshot', text => {
@@ -96,7 +105,7 @@ export class ProxyCache {
 
   delete(): void {
     try {
-      for (const what of ['snapshot', 'leaf']) rmSync(this.#path(what), { force: true })
+      for (const what of ['snapshot', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
     } catch (error) {
       this.#logger.warn({ error: messageOf(error) }, 'cannot delete the cached key of a removed proxy')
     }

@@ -2,7 +2,7 @@
  * Connects a proxy to its agent: receives snapshots and compiles them into plans, and keeps the certificate up to date. Never runs during
  * a request. If the agent fails, sends something invalid or comes back as another cluster, the last good plan stays.
  */
-import { ExpiryWatch, withExpired } from './expiring-intentions.ts'
+import { ExpiringIntentions } from './expiring-intentions.ts'
 import { abortAfter } from '../../lib/abort.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -67,7 +67,7 @@ export class Control {
   readonly #ownCache: OwnCache | undefined
   readonly #abort = new AbortController()
   readonly #defaultCalls: DefaultCalls
-  readonly #expiring = new ExpiryWatch()
+  readonly #expiring = new ExpiringIntentions()
   #plan: Plan | undefined
   /** The resources of the plan as they were received. */
   #received: ReadonlyMap<string, Resource> = new Map()
@@ -123,6 +123,11 @@ export class Control {
 
   get plan(): Plan | undefined {
     return this.#plan
+  }
+
+  /** A certificate that ends before this time has expired, even if the clock of this host was set back. */
+  earliestMs(): number {
+    return this.#client.clusterClock.earliestMs()
   }
 
   get names(): ReadonlyMap<string, NameResource> | undefined {
@@ -190,6 +195,8 @@ export class Control {
     // Proxies of two partitions may have the same id and cache directory.
     if (saved && (partition === undefined || partition === partitionOf(selfIn(saved.resources)?.partition))) {
       this.#savedAtMs = saved.savedAtMs
+      const clock = this.#cache?.loadClock()
+      if (clock) this.#client.clusterClock.restore(clock)
       this.#options.logger.info(
         { ageSeconds: Math.round(this.ageSeconds), revision: saved.revision },
         'using the plan from disk until the agent responds',
@@ -288,7 +295,7 @@ export class Control {
 
   #compile(received: ReadonlyMap<string, Resource>, revision: number, fromAgent: boolean): void {
     const { kind, logger, adapt, onChange, onUnknown } = this.#options
-    const resources = withExpired(adapt ? adapted(received, adapt) : received)
+    const resources = this.#withExpired(adapt ? adapted(received, adapt) : received)
     let plan: Plan | undefined
     try {
       plan = compile(resources, this.#plan, revision)
@@ -326,7 +333,6 @@ export class Control {
     warnOfMissingRules(plan.self, this.#plan?.self, logger)
     this.#plan = plan
     this.#received = received
-    this.#expiring.watch(resources, () => this.#compile(received, revision, false))
     if (fromAgent) this.#saveConfirmed(received, revision)
     const problems = plan.problems.join('; ')
     if (problems !== this.#problems && problems !== '') logger.warn({ problems: plan.problems }, 'ignored invalid parts of the snapshot')
@@ -338,6 +344,15 @@ export class Control {
     onChange(plan, this.#usableIdentity(plan))
   }
 
+  /** Stores the cluster's time with each expiry, so that a restart with an earlier clock does not undo it. */
+  #withExpired(received: ReadonlyMap<string, Resource>): ReadonlyMap<string, Resource> {
+    const { clusterClock } = this.#client
+    const again = () => this.#plan && this.#compile(this.#received, this.#plan.revision, false)
+    const resources = this.#expiring.apply(received, clusterClock, again)
+    if (this.#expiring.hasAny) this.#cache?.saveClock(clusterClock.save())
+    return resources
+  }
+
   /** Without the agent the certificate is not renewed, and the calls of this proxy fail from then on. */
   #certificateUntil(): { certificateUntil?: string } {
     const { identity } = this.#leaf
@@ -346,6 +361,8 @@ export class Control {
 
   #rejectSnapshot(code: ErrorCode, problem: string): void {
     this.#rejection = { error: new MeshError(code, problem), beganMs: performance.now() }
+    // The last plan stays in force, so its expiries are the ones to watch.
+    this.#withExpired(this.#received)
   }
 
   #saveConfirmed(received: ReadonlyMap<string, Resource>, revision: number): void {

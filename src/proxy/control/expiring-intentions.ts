@@ -1,40 +1,68 @@
-/** Turns expired intentions of a snapshot into denials, by the clock of this host, so that an expiry needs no control plane. */
+/** Turns expired intentions of a snapshot into denials, by this host's estimate of the cluster's time, so that an expiry needs no control plane. */
+import { negligibleSkewMs, type ClusterClock } from '../../lib/cluster-clock.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import type { Resources } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource } from '../../mesh/plan/snapshot.ts'
 
-/** The wall clock is polled, because timers do not follow its changes or a suspended host. */
+type Source = Intentions['sources'][number]
+
+/** The clock is polled, because timers do not follow its changes or a suspended host. */
 const pollMs = 250
 
-export function withExpired(received: Resources): Resources {
-  const nowMs = Date.now()
-  let changed: Map<string, Resource> | undefined
-  for (const [key, resource] of received) {
-    if (resource.kind !== 'intentions' || !resource.value?.sources.some(each => expiryMsOf(each) <= nowMs)) continue
-    const sources = resource.value.sources.map(each => (expiryMsOf(each) > nowMs ? each : denial(each)))
-    changed ??= new Map(received)
-    changed.set(key, { ...resource, version: `${resource.version} ${sources.filter(each => each.expiresAt).length}`, value: { sources } })
-  }
-  return changed ?? received
-}
-
-export class ExpiryWatch {
+export class ExpiringIntentions {
   #timer: NodeJS.Timeout | undefined
 
-  /** Calls `onExpiry` when a result of `withExpired` is out of date. Replaces the previous watch. */
-  watch(resources: Resources, onExpiry: () => void): void {
+  /** Whether the last snapshot has an intention with an expiry. */
+  get hasAny(): boolean {
+    return this.#timer !== undefined
+  }
+
+  /** Returns the resources to compile. Calls `onOutdated` once, when they must be compiled again; the next call cancels that. */
+  apply(received: Resources, clock: ClusterClock, onOutdated: () => void): Resources {
     this.close()
-    let nextMs = Infinity
-    for (const { kind, value } of resources.values())
-      if (kind === 'intentions') for (const source of value?.sources ?? []) nextMs = Math.min(nextMs, expiryMsOf(source))
-    if (nextMs < Infinity) this.#timer = setInterval(() => Date.now() >= nextMs && onExpiry(), pollMs).unref()
+    const nowMs = clock.nowMs()
+    const hostLeadMs = leadOfHost(nowMs)
+    const ends: number[] = []
+    let changed: Map<string, Resource> | undefined
+    for (const [key, resource] of received) {
+      if (resource.kind !== 'intentions' || !resource.value) continue
+      const own = resource.value.sources.map(expiryMsOf).filter(Number.isFinite)
+      ends.push(...own)
+      if (own.every(endMs => endMs > nowMs && hostLeadMs === 0)) continue
+      const sources = resource.value.sources.map(each => (expiryMsOf(each) > nowMs ? byHostClock(each, hostLeadMs) : denial(each)))
+      const version = `${resource.version} ${sources.filter(each => each.expiresAt).length} ${hostLeadMs}`
+      changed ??= new Map(received)
+      changed.set(key, { ...resource, version, value: { sources } })
+    }
+    if (ends.length === 0) return received
+    const lastMs = ends.reduce((last, each) => (each <= nowMs ? Math.max(last, each) : last), -Infinity)
+    const nextMs = ends.reduce((next, each) => (each > nowMs ? Math.min(next, each) : next), Infinity)
+    this.#timer = setInterval(() => {
+      const ms = clock.nowMs()
+      if (ms >= lastMs && ms < nextMs && Math.abs(leadOfHost(ms) - hostLeadMs) < negligibleSkewMs) return
+      this.close()
+      onOutdated()
+    }, pollMs).unref()
+    return changed ?? received
   }
 
   close(): void {
     clearInterval(this.#timer)
+    this.#timer = undefined
   }
 }
 
-function denial(source: Intentions['sources'][number]): Intentions['sources'][number] {
+/** How far the clock of this host is ahead of the cluster's. */
+function leadOfHost(clusterMs: number): number {
+  const ms = Date.now() - clusterMs
+  return ms < negligibleSkewMs ? 0 : ms
+}
+
+/** Each request also compares the expiry with the clock of this host. */
+function byHostClock(source: Source, hostLeadMs: number): Source {
+  return source.expiresAt && hostLeadMs > 0 ? { ...source, expiresAt: new Date(expiryMsOf(source) + hostLeadMs).toISOString() } : source
+}
+
+function denial(source: Source): Source {
   return { ...source, action: 'deny', permissions: undefined, audit: undefined, expiresAt: undefined }
 }

@@ -6,6 +6,8 @@
 import { randomUUID } from 'node:crypto'
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { Backoff } from '../../lib/backoff.ts'
+import { systemClock } from '../../lib/clock.ts'
+import { ClusterClock } from '../../lib/cluster-clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
@@ -73,6 +75,7 @@ export interface Failure {
 }
 
 export class SnapshotClient {
+  readonly clusterClock = new ClusterClock(systemClock)
   readonly #options: SnapshotClientOptions
   readonly #backoff: Backoff
   readonly #wait = new AgentWait(() => this.retryNow())
@@ -250,6 +253,8 @@ export class SnapshotClient {
     const wasLost = !this.connected
     const refused = first ? this.#options.refuses?.(resources, sync) : undefined
     if (refused !== undefined) return refused
+    if (!sync.ageMs) this.clusterClock.set(sync.nowMs)
+    else if (sync.nowMs !== undefined) this.clusterClock.advance(sync.nowMs)
     this.connected = true
     this.confirmedMs = performance.now() - (sync.ageMs ?? 0)
     this.isOfClient = sync.ageMs !== undefined

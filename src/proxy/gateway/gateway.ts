@@ -30,7 +30,7 @@ import { connectionsWithinDescriptors } from '../quotas/descriptors.ts'
 import { GatewayQuotas } from '../quotas/gateway-quotas.ts'
 import { Ledger } from '../quotas/ledger.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
-import { remoteOf } from '../identity/tls-server.ts'
+import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
@@ -89,7 +89,7 @@ interface ForwardedConnection extends TunnelFacts {
   isEnding: boolean
 }
 
-export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'>> {
+export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'>>, EarliestTime {
   sockets?: ListeningSockets
   connections?: ConnectionRegistry
   firstWorker?: FirstWorker | undefined

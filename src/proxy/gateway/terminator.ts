@@ -25,7 +25,7 @@ import type { Client } from '../outbound/outbound-request.ts'
 import { OutboundHttp2 } from '../outbound/outbound-http2.ts'
 import { readBundle, type PeerIdentity, type RootsOf } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
-import { normalizedServerName, TlsServer, type Caller } from '../identity/tls-server.ts'
+import { normalizedServerName, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstreams, type RoutedPlan } from '../outbound/upstreams.ts'
 import { xfccElement } from '../identity/xfcc.ts'
@@ -55,7 +55,7 @@ interface FormerRoute {
 /** Time for a drained caller's requests that were already on their way. */
 const formerRouteMs = 2000
 
-export interface TerminatorOptions {
+export interface TerminatorOptions extends EarliestTime {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
@@ -82,6 +82,7 @@ export class Terminator {
     this.#upstreams = new Upstreams(options.metrics, defaultHttp2Limits)
     this.#tlsServer = new TlsServer<GatewayCaller>({
       direction: 'gateway',
+      earliestMs: options.earliestMs,
       recorder: options.recorder,
       metrics: options.metrics,
       logger: options.logger,

@@ -29,7 +29,12 @@ export interface Caller {
   served: ServedConnection
 }
 
-export interface TlsServerOptions<C extends Caller> {
+export interface EarliestTime {
+  /** See `Control.earliestMs`. Without it, only the clock of this host counts. */
+  earliestMs?: (() => number) | undefined
+}
+
+export interface TlsServerOptions<C extends Caller> extends EarliestTime {
   direction: 'inbound' | 'gateway'
   recorder: Recorder
   metrics: ProxyMetrics
@@ -159,6 +164,10 @@ export class TlsServer<C extends Caller> {
       options.logger.debug({ door: options.direction, reason: result.reason, remote: socket.remoteAddress }, 'caller refused')
       return void socket.destroy()
     }
+    if (this.#nowMs() >= result.tlsPeer.validUntilMs) {
+      this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
+      return void socket.destroy()
+    }
     const caller = options.serve(socket, result.tlsPeer)
     if (caller === undefined) return void socket.destroy()
     this.#callers.add(caller)
@@ -173,8 +182,12 @@ export class TlsServer<C extends Caller> {
    */
   #closeExpired(): void {
     if (this.#callers.size === 0) return sharedTimers.delete(this.#expiry)
-    const now = Date.now()
+    const now = this.#nowMs()
     for (const { socket, tlsPeer, served } of this.#callers) if (now >= tlsPeer.validUntilMs) cutConnection(socket, served.isUnframed)
+  }
+
+  #nowMs(): number {
+    return Math.max(Date.now(), this.#options.earliestMs?.() ?? 0)
   }
 
   #countRefused(reason: RefusalReason, socket: TLSSocket, code?: string): void {

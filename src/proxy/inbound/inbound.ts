@@ -34,7 +34,7 @@ import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
-import { normalizedServerName, remoteOf, TlsServer, type Caller } from '../identity/tls-server.ts'
+import { normalizedServerName, remoteOf, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
@@ -69,7 +69,7 @@ interface Link {
   outside: OutsideService | undefined
 }
 
-export interface InboundOptions {
+export interface InboundOptions extends EarliestTime {
   binding: () => SidecarBinding | undefined
   metrics: ProxyMetrics
   recorder: Recorder
@@ -135,6 +135,7 @@ export class Inbound {
       this.#healthWatch = setInterval(() => options.refusesCallers!() && this.#drainCallers(), healthWatchMs).unref()
     this.#tlsServer = new TlsServer<InboundCaller>({
       direction: 'inbound',
+      earliestMs: options.earliestMs,
       recorder: options.recorder,
       metrics,
       logger: options.logger,

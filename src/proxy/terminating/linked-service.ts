@@ -22,8 +22,9 @@ import { ServiceSubset } from './service-subset.ts'
 import { ConnectionSet } from '../io/connection-set.ts'
 import { retireLimits } from '../io/retire.ts'
 import type { Ledger } from '../quotas/ledger.ts'
+import type { EarliestTime } from '../identity/tls-server.ts'
 
-export interface LinkedServiceOptions {
+export interface LinkedServiceOptions extends EarliestTime {
   proxyId: string
   agent: InternalClient
   cacheDir: string | undefined
@@ -67,6 +68,7 @@ export class LinkedService {
       // The gateway has registered them already.
       connections: new ConnectionSet(),
       ledger: options.ledger,
+      earliestMs: options.earliestMs,
       outsideOf: serverName => this.#byServerName.get(serverName),
       onDefaultDecision: caller => {
         const { self } = this.#binding!.plan

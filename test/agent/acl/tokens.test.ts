@@ -102,7 +102,7 @@ t.test('who waits with a token is woken when it is revoked or when its rules cha
   t.notOk(await acl.tokens.delete(made.accessorId))
 })
 
-t.test('an expired token is refused from that moment, deleted, and wakes who waits with it', async t => {
+t.test('an expired token is refused from that moment, and wakes who waits with it', async t => {
   const clock = new FakeClock()
   const { acl, parts } = await start(t, { clock })
   const made = await acl.tokens.create(token({ expirationTtlMs: 60_000, serviceIdentities: [{ serviceName: 'web' }] }))
@@ -113,13 +113,52 @@ t.test('an expired token is refused from that moment, deleted, and wakes who wai
   t.equal(may(acl, made.secretId), 'read write')
   await clock.advance(1)
   t.match(may(acl, made.secretId), /ACL not found$/)
-  // The clock is looked at again every quarter of a minute.
-  await until('the record is gone', async () => {
+  await until('the expiry is recorded', async () => {
     await clock.advance(15_000)
     return parts.tables.indexOf(topics) > made.modifyIndex
   })
   t.ok(await woken)
   t.same([acl.tokens.read(made.accessorId).value, may(acl, kept.secretId)], [undefined, 'read write'])
+})
+
+t.test('a token that a wrong clock expired stays expired until it is reinstated, and never beyond its end', async t => {
+  const clock = new FakeClock()
+  const { acl, parts } = await start(t, { clock })
+  const beganMs = clock.nowMs()
+  const request = token({ expirationTtlMs: 3_600_000, serviceIdentities: [{ serviceName: 'web' }] })
+  const [made, other] = [await acl.tokens.create(request), await acl.tokens.create(request)]
+  const { revision } = parts.tables
+  clock.setWallClock(beganMs + 7_200_000)
+  await clock.advance(1000)
+  await until('the expiry is recorded', async () => parts.tables.indexOf(['acl-token']) > revision)
+  t.same(acl.tokens.expiredEarly(), [], 'by this clock, they expired in time')
+  await t.rejects(acl.tokens.reinstate(made.accessorId), { message: /ended at/ })
+  clock.setWallClock(beganMs)
+  t.match(may(acl, made.secretId), /ACL not found$/, 'the clock revives nothing')
+  t.equal(acl.tokens.expiredEarly().length, 2, 'both are listed')
+  t.match(await acl.tokens.reinstate(made.accessorId), { expirationTime: made.expirationTime }, 'it keeps its end')
+  t.equal(may(acl, made.secretId), 'read write')
+  await acl.tokens.create({ ...request, secretId: other.secretId })
+  t.same(acl.tokens.expiredEarly(), [], 'a new token with its secret replaces an expired one')
+})
+
+t.test('of the expired tokens, the thousand with the latest ends are kept', async t => {
+  const clock = new FakeClock()
+  const { acl } = await start(t, { clock })
+  const beganMs = clock.nowMs()
+  const made = await Promise.all(Array.from({ length: 1002 }, (_, i) => acl.tokens.create(token({ expirationTtlMs: 3_600_000 + i }))))
+  const earlyAtStart = () => {
+    clock.setWallClock(beganMs)
+    const ids = acl.tokens.expiredEarly().map(each => each.accessorId)
+    clock.setWallClock(beganMs + 7_200_000)
+    return ids
+  }
+  await until('two are deleted', async () => {
+    await clock.advance(1000)
+    const ids = earlyAtStart()
+    return ids.length === 1000 && made.slice(2).every(each => ids.includes(each.accessorId))
+  })
+  t.notOk(await acl.tokens.delete(made[0]!.accessorId), 'the earliest is gone')
 })
 
 t.test('a request without a token has the agent’s default token, or is anonymous', async t => {

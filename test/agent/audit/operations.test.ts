@@ -170,8 +170,8 @@ t.test('what expires or rotates by itself is by the server', async t => {
   await clock.advance(1.1 * dayMs)
   await actingAs({ operation: 'join-token create', name: 'alice' }, () => agent.parts.nodes.joinTokens.create({ workload }))
   const expected = [
-    'token expiry: delete token',
-    'join-token expiry: delete join-token',
+    'token expiry: update token',
+    'join-token expiry: update join-token',
     'ca rotation: create ca-root',
     'ca-root expiry: delete ca-root',
   ]

@@ -18,6 +18,7 @@ import { type Logger, silentLogger } from '../../../src/lib/log.ts'
 import { AclPolicy, AclToken } from '../../../src/mesh/acl/records.ts'
 import type { AclSettings } from '../../../src/mesh/acl/settings.ts'
 import { type AgentPartsOptions, agentParts, type TestAgent } from '../../support/agent-parts.ts'
+import { ClusterClock } from '../../../src/lib/cluster-clock.ts'
 
 export const root = '6f1c9a36-0b0e-4f0b-8c57-0a9d3a0c7e11'
 
@@ -99,7 +100,7 @@ export async function accessScene(t: Test, options: AccessSceneOptions = {}): Pr
   const server = await agentParts({ grpc: false, acl: { tokens: { initialManagement: root } }, ...options.server })
   t.teardown(() => server.close())
   const { acl, tables } = server.parts
-  const calls = accessCalls(acl, tables)
+  const calls = accessCalls(acl, tables, options.server?.clock ?? clock)
   const link = new DirectLink(calls)
   const other = await agentParts({ grpc: false, nodeName: 'web-1', nodeId: '1c652b4a-205d-67c9-7aee-11a8075af0f7', logger })
   t.teardown(() => other.close())
@@ -119,6 +120,7 @@ export async function accessScene(t: Test, options: AccessSceneOptions = {}): Pr
     dataDir: other.dir,
     node: 'web-1',
     clock,
+    clusterClock: new ClusterClock(clock),
     logger,
   })
   t.teardown(() => access.close())

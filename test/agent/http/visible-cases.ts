@@ -260,6 +260,7 @@ export const visibleCases: VisibleCase[] = [
   { method: 'POST', route: '/v1/operator/join-token', body: {}, needs: operatorWrite },
   { route: '/v1/operator/join-tokens', needs: operatorRead },
   { method: 'DELETE', route: '/v1/operator/join-token/:id', path: '/v1/operator/join-token/gone', needs: operatorWrite },
+  { method: 'PUT', route: '/v1/operator/join-token/:id/reinstate', path: '/v1/operator/join-token/gone/reinstate', needs: operatorWrite },
   {
     route: '/v1/internal/ui/services',
     rows: (json: Json[]) =>

@@ -3,7 +3,15 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import type { ExportedResources, ExportedResource } from '../../../src/agent/peering/outbox.ts'
 import { step } from '../../../src/agent/peering/session.ts'
-import { newSession, nextTickMs, type Effect, type Event, type Role, type SessionState } from '../../../src/agent/peering/session-state.ts'
+import {
+  compareClocks,
+  newSession,
+  nextTickMs,
+  type Effect,
+  type Event,
+  type Role,
+  type SessionState,
+} from '../../../src/agent/peering/session-state.ts'
 import { ExportedService, ExportedServiceList, Operation, ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { acknowledgement, heartbeat, refusal, subscription, terminated, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
 import { recordedMessages, recordings } from '../../wire/recordings.ts'
@@ -412,4 +420,15 @@ void t.test('a peer that speaks of ever more names that it does not export is re
   t.match(store, { type: 'store' })
   t.equal(hand.state.status.digestCheck.resourceDigest.size, 2, 'a list makes room')
   t.same([...hand.state.status.digestCheck.services.keys()], [])
+})
+
+void t.test("the delay of a digest does not count as skew of the peer's clock", async t => {
+  const { status } = new Hand('dialer').state
+  const skewOf = (peerMs: number) => {
+    compareClocks(status, peerMs, 0, { monoMs: 60_000, wallMs: 1_060_000 })
+    return status.peerSkewMs
+  }
+  t.equal(skewOf(1_001_000), 0, 'the peer answered at once, and the response took a minute')
+  t.equal(skewOf(1_090_000), 30_000, 'its time is later than the arrival')
+  t.equal(skewOf(970_000), -30_000, 'its time is earlier than the request')
 })

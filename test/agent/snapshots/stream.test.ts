@@ -49,7 +49,7 @@ t.test('there is no stream and no snapshot for a proxy that is not registered', 
 t.test('the whole set comes first, at once, with the revision that it shows', t => {
   const sets = start()
   t.same(sets.map(said), [['roots/@local', 'self/web-sidecar-proxy', 'intentions/web', 'endpoints/api', 'upstream/api', 'sync']])
-  t.same(sets[0]!.at(-1), { kind: 'sync', revision: world.tables.revision })
+  t.same(sets[0]!.at(-1), { kind: 'sync', revision: world.tables.revision, nowMs: clock.nowMs() })
   t.same(sets[0]!.slice(0, -1), snapshots.snapshot('web-sidecar-proxy')!.value)
   t.end()
 })
@@ -70,7 +70,7 @@ t.test('a change says only what changed', async t => {
 t.test('who has the snapshot gets only what changes from then on', async t => {
   const versions = snapshots.snapshot('web-sidecar-proxy')!.value.map(each => [`${each.kind}/${each.name}`, each.version] as const)
   const sets = start(snapshotDigest(versions.toReversed()))
-  t.same(sets, [[{ kind: 'sync', revision: world.tables.revision, isHeld: true }]])
+  t.same(sets, [[{ kind: 'sync', revision: world.tables.revision, isHeld: true, nowMs: clock.nowMs() }]])
   await world.meshService('api', {}, 21_001)
   await settle()
   await clock.advance(coalesceMs)

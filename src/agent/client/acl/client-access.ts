@@ -3,6 +3,7 @@
  * agent, so that a start without servers does not open it.
  */
 import type { Clock } from '../../../lib/clock.ts'
+import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { DefaultPolicy } from '../../../mesh/acl/compile-rules.ts'
@@ -57,6 +58,7 @@ export interface ClientAccessOptions {
   dataDir: string | undefined
   node: string
   clock: Clock
+  clusterClock: ClusterClock
   logger: Logger
 }
 

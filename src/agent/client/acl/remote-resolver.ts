@@ -3,6 +3,7 @@
  * decides from memory. While no server answers, `down_policy` says what counts: what was decided before, for `maxExtendedMs` at most, or nothing.
  */
 import type { Clock } from '../../../lib/clock.ts'
+import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { anonymousAccessorId, managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
@@ -22,6 +23,7 @@ import type { ServerLink } from '../link/server-link.ts'
 export interface RemoteResolverOptions {
   link: Pick<ServerLink, 'isUp' | 'onChange' | 'call'>
   clock: Clock
+  clusterClock: ClusterClock
   logger: Logger
   node: string
   /** `acl.token_ttl`, or a shorter one of policies and roles. */
@@ -117,7 +119,7 @@ export class RemoteResolver implements Resolver {
 
   #judged({ rules }: KnownToken): Resolved | MeshError {
     if (rules.refusal !== undefined) return new MeshError('permission-denied', rules.refusal)
-    if (rules.expirationTime !== undefined && !(this.#options.clock.nowMs() < Date.parse(rules.expirationTime))) return unknown()
+    if (this.#tokens.isExpired(rules)) return unknown()
     const { defaultPolicy } = this.cluster
     const before = this.#resolved.get(rules)
     if (before?.defaultPolicy === defaultPolicy) return before.resolved

@@ -6,6 +6,7 @@ import { LRUCache } from 'lru-cache'
 import { pause } from '../../../lib/abort.ts'
 import { Backoff } from '../../../lib/backoff.ts'
 import type { Clock } from '../../../lib/clock.ts'
+import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
@@ -22,6 +23,7 @@ export interface KnownToken {
 export interface RemoteTokensOptions {
   link: Pick<ServerLink, 'isUp' | 'onChange' | 'call'>
   clock: Clock
+  clusterClock: ClusterClock
   logger: Logger
   /** How long an answer counts. */
   ttlMs: number
@@ -68,6 +70,8 @@ export class RemoteTokens {
   #asking: Promise<void> = Promise.resolve()
   #failedMs = -Infinity
   #savedMs = -Infinity
+  /** The cluster clock minus the time in the last answer. A server decides on its tokens even after its clock was set back. */
+  #leadMs = 0
   /** When open requests are judged by `down_policy`, unless a server answers before. */
   #judgeAtMs: number
   #isGathering = false
@@ -108,7 +112,9 @@ export class RemoteTokens {
     const { keptTokens, link, clock, ttlMs } = this.#options
     const kept = link.isUp && !this.isFailing ? undefined : keptTokens?.get(secret)
     if (kept === undefined) return undefined
-    const token = { rules: kept.rules, confirmedMs: this.#nowMs() - Math.max(clock.nowMs() - kept.confirmedAtMs, ttlMs + requestMs) }
+    // A clock that was set back must not make the token young again.
+    const ageMs = Math.abs(clock.nowMs() - kept.confirmedAtMs)
+    const token = { rules: kept.rules, confirmedMs: this.#nowMs() - Math.max(ageMs, ttlMs + requestMs) }
     this.#known.set(secret, token)
     return token
   }
@@ -126,6 +132,10 @@ export class RemoteTokens {
 
   ageMs({ confirmedMs }: KnownToken): number {
     return this.#nowMs() - confirmedMs
+  }
+
+  isExpired({ expirationTime }: TokenRules): boolean {
+    return expirationTime !== undefined && !(this.#options.clusterClock.nowMs() - this.#leadMs < Date.parse(expirationTime))
   }
 
   /** Requests need not wait for a server. */
@@ -242,7 +252,10 @@ export class RemoteTokens {
     }
   }
 
-  #apply(secrets: readonly string[], { cluster, tokens }: TokenAnswer): void {
+  #apply(secrets: readonly string[], { cluster, tokens, nowMs: serverMs }: TokenAnswer): void {
+    const { clusterClock } = this.#options
+    clusterClock.set(serverMs)
+    this.#leadMs = serverMs === undefined ? 0 : clusterClock.nowMs() - serverMs
     const nowMs = this.#nowMs()
     this.#judgeAtMs = this.#endOfTtl()
     this.#failedMs = -Infinity

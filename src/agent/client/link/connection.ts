@@ -282,7 +282,7 @@ export class Connection implements ServerLink {
     const connectMs = clock.monotonicMs() - beganMs
     const timer = clock.after(helloTimeoutMs, () => session.destroy(new Error(`no answer within ${helloTimeoutMs / 1000} s`)))
     try {
-      const greeting = seen && (await greet(session, seen.generation))
+      const greeting = seen && (await greet(session, seen.generation, clock))
       if (greeting?.refusal === undefined) return { session, socket, connectMs, greeting }
       // It names others, which this agent may not know yet.
       seen!.greeted(greeting, address)
@@ -347,10 +347,10 @@ export class Connection implements ServerLink {
   }
 
   async #greetAgain(session: ClientHttp2Session, address: ServerAddress): Promise<void> {
-    const { seen, isBusy } = this.#options
+    const { seen, isBusy, clock } = this.#options
     if (!seen) return
     try {
-      const greeting = await greet(session, seen.generation)
+      const greeting = await greet(session, seen.generation, clock)
       seen.greeted(greeting, address)
       if (greeting.shouldMove && this.#hasOthers(address) && isBusy?.() !== true) session.destroy()
     } catch {
@@ -388,9 +388,10 @@ class ReplacedServer extends MeshError {
 }
 
 /** Asks a server about itself and the others. Throws if it was replaced: `seen` is the highest generation that this agent knows. */
-export async function greet(session: ClientHttp2Session, seen: number): Promise<Greeting> {
+export async function greet(session: ClientHttp2Session, seen: number, clock: Clock): Promise<Greeting> {
   const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: nodeApi.hello })
-  const greeting = await answerOf(stream, Buffer.from(JSON.stringify({ generation: seen, readsRefusal: true } satisfies Generations))).then(
+  const hello: Generations = { generation: seen, readsRefusal: true, nowMs: clock.nowMs() }
+  const greeting = await answerOf(stream, Buffer.from(JSON.stringify(hello))).then(
     answer => Greeting.parse(JSON.parse(answer.toString('utf8'))),
     (error: unknown) => {
       // An older server does not know the call.

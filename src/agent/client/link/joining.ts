@@ -238,7 +238,7 @@ async function ask(
   try {
     await settled(session)
     // A server that was replaced would make the host a node of a cluster that has gone on without it.
-    if (generation > 0) await greet(session, generation)
+    if (generation > 0) await greet(session, generation, clock)
     const channel = channelOf(session, socket)
     const proof = await way.prove(channel)
     const csr = createCsr(key, 'urn:isthmus:node')

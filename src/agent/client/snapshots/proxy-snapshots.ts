@@ -30,6 +30,7 @@ import { ownerKey, type SnapshotCache, type SnapshotOwner } from './snapshot-cac
 import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
+import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 
 export interface ProxySnapshotsOptions {
   link: ServerLink
@@ -50,6 +51,7 @@ export interface ProxySnapshotsOptions {
   request: (path: string, headers: Record<string, string>) => ClientRequest
   metrics: Registry
   clock: Clock
+  clusterClock: ClusterClock
   logger: Logger
 }
 
@@ -244,7 +246,8 @@ export class ProxySnapshots {
     if (resolver.mode !== 'enforce') return undefined
     if (resolved instanceof MeshError) {
       // This agent has restarted and remembers no token. A server has allowed this one what was kept for it.
-      const isExtended = resolved.code === 'unavailable' && extendsTokens && clock.nowMs() - snapshot.confirmedAtMs < maxExtendedMs
+      const ageMs = Math.abs(clock.nowMs() - snapshot.confirmedAtMs)
+      const isExtended = resolved.code === 'unavailable' && extendsTokens && ageMs < maxExtendedMs
       return isExtended ? undefined : resolved
     }
     const needed: Permission = { resource: 'service', access: 'write', name: serviceIn(snapshot) }

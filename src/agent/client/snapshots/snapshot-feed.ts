@@ -16,6 +16,7 @@ import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
 import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import { syncText, textReader, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
+import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 
 /** What this agent knows better than a server. */
 export interface Corrections {
@@ -36,6 +37,7 @@ export interface SnapshotFeedOptions {
   /** Called when a server has refused the stream for good, or nothing holds the feed. The caller closes it. */
   onEnd: () => void
   clock: Clock
+  clusterClock: ClusterClock
   logger: Logger
 }
 
@@ -245,7 +247,8 @@ export class SnapshotFeed {
     names: ReadonlySet<string>,
   ): void {
     const request = this.#request
-    const reader = textReader((resources, { revision, asks }) => {
+    const reader = textReader((resources, { revision, asks, nowMs }) => {
+      this.#options.clusterClock.set(nowMs)
       this.#received(resources, revision, asks)
       if (this.#answered === names) return
       this.#answered = names
@@ -333,7 +336,8 @@ export class SnapshotFeed {
     if (!this.#snapshot) return undefined
     const { revision, confirmedAtMs } = this.#snapshot
     const ageMs = Math.max(1, Math.round(this.#options.clock.nowMs() - confirmedAtMs))
-    return this.#isConfirmed && ageMs < freshMs ? syncText(revision, 0, this.#asks) : syncText(revision, ageMs)
+    const nowMs = this.#options.clusterClock.nowMs()
+    return syncText(revision, this.#isConfirmed && ageMs < freshMs ? { ageMs: 0, asks: this.#asks, nowMs } : { ageMs, nowMs })
   }
 
   /** Endpoints may change many times a second. New rules are written at once, or a crash of this host would undo them. */

@@ -2,7 +2,7 @@
  * Reads the snapshot of a proxy as text, whether it comes from a server or from a file. Only what identifies a resource is parsed, so that this agent
  * passes on what a newer server says to a newer proxy.
  */
-import type { Asks } from '../../../mesh/plan/snapshot.ts'
+import type { SyncMarker } from '../../../mesh/plan/snapshot.ts'
 import { SnapshotReader, type SnapshotReaderOptions } from '../../../wire/snapshot-reader.ts'
 
 export interface SnapshotText {
@@ -38,7 +38,7 @@ export function lengthOf(resources: ReadonlyMap<string, ResourceText>): number {
   return length
 }
 
-/** In files, `ageMs` and `asks` are left out. */
-export function syncText(revision: number, ageMs?: number, asks?: Asks): string {
-  return JSON.stringify({ kind: 'sync', revision, ...(ageMs !== undefined && { ageMs }), asks })
+/** In files, only the revision is given. */
+export function syncText(revision: number, more: Pick<SyncMarker, 'ageMs' | 'asks' | 'nowMs'> = {}): string {
+  return JSON.stringify({ kind: 'sync', revision, ...more })
 }

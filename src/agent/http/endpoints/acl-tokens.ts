@@ -116,6 +116,18 @@ async function clone(call: Call): Promise<Reply> {
   return json(encode(AclToken, await acl.tokens.clone(call.params['id']!, description)))
 }
 
+function listExpiredEarly(call: Call): Reply {
+  return json(
+    aclOf(call)
+      .tokens.expiredEarly()
+      .map(each => encode(AclToken, { ...each, secretId: hidden })),
+  )
+}
+
+async function reinstate(call: Call): Promise<Reply> {
+  return json(encode(AclToken, await aclOf(call).tokens.reinstate(call.params['id']!)))
+}
+
 async function remove(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const id = accessorOf(call)
@@ -133,6 +145,13 @@ export const aclTokenRoutes: Route[] = [
     needs: readsAcl,
     what: 'lists tokens; their secrets only with acl:write',
     handler: list,
+  },
+  {
+    method: 'GET',
+    path: '/v1/acl/tokens/expired-early',
+    needs: readsAcl,
+    what: 'lists the tokens that a wrong clock expired, without their secrets',
+    handler: listExpiredEarly,
   },
   { method: 'PUT', path: '/v1/acl/token', body: AclToken, needs: writesAcl, what: 'creates a token', handler: create },
   {
@@ -168,5 +187,12 @@ export const aclTokenRoutes: Route[] = [
     needs: writesAcl,
     what: 'creates a copy of a token, with a new secret',
     handler: clone,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/acl/token/:id/reinstate',
+    needs: writesAcl,
+    what: 'makes a token that a wrong clock expired valid again, until its expiration time',
+    handler: reinstate,
   },
 ]

@@ -1,5 +1,6 @@
 /** /v1/operator/join-token: tokens with which agents of other hosts join this cluster, or workloads enrol. Only the answer to a creation contains a secret. */
 import * as z from 'zod'
+import { isEarly } from '../../../lib/expiry.ts'
 import { duration } from '../../../lib/shape.ts'
 import { AclToken } from '../../../mesh/acl/records.ts'
 import { storedIdentities } from '../../acl/grants.ts'
@@ -19,6 +20,9 @@ const CreateRequest = z.object({
   services: z.array(z.string()).max(64).optional(),
 })
 
+/** The join token of a workload is exchanged for an ACL token. */
+const writeAcl = { resource: 'acl', access: 'write', always: true } as const
+
 async function create(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, CreateRequest, { prefix: 'Request decode failed' })
   const { nodes } = call.agent
@@ -29,8 +33,7 @@ async function create(call: Call): Promise<Reply> {
 }
 
 function workloadOf(services: string[], { agent, caller }: Call): { services: string[]; address: string } {
-  // It is exchanged for an ACL token.
-  caller.demandAll([{ resource: 'acl', access: 'write', always: true }])
+  caller.demandAll([writeAcl])
   if (services.length === 0) throw badRequest('Services is empty: name a service, or leave it out for a token that admits an agent')
   storedIdentities(AclToken.parse({ serviceIdentities: services.map(serviceName => ({ serviceName })) }), 'token', false)
   const address = agent.config.httpsAddress
@@ -48,7 +51,14 @@ async function revoke(call: Call): Promise<Reply> {
   return empty()
 }
 
-function shown({ id, node, services, uses, used, createdAt, expiresAt }: JoinToken, { agent }: Call): object {
+async function reinstate(call: Call): Promise<Reply> {
+  const { nodes } = call.agent
+  const token = await nodes.joinTokens.reinstate(call.params['id'] ?? '', ({ services }) => services && call.caller.demandAll([writeAcl]))
+  await nodes.openIfNeeded()
+  return json(shown(token, call))
+}
+
+function shown({ id, node, services, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): object {
   const date = (ms: number) => new Date(ms).toISOString()
   return {
     ID: id,
@@ -58,6 +68,7 @@ function shown({ id, node, services, uses, used, createdAt, expiresAt }: JoinTok
     Used: used,
     CreateTime: date(createdAt),
     ExpirationTime: date(expiresAt),
+    ...(hasExpired && isEarly(expiresAt, Date.now()) && { ExpiredEarly: true }),
     ...partitionMember(agent.config),
   }
 }
@@ -90,6 +101,14 @@ export const joinTokenRoutes: Route[] = [
     needs: permission('operator', 'write'),
     what: 'revokes a join token, and reports the nodes and tokens that it has admitted',
     handler: revoke,
+    localOnly,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/operator/join-token/:id/reinstate',
+    needs: permission('operator', 'write'),
+    what: 'makes a join token that a wrong clock expired valid again; that of a workload also needs acl:write',
+    handler: reinstate,
     localOnly,
   },
 ]

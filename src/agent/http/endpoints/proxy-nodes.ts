@@ -7,7 +7,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import { checkNodeService } from '../../../mesh/registration.ts'
 import { nameKey } from '../../../mesh/service-name.ts'
-import { ownNodePrefix } from '../../../wire/internal-api.ts'
+import { clockHeader, ownNodePrefix } from '../../../wire/internal-api.ts'
 import { ProxyNodeReport } from '../../../wire/proxy-node-report.ts'
 import { checkedNode, checkedService } from '../../catalog/catalog.ts'
 import { isProxyNode } from '../../catalog/liveness-check.ts'
@@ -23,13 +23,16 @@ async function report(call: Call): Promise<Reply> {
   const node = call.params['node'] ?? ''
   const digest = `${hash('sha256', call.body, 'base64url')} ${call.caller.accessorId}`
   const needed = call.agent.proxyNodes.repeated(node, digest)
-  if (needed === undefined) return firstReport(call, digest)
-  call.caller.demandAll(needed)
-  call.agent.proxyNodes.heard(node)
+  if (needed === undefined) await firstReport(call, digest)
+  else {
+    call.caller.demandAll(needed)
+    call.agent.proxyNodes.heard(node)
+  }
+  if (call.unfiltered.node(node).value) call.agent.traffic.clocks.note(node, Number(call.header(clockHeader)))
   return json({})
 }
 
-async function firstReport(call: Call, digest: string): Promise<Reply> {
+async function firstReport(call: Call, digest: string): Promise<void> {
   const { id, address, locality, meta, services, checks } = decodeBody(call.body, ProxyNodeReport, { prefix: 'Request decode failed' })
   const name = call.params['node'] ?? ''
   const { proxyNodes, config } = call.agent
@@ -37,10 +40,7 @@ async function firstReport(call: Call, digest: string): Promise<Reply> {
   call.caller.demandAll(permissions)
   const node = checkedNode({ id, node: name, address, locality, meta }, config.datacenter)
   if (id === '') throw new MeshError('invalid', 'the report of a proxy has no process id')
-  if (services.length === 0) {
-    await proxyNodes.leave(node)
-    return json({})
-  }
+  if (services.length === 0) return proxyNodes.leave(node)
   if (address === '') throw new MeshError('invalid', `node ${JSON.stringify(name)} has no address`)
   for (const each of services) {
     const problem = checkNodeService(checkedService(each))
@@ -52,7 +52,6 @@ async function firstReport(call: Call, digest: string): Promise<Reply> {
     { node, services: services.map(each => admitted(call, name, each, address)), checks, accessorId: call.caller.accessorId },
     { digest, permissions },
   )
-  return json({})
 }
 
 function permissionsFor(node: string, services: ProxyNodeReport['services'], tables: Tables): Permission[] {

@@ -7,6 +7,7 @@ import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
 import {
   accessText,
   expiryOf,
+  hasExpiredEarly,
   isCaller,
   renewalAdvice,
   requestTermsOf,
@@ -66,7 +67,8 @@ function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<Sha
   const { paths, methods } = requestTermsOf(source) ?? {}
   const isDenied = accessText(source) === 'denied' || wasDenied(source)
   return {
-    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source) : undefined,
+    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined,
+    ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,

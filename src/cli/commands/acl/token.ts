@@ -83,6 +83,20 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
   })
   withFormat(withAccessor(clone)).option('--description <text>', 'description of the new token')
 
+  const reinstate = agentCommand<Flags>(
+    token,
+    'reinstate',
+    'Restore a token that a wrong clock expired',
+    context,
+    async ({ client, flags }) => {
+      const id = flags.accessorId ?? flags.id
+      if (!id) throw new UserError('Name the token with --accessor-id; "isthmus check" lists those that a wrong clock expired')
+      const { ExpirationTime } = await doing('reinstating token', client.json<TokenView>('PUT', apiPath`/v1/acl/token/${id}/reinstate`))
+      say(context, `Token ${JSON.stringify(id)} is valid until ${ExpirationTime}`)
+    },
+  )
+  withAccessor(reinstate)
+
   const remove = agentCommand<Flags>(token, 'delete', 'Delete a token', context, async ({ client, flags }) => {
     const id = await accessorOf(client, flags, 'Must specify the -accessor-id parameter')
     await doing(`deleting token ${JSON.stringify(id)}`, client.call('DELETE', apiPath`/v1/acl/token/${id}`))

@@ -6,9 +6,10 @@ import { shellWord } from '../../../lib/shell-word.ts'
 import { WhyReport } from '../../../mesh/explain/why-report.ts'
 import { hostOf } from '../../../mesh/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering.ts'
-import { shortTime, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import { shortTime, skewLimitsMs, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { withFlags } from '../../with-flags.ts'
+import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/probe.ts'
 
@@ -19,8 +20,6 @@ export interface Result {
 }
 
 const dayMs = 86_400_000
-/** A new certificate is valid from a minute before it was issued. */
-const skewMs = { warning: 5000, failed: 60_000 }
 const warnsMs = { root: 30 * dayMs, backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
 /** Stands for any caller. */
@@ -38,7 +37,9 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   } catch (error) {
     return yield ['agent', [failed(messageOf(error))]]
   }
-  const skew = Math.abs(Date.now() - Date.parse(summary.time))
+  // Expiries go by the clock of the server, which may differ from that of this host.
+  const nowMs = Date.parse(summary.time)
+  const skew = Math.abs(Date.now() - nowMs)
   const left = new Set(summary.problems)
   const problems = (kinds: RegExp, peer?: string) =>
     [...left].filter(each => kinds.test(each.kind) && (peer ?? each.peer) === each.peer && left.delete(each)).map(resultOf)
@@ -56,11 +57,14 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   ]
   yield [
     'certificates',
-    [...(await checkRoot(client).catch(unchecked)), ...orElse(problems(/^certificate-/), 'no certificate of a proxy is about to expire')],
+    [
+      ...(await checkRoot(client, nowMs).catch(unchecked)),
+      ...orElse(problems(/^certificate-/), 'no certificate of a proxy is about to expire'),
+    ],
   ]
-  yield ['clocks', [checkClock(skew), ...problems(/^clock-/)]]
+  yield ['clocks', [checkClock(skew), ...problems(/^clock-/), ...(await checkEarlyTokens(client, sameAgent))]]
   if (summary.partition === undefined)
-    yield ['backups', [...(await checkBackup(client).catch(unchecked)), ...problems(/^(?:backup|restore)-/)]]
+    yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...problems(/^(?:backup|restore)-/)]]
   for (const each of summary.peers) {
     const state = `the peering is ${each.state}${each.rttMs === undefined ? '' : `, with a round trip of ${shortTime(each.rttMs)}`}`
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
@@ -70,7 +74,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
       [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports],
     ]
   }
-  yield ['shares', await checkShares(client, sameAgent).catch(unchecked)]
+  yield ['shares', await checkShares(client, sameAgent, nowMs).catch(unchecked)]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
@@ -88,23 +92,47 @@ async function checkOwnStore(client: AgentClient): Promise<Result[]> {
   return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
 }
 
-async function checkRoot(client: AgentClient): Promise<Result[]> {
+async function checkRoot(client: AgentClient, nowMs: number): Promise<Result[]> {
   const { Roots } = await client.json<{ Roots: { Active: boolean; NotAfter: string }[] }>('GET', '/v1/connect/ca/roots')
   return Roots.filter(root => root.Active).map(({ NotAfter }) => {
-    const leftMs = Date.parse(NotAfter) - Date.now()
+    const leftMs = Date.parse(NotAfter) - nowMs
     const text = `the root certificate is valid until ${NotAfter}`
     return leftMs > warnsMs.root ? ok(text) : (leftMs > 0 ? warning : failed)(text, 'rotate it: isthmus connect ca set-config --help')
   })
 }
 
 function checkClock(ms: number): Result {
-  if (ms < skewMs.warning) return ok('this host agrees with the leading server')
-  return (ms < skewMs.failed ? warning : failed)(`this host and the leading server differ by ${shortTime(ms)}`, 'enable NTP on both')
+  if (ms < skewLimitsMs.warning) return ok('this host agrees with the leading server')
+  return (ms < skewLimitsMs.critical ? warning : failed)(
+    `this host and the leading server differ by ${shortTime(ms)}`,
+    'enable NTP on both',
+  )
 }
 
-async function checkBackup(client: AgentClient): Promise<Result[]> {
+function expiredEarly(end: string): string {
+  return `has expired although it ends at ${end}: the clock of a server was ahead, or is behind now`
+}
+
+/** Leaves out what the token may not list, and what an earlier server does not know. */
+async function checkEarlyTokens(client: AgentClient, sameAgent: string): Promise<Result[]> {
+  const list = <T>(path: string) => client.json<T[]>('GET', path).catch(() => [])
+  const result = (name: string, end: string, command: string) =>
+    failed(`${name} ${expiredEarly(end)}`, withFlags(`if the clock is right now: isthmus ${command}`, sameAgent))
+  const tokens = await list<{ AccessorID: string; Description: string; ExpirationTime: string }>('/v1/acl/tokens/expired-early')
+  const joinTokens = await list<TokenView>('/v1/operator/join-tokens')
+  return [
+    ...tokens.map(({ AccessorID: id, Description, ExpirationTime }) =>
+      result(`the token ${id}${Description && ` (${Description})`}`, ExpirationTime, `acl token reinstate --accessor-id ${id}`),
+    ),
+    ...joinTokens
+      .filter(each => each.ExpiredEarly && each.Used < each.Uses)
+      .map(({ ID, ExpirationTime }) => result(`the join token ${ID}`, ExpirationTime, `join-token reinstate ${ID}`)),
+  ]
+}
+
+async function checkBackup(client: AgentClient, nowMs: number): Promise<Result[]> {
   const { SavedAt } = await client.json<{ SavedAt?: string }>('GET', '/v1/operator/backup')
-  const ageMs = Math.max(0, Date.now() - Date.parse(SavedAt ?? ''))
+  const ageMs = Math.max(0, nowMs - Date.parse(SavedAt ?? ''))
   const text = SavedAt ? `the latest one was requested ${shortTime(ageMs)} ago` : 'none is on record'
   return [ageMs < warnsMs.backup ? ok(text) : warning(text, 'isthmus snapshot save FILE')]
 }
@@ -134,10 +162,10 @@ async function checkImport(client: AgentClient, service: string, peer: string): 
   })
 }
 
-async function checkShares(client: AgentClient, sameAgent: string): Promise<Result[]> {
+async function checkShares(client: AgentClient, sameAgent: string, nowMs: number): Promise<Result[]> {
   const results: Result[] = []
   for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
-    const result = row.Access !== 'denied' && (await checkShare(client, row))
+    const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
     if (result) results.push(result)
   }
   return results.map(each => ({ ...each, Next: each.Next && withFlags(each.Next, sameAgent) }))
@@ -145,14 +173,16 @@ async function checkShares(client: AgentClient, sameAgent: string): Promise<Resu
 
 async function checkShare(
   client: AgentClient,
-  { Service, Caller, Peer, Access, ExpiresAt, Renewal }: ShareRow,
+  { Service, Caller, Peer, Access, ExpiresAt, ExpiredEarly, Renewal }: ShareRow,
+  nowMs: number,
 ): Promise<Result | undefined> {
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
   const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
   const share = `isthmus share ${pair}`
+  if (ExpiredEarly) return failed(`${name} ${expiredEarly(ExpiresAt)}`, Renewal)
   if (Access.startsWith('expired')) return warning(`${name} ${Access}`, Renewal ?? `to remove it: isthmus unshare ${pair}`)
   const expiring =
-    Date.parse(ExpiresAt) - Date.now() < warnsMs.share
+    Date.parse(ExpiresAt) - nowMs < warnsMs.share
       ? warning(`${name} expires at ${ExpiresAt}`, Renewal ?? `to extend it: ${share} --for 30d`)
       : undefined
   if (Service === '*') return expiring

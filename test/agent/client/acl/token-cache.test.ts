@@ -9,6 +9,7 @@ import { MeshError } from '../../../../src/lib/errors.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { eventually } from '../../../support/until.ts'
 import { accessScene } from '../access-scene.ts'
+import { ClusterClock } from '../../../../src/lib/cluster-clock.ts'
 
 const logger = silentLogger()
 
@@ -33,6 +34,7 @@ t.test('a token keeps its permissions for three days, unless it was revoked or a
       denials: access.denials,
       link,
       clock,
+      clusterClock: new ClusterClock(clock),
       logger,
       node: 'web-1',
       ttlMs: 30_000,

@@ -16,6 +16,7 @@ import { heldSnapshotHeader, snapshotDigest } from '../../../../src/wire/snapsho
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { TestLink } from '../../../support/server-link.ts'
 import { eventually } from '../../../support/until.ts'
+import { ClusterClock } from '../../../../src/lib/cluster-clock.ts'
 
 interface Line {
   kind: string
@@ -101,6 +102,7 @@ async function scene(
       request: (path, headers) => send({ host: '127.0.0.1', port: serverPort, path, headers, agent: false }),
       metrics: createRegistry('test'),
       clock: options.clock ?? systemClock,
+      clusterClock: new ClusterClock(options.clock ?? systemClock),
       logger: silentLogger(),
     })
     const port = await listen(t, (request, response) => void snapshots.serve(request, response))

@@ -1,0 +1,71 @@
+/** Stores a client agent's estimate of the cluster's time, so that a restart during an outage revives no token or share, even if the clock was set back. */
+import { readFileSync } from 'node:fs'
+import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
+import type { Clock, Timer } from '../../lib/clock.ts'
+import { negligibleSkewMs, SavedClock, type ClusterClock } from '../../lib/cluster-clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { replaceFile } from '../../lib/replace-file.ts'
+import type { ServerLink } from './link/server-link.ts'
+
+const writeEveryMs = 10_000
+
+interface ClockFileOptions {
+  path: string
+  clusterClock: ClusterClock
+  link: Pick<ServerLink, 'isUp'>
+  clock: Clock
+  logger: Logger
+}
+
+export class ClockFile {
+  readonly #options: ClockFileOptions
+  #timer: Timer | undefined
+  #offsetMs = 0
+  /** The file has a time that no server has confirmed. */
+  #isUnconfirmed = false
+
+  /** Restores the clock from the file. */
+  constructor(options: ClockFileOptions) {
+    this.#options = options
+    const saved = read(options.path)
+    if (saved) options.clusterClock.restore(saved)
+    this.#isUnconfirmed = saved !== undefined
+    this.#writeLater()
+  }
+
+  close(): void {
+    this.#timer?.cancel()
+    this.#write()
+  }
+
+  #writeLater(): void {
+    this.#timer = this.#options.clock.after(writeEveryMs, () => {
+      this.#write()
+      this.#writeLater()
+    })
+  }
+
+  /** While a server answers, it removes what expires from the other files of this agent, so only the offset matters. */
+  #write(): void {
+    const { path, clusterClock, link, logger } = this.#options
+    const saved = clusterClock.save()
+    if (link.isUp && !this.#isUnconfirmed && Math.abs(saved.offsetMs - this.#offsetMs) < negligibleSkewMs) return
+    try {
+      replaceFile(path, withChecksum(JSON.stringify(saved)), 0o600, { durable: false })
+      this.#offsetMs = saved.offsetMs
+      this.#isUnconfirmed = !link.isUp
+    } catch (error) {
+      logger.debug({ path, error: messageOf(error) }, "cannot store the cluster's time; retrying")
+    }
+  }
+}
+
+/** Without the file, or with a damaged one, the clock of the host counts until a server answers. */
+function read(path: string): SavedClock | undefined {
+  try {
+    return SavedClock.parse(JSON.parse(verifiedText(readFileSync(path))))
+  } catch {
+    return undefined
+  }
+}

@@ -38,7 +38,7 @@ const hasTargets = /support\/(?:speed|paced-traffic)\.js/
 /** Files that install packages with npm, which may need NODE_EXTRA_CA_CERTS. */
 const usesRegistry = /dist\/test\/in-process\/real-apps/
 /** Long files run first, so that all lanes end at about the same time. */
-const long = /dist\/test\/(?:e2e|nat|reboots|servers|edge\/hostile|egress|ui|docs-blocks|agent\/peering\/simulation)/
+const long = /dist\/test\/(?:e2e|lifetime|nat|reboots|servers|edge\/hostile|egress|ui|docs-blocks|agent\/peering\/simulation)/
 
 /** Prints details of failed assertions and reasons of skipped ones; with --deep also the figures that tests write as JSON comments. */
 function tellWhy(lines) {

@@ -11,6 +11,8 @@ import { isSupplied, type CaState } from './ca-records.ts'
 
 const retryMs = 60_000
 const lookEveryMs = 60_000
+/** A server that has just started leads a moment later, and its root may have expired. */
+const leaderPollMs = 1000
 const leadMs = 2 * 365 * 86_400_000
 
 interface RenewalParts {
@@ -35,7 +37,7 @@ export class RootRenewal {
     const { clock, logger, renew, isLeading } = this.#parts
     const { id, notAfter } = state.active.root
     const due = () => {
-      if (!isLeading()) return void (this.#timer = clock.after(lookEveryMs, due))
+      if (!isLeading()) return void (this.#timer = clock.after(leaderPollMs, due))
       logger.info({ root: id, notAfter }, 'renewing the CA root')
       actingAs({ operation: 'ca rotation' }, renew).catch((error: unknown) => {
         logger.error({ error: messageOf(error), retryMs }, 'renewing the CA root failed; retrying')

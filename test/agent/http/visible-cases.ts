@@ -178,6 +178,8 @@ export const visibleCases: VisibleCase[] = [
   { method: 'POST', route: '/v1/discovery-chain/*', path: '/v1/discovery-chain/web', body: {}, needs: ['service:read:web'] },
   { route: '/v1/connect/ca/configuration', needs: operatorWrite },
   { method: 'PUT', route: '/v1/connect/ca/configuration', body: 'none', needs: operatorWrite },
+  { method: 'POST', route: '/v1/isthmus/ca/rotate', body: { DryRun: true }, needs: operatorWrite },
+  { method: 'POST', route: '/v1/isthmus/ca/drop-roots', body: { Active: true, DryRun: true }, needs: operatorWrite },
   { route: '/v1/agent/connect/ca/leaf/*', path: '/v1/agent/connect/ca/leaf/web', needs: ['service:write:web'] },
   { method: 'POST', route: intentions, body: { SourceName: 'a', DestinationName: 'db', SourceType: 'zz' }, needs: ['intention:write:db'] },
   { route: `${intentions}/match`, path: `${intentions}/match?by=source&name=web`, needs: ['intention:read:web'] },

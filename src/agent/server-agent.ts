@@ -145,6 +145,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const isLeading = () => servers.isLeading
     const forAcl = { records: aclRecords, hasOtherServers: !servers.isAlone }
     const acl = await openAccessControl(config, { ...forAcl, store, leaderStore, isLeading, tables, clock, logger }, closing)
+    let clockLagMs = () => 0
     const clusterId = config.connect.caConfig['cluster_id']
     const ca = closing.keep(
       await CertificateAuthority.open({
@@ -159,6 +160,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
         provider: config.connect.caProvider,
         initialConfig: config.connect.caConfig,
         olderServers: () => servers.olderThan(checksumFormat),
+        clockLagMs: () => clockLagMs(),
       }),
       each => each.close(),
     )
@@ -361,6 +363,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       logger,
     }
     closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
+    clockLagMs = () => Math.max(traffic.clockLagMs, ...Array.from(partitions.all(), each => each.parts.traffic.clockLagMs))
     const awaited = (signal: AbortSignal) => awaitedParties(parts, signal)
     closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }), each => each.close())
     meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })

@@ -4,6 +4,7 @@
  */
 import type { Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { backdateMs } from '../../lib/validity.ts'
 import { keys } from '../catalog/keys.ts'
 import type { CaRoot, Tables } from '../catalog/tables.ts'
 import type { Op, Store, Watch } from '../store/store.ts'
@@ -27,13 +28,15 @@ import { signingRootOf, type IssuerSource } from './issuer.ts'
 import { activation, cancelStaging, changeRoot, dropRoots, manualCrossSigningMs } from './root-changes.ts'
 import { pruneRoots } from './root-pruning.ts'
 import { RootRenewal, rootRenewalMs } from './root-renewal.ts'
-import { newRoot, signingEndMs, type SigningRoot } from './root.ts'
+import { newRoot, signingEndMs, validityOf, type SigningRoot } from './root.ts'
 
 export interface RootKeeperOptions extends FirstRootOptions {
   /** For changes that no client asked for. */
   leaderStore: Store
   isLeading: () => boolean
   olderServers: () => string[]
+  /** How far the slowest known clock of a peer or host is behind. */
+  clockLagMs?: () => number
   tables: Tables
   onChange: (before: CaState) => void
 }
@@ -232,12 +235,20 @@ export class RootKeeper {
       const latest = (state.staged ?? state.active).root
       if (!moved && next.root.id === latest.id) {
         if (String(next.root.issuerChain) === String(latest.issuerChain)) return undefined
+        if (source.isPolled && !isManual && this.#isTooNew(next.root, latest)) return undefined
         if (!source.isPolled && !isManual && signingEndMs(next.root) <= signingEndMs(latest))
           throw providerError(`a new issuer would not last longer, because its CA expires on ${latest.notAfter}; renew that CA`)
       }
       const ops = await this.#changeRoot(state, next, true)
       return moved ? { ops: [...ops, putCredentials({})], configuration: moved } : { ops }
     })
+  }
+
+  /** Other PKIs do not backdate, so a new issuer waits until it is valid for clocks that are behind, if the current one lasts that long. */
+  #isTooNew({ issuerChain, rootCert }: CaRoot, current: CaRoot): boolean {
+    const { clock, clockLagMs = () => 0 } = this.#options
+    const usableMs = validityOf(issuerChain?.[0] ?? rootCert).notBeforeMs + Math.min(clockLagMs(), backdateMs)
+    return clock.nowMs() < usableMs && usableMs + backdateMs < signingEndMs(current)
   }
 
   async #useVault(state: CaState, wanted: StoredConfiguration, given: GivenConfiguration, isForced: boolean): Promise<Change> {

@@ -101,6 +101,13 @@ export class Traffic {
     this.refusals = new RefusedProxies(options.clock)
   }
 
+  /** How far the slowest clock among the peers and the nodes of this server is behind. */
+  get clockLagMs(): number {
+    const { peerings, clock } = this.#options
+    const lags = [...peerings.clocks().map(({ skewMs = 0 }) => -skewMs), ...this.clocks.list().map(([, nowMs]) => clock.nowMs() - nowMs)]
+    return lags.reduce((most, each) => Math.max(most, each), 0)
+  }
+
   /** What this server contributes to a summary. Also starts or prolongs the reports. */
   heard(): HeardProxies {
     const { servers, clock, writes } = this.#options

@@ -99,6 +99,18 @@ void t.test('an issuer from files signs, and is renewed without a change of the 
   t.match([...caProblems(ca.condition, Date.now() + 700 * dayMs)].at(-1), { text: /^The anchor of the CA expires in/ }, 'in its last third')
 })
 
+void t.test('a renewed issuer waits until it is valid for a peer whose clock is behind', async t => {
+  const { dir, clock, open, corp, polled, chain } = await scene(t)
+  const [one, two] = ['one', 'two'].map(name => companyCa(dir, name, { parent: corp }))
+  let looks = 0
+  await open({ provider: 'files', initialConfig: writeIssuer(dir, corp, one!), clockLagMs: () => (looks++, 1_800_000) })
+  writeIssuer(dir, corp, two!)
+  await polled('the new files were read twice', () => looks >= 2)
+  t.ok((await chain()).includes(one!.cert), 'the former issuer still signs')
+  clock.setWallClock(clock.nowMs() + 1_800_000)
+  await polled('the new one signs', async () => (await chain()).includes(two!.cert))
+})
+
 void t.test('an issuer that TLS would refuse is not stored', async t => {
   const { dir, open, corp, polled, chain, problems } = await scene(t)
   const good = companyCa(dir, 'good', { parent: corp })

@@ -7,7 +7,7 @@ import { Membership, type MembershipOptions } from '../../../../src/agent/client
 import { keys } from '../../../../src/agent/catalog/keys.ts'
 import { systemClock } from '../../../../src/lib/clock.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
-import { silentLogger } from '../../../../src/lib/log.ts'
+import { createLogger, silentLogger } from '../../../../src/lib/log.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/join-token.ts'
 import { eventually } from '../../../support/until.ts'
 import { scratch } from '../../ca/scene.ts'
@@ -172,12 +172,15 @@ void t.test('an agent without an identity tries again until a server answers, bu
     if (calls < 3) throw new MeshError('unavailable', 'busy')
     return admit(...given)
   }
-  const opened = member(t, scene)
-  await eventually(async () => {
-    await clock.advance(30_000)
-    return calls === 3
-  })
+  let failures = 0
+  const opened = member(t, scene, { logger: createLogger({ level: 'warn', stream: { write: () => void (failures += 1) } }) })
+  // The clock advances only between attempts, or it would end them before the server has answered.
+  for (const count of [1, 2]) {
+    await eventually(() => failures === count)
+    await clock.advance(3000)
+  }
   t.ok((await opened).membership.identity)
+  t.equal(calls, 3, 'the third attempt has joined')
   const { text, token } = await tokens.create({})
   await tokens.revoke(token.id)
   await t.rejects(member(t, scene, { means: { addresses: [address], caFiles: [], token: text } }), {

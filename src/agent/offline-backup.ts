@@ -15,6 +15,8 @@ import { judgeConsulData } from './config/consul-data.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { hasOwnData, sharesStore } from './config/own-data.ts'
 import { readKeyFile } from './store/cluster-key.ts'
+import { watchOfflineRestore } from './http/access/restore.ts'
+import type { AgentParts } from './http/parts.ts'
 import { commitCountFileOf } from './store/commit-count.ts'
 import { Seal } from './store/seal.ts'
 import { isDamage } from './store/store-guard.ts'
@@ -31,15 +33,16 @@ export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; 
   })
 }
 
-/** Returns what was not restored. */
+/** Returns what was not restored, and the access that returns. */
 export async function restoreOffline(sources: ConfigSources, archive: Buffer): Promise<string[]> {
   // A damaged file creates no empty cluster.
   await readArchive(archive)
   const config = loadConfig(sources)
   const restore = () =>
-    withBackup(config, backup => {
+    withBackup(config, async (backup, parts) => {
+      const returned = watchOfflineRestore(parts)
       const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-      return backup.restore([archive], { keyProof, isManagement: true })
+      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned())]
     })
   try {
     return await restore()
@@ -65,7 +68,7 @@ async function inPlaceOfDamaged(dataDir: string, restore: () => Promise<string[]
   }
 }
 
-async function withBackup<T>(config: AgentConfig, work: (backup: Backup) => Promise<T>): Promise<T> {
+async function withBackup<T>(config: AgentConfig, work: (backup: Backup, parts: AgentParts) => Promise<T>): Promise<T> {
   if (config.join) throw new MeshError('invalid', 'a client agent has no data of the cluster; run this on a server')
   judgeConsulData(config.dataDir, 'server')
   const log = openAgentLog(config)
@@ -73,7 +76,7 @@ async function withBackup<T>(config: AgentConfig, work: (backup: Backup) => Prom
   const alive = setInterval(() => {}, 2 ** 30)
   try {
     const { parts, closing } = await wireAgent(config, { logger: log.logger })
-    return await work(parts.backup).finally(() => closing.close())
+    return await work(parts.backup, parts).finally(() => closing.close())
   } finally {
     clearInterval(alive)
     log.close()

@@ -187,6 +187,7 @@ function servePartition(
           traffic.refusals.noteRegistration(set.node.node, service)
       return asJson(reply)
     },
+    [nodeApi.epoch]: (_body, from) => Promise.resolve(asJson({ epoch: records.epochOf(from.id) })),
     [nodeApi.leave]: async (body, from) => {
       if (parsed(LeaveRequest, body).mayReturn) {
         liveness.stopped(from)

@@ -34,6 +34,8 @@ export const nodeApi = {
   roots: '/roots',
   /** PUT NodeSet -> NodeSetReply. */
   records: '/records',
+  /** POST {} -> { epoch }: that of the newest set which the server has of this node. */
+  epoch: '/epoch',
   /** POST LeaveRequest -> {}: the node leaves, and its services with it. */
   leave: '/leave',
   /** POST TokenQuestion -> TokenAnswer: what a token may do. */

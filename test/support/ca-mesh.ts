@@ -87,6 +87,7 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
   await works()
   return {
     east,
+    hostPort,
     running,
     file,
     isthmus,

@@ -221,8 +221,10 @@ export class JoinTokens {
     const { expiresAt, uses, used } = token
     const nowMs = this.#options.clock.nowMs()
     if (nowMs >= expiresAt) throw refused(`the join token ${id} expired at ${new Date(expiresAt).toISOString()}; ${makeAnother}`)
-    if (token.hasExpired)
-      throw refused(`the join token ${id} expired while the clock of a server was ahead; run "isthmus join-token reinstate ${id}" there`)
+    if (token.hasExpired) {
+      const advice = used < uses ? `run "isthmus join-token reinstate ${id}" there` : makeAnother
+      throw refused(`the join token ${id} expired while the clock of a server was ahead; ${advice}`)
+    }
     if ((node === undefined) !== (token.services !== undefined))
       throw refused(`the join token ${id} is for ${token.services ? 'a workload' : 'an agent'}; ${makeAnother}`)
     if (node !== undefined && token.node !== '' && !isSameName(token.node, node)) {

@@ -185,6 +185,11 @@ export class NodeRecords {
     await store.txn({ compare, ops: over.map(each => ({ op: 'delete', key: keys.member(each.id) })) })
   }
 
+  epochOf(id: string): number {
+    const member = this.#options.members.get(id)
+    return member ? this.#newestOf(member).epoch : 0
+  }
+
   /** Changes fields of a member that the catalog does not show. */
   amend(id: string, fields: Pick<Member, 'roots' | 'isForcedOut'>): Promise<void> {
     return this.#judge(id, async member => {

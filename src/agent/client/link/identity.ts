@@ -55,6 +55,10 @@ export class IdentityFile {
     return join(this.#directory ?? '', fileName)
   }
 
+  get isMissing(): boolean {
+    return this.#directory !== undefined && !existsSync(this.path)
+  }
+
   /** Undefined if the agent has not joined yet. Throws if the file is damaged. */
   read(): Identity | undefined {
     if (this.#directory === undefined) return this.#kept

@@ -117,7 +117,7 @@ export class Membership implements SeenServers {
     return this.#identity.generation
   }
 
-  /** Stored at once: after a restart, this host must not go back to a server that was replaced. */
+  /** Stored at once: after a restart, this host must not go back to a server that was replaced. A deleted file is written again. */
   greeted({ generation, servers }: Greeting, from: ServerAddress): void {
     const { living, ...identity } = this.#identity
     // While the agent has to do with a fallback, the operator's servers stay the better ones.
@@ -127,7 +127,7 @@ export class Membership implements SeenServers {
       generation: Math.max(generation, identity.generation),
       ...(servers && { living: { servers: [...servers].sort(), given } }),
     }
-    if (isDeepStrictEqual(next, this.#identity)) return
+    if (isDeepStrictEqual(next, this.#identity) && !this.#file.isMissing) return
     this.#identity = next
     this.#keep(next)
   }

@@ -3,10 +3,10 @@
  * changes meanwhile goes with the next.
  */
 import type { Clock, Timer } from '../../../lib/clock.ts'
-import { messageOf } from '../../../lib/errors.ts'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Catalog } from '../../catalog/catalog.ts'
-import { nodeApi, NodeSetReply, type NodeSet } from '../../../wire/node-link.ts'
+import { nodeApi, NodeSetReply, NodeSet } from '../../../wire/node-link.ts'
 import type { ServerLink } from './server-link.ts'
 
 export interface ReporterOptions {
@@ -31,6 +31,8 @@ export class Reporter {
   /** The last set that a server has. */
   #known = 0
   #sending = false
+  #wasAccepted = false
+  #leastEpoch = 0
   #timer: Timer | undefined
   #closed = false
   #refused: Readonly<Record<string, string>> = {}
@@ -74,8 +76,18 @@ export class Reporter {
     this.#answer(Number.POSITIVE_INFINITY)
   }
 
+  /** An agent that has lost its store starts from its clock, which may have been ahead before. A process that a later one has replaced must not do this. */
+  async #passServersEpoch(): Promise<void> {
+    try {
+      const answer = await this.#options.link.call(nodeApi.epoch, Buffer.from('{}'))
+      this.#leastEpoch = NodeSet.pick({ epoch: true }).parse(JSON.parse(answer.toString('utf8'))).epoch + 1
+    } catch {
+      // The server is of an earlier release, or refuses this process as a duplicate.
+    }
+  }
+
   async #send(): Promise<void> {
-    const { link, clock, logger, epoch, current } = this.#options
+    const { link, clock, logger, current } = this.#options
     if (this.#sending || this.#closed || !link.isUp) return
     this.#sending = true
     this.#timer?.cancel()
@@ -83,15 +95,17 @@ export class Reporter {
     try {
       while (this.#known < this.#sequence) {
         const sequence = this.#sequence
-        const set: NodeSet = { epoch, sequence, ...current() }
+        const set: NodeSet = { epoch: Math.max(this.#options.epoch, this.#leastEpoch), sequence, ...current() }
         const reply = NodeSetReply.parse(JSON.parse((await link.call(nodeApi.records, Buffer.from(JSON.stringify(set)))).toString('utf8')))
         this.#known = sequence
+        this.#wasAccepted = true
         this.#warnOf(reply.refused)
         this.#answer(sequence)
       }
     } catch (error) {
       againMs = retryMs
       logger.warn({ error: messageOf(error) }, 'the server did not accept the records of this node; trying again')
+      if (!this.#wasAccepted && error instanceof MeshError && error.code === 'conflict') await this.#passServersEpoch()
     } finally {
       this.#sending = false
     }

@@ -13,6 +13,7 @@ import { partsOf, reportOf } from './report.ts'
 import { accessRules } from './rules.ts'
 
 type Parts = EnforcingParts & Pick<AgentParts, 'acl'>
+type Cluster = Parts & { partitions?: AgentParts['partitions'] | undefined }
 
 /** The intentions and exports are compared rule by rule. These kinds restrict access, too. */
 const restricting = new Set([
@@ -31,7 +32,16 @@ const maxNamed = 20
 
 /** Call it before the restore, and its result afterwards. That returns lines for people. */
 export function watchRestore(call: Call): () => Promise<string[]> {
-  const read = () => new Map(partitionsOf(call).map(parts => [parts.tables.partitionName, { parts, ...stateOf(parts) }]))
+  return watch({ ...partsOf(call), acl: call.agent.acl, partitions: call.agent.partitions }, call.signal)
+}
+
+/** The same for a stopped server, which no proxy can confirm anything to. */
+export function watchOfflineRestore(cluster: AgentParts): () => Promise<string[]> {
+  return watch(cluster, undefined)
+}
+
+function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise<string[]> {
+  const read = () => new Map(partitionsOf(cluster).map(parts => [parts.tables.partitionName, { parts, ...stateOf(parts) }]))
   const before = read()
   return async () => {
     const reports = [...read()].map(async ([partition, after]) => {
@@ -40,12 +50,9 @@ export function watchRestore(call: Call): () => Promise<string[]> {
         ...returnedAccess(former?.rules ?? { ...after.rules, intentions: [] }, after.rules),
         ...revertedEntries(former?.entries, after.entries),
       ]
-      const { confirmed, unconfirmed } = await confirmChange(
-        after.parts,
-        { services: ['*'], meshGateways: true },
-        managementAuthorizer,
-        call.signal,
-      )
+      const { confirmed, unconfirmed } = signal
+        ? await confirmChange(after.parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal)
+        : { confirmed: 0, unconfirmed: [] }
       const lines = accessLines(reportOf(confirmed, unconfirmed, open)).map(line => line.replace(/^Still open/, 'Open again'))
       if (partition === defaultPartition) return lines
       return lines.map(line => `Partition ${partition}: ${line}${line.includes(': isthmus ') ? ` --partition ${partition}` : ''}`)
@@ -54,10 +61,9 @@ export function watchRestore(call: Call): () => Promise<string[]> {
   }
 }
 
-function partitionsOf(call: Call): Parts[] {
-  const { partitions, acl } = call.agent
-  const others = call.unfiltered.partitions().value.flatMap(({ name }) => (name === defaultPartition ? [] : (partitions?.get(name) ?? [])))
-  return [{ ...partsOf(call), acl }, ...others]
+function partitionsOf(cluster: Cluster): Parts[] {
+  const { tables, partitions } = cluster
+  return [cluster, ...tables.partitions().value.flatMap(({ name }) => (name === defaultPartition ? [] : (partitions?.get(name) ?? [])))]
 }
 
 function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {

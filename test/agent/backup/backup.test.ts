@@ -59,7 +59,9 @@ t.test('a snapshot puts everything back as it was, and leaves what the agent was
   t.equal(tables.instances('later').value.length, 1, 'what was registered since is in the catalog again')
   t.equal(ca.roots().value.activeRootId, root)
   t.equal((await ca.issueLeaf('mine')).uri.includes(ca.trustDomain), true)
-  await t.rejects(Promise.all([backup.restore([archive]), backup.restore([archive])]), { code: 'conflict' })
+  const running = backup.restore([archive])
+  await t.rejects(backup.restore([archive]), { code: 'conflict' }, 'a second restore is refused meanwhile')
+  await running
   void configEntries
 })
 

@@ -17,6 +17,8 @@ export const backdateMs = 3_600_000
 /** Certificates are renewed at least this long before they expire, so that machines whose clock is 30 minutes ahead never see them expire. */
 const renewalLeadMs = 35 * 60_000
 const shortestUseMs = 120_000
+/** How long a peer or host may be absent and still return by itself: a year, with time to spare. */
+export const absenceLimitMs = 400 * 86_400_000
 
 /** What is wrong with the certificate, to append to its name, such as `expired at 2026-…`; undefined while it is valid. */
 export function outOfDate({ validAfterMs, validBeforeMs }: Validity, nowMs: number): string | undefined {

@@ -47,7 +47,7 @@ export interface CertificateAuthorityOptions
   random?: () => number
 }
 
-interface Signing {
+interface Signing extends Pick<CaCondition, 'anchor' | 'lastThirdMs'> {
   root: CaRoot
   signer: Signer
   endMs: number
@@ -118,12 +118,13 @@ export class CertificateAuthority {
 
   get condition(): CaCondition {
     const { configuration, settings, active } = this.#state
+    const { anchor, endMs, lastThirdMs } = this.#signingOf(active)
     return {
       provider: configuration.provider,
       isSupplied: isSupplied(this.#state),
-      anchor: active.root.issuerChain && validityOf(active.root.rootCert),
-      signingEndMs: this.#signingOf(active).endMs,
-      lastThirdMs: signerLifeMs(active.root, 2 / 3),
+      anchor,
+      signingEndMs: endMs,
+      lastThirdMs,
       leafTtlMs: settings.leafTtlMs,
       sourceProblem: this.#keeper.issuer.problem,
       awaited: this.awaited,
@@ -292,8 +293,13 @@ export class CertificateAuthority {
   }
 
   #signingOf(of: SigningRoot): Signing {
-    if (!this.#signings.has(of)) this.#signings.set(of, { root: of.root, signer: signerOf(of), endMs: signingEndMs(of.root) })
-    return this.#signings.get(of)!
+    const known = this.#signings.get(of)
+    if (known) return known
+    const { root } = of
+    const anchor = root.issuerChain && validityOf(root.rootCert)
+    const signing = { root, signer: signerOf(of), endMs: signingEndMs(root), lastThirdMs: signerLifeMs(root, 2 / 3), anchor }
+    this.#signings.set(of, signing)
+    return signing
   }
 
   async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[] }): Promise<SignedLeaf> {

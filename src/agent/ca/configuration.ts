@@ -97,6 +97,11 @@ export function readConfiguration(input: unknown): GivenConfiguration {
   }
 }
 
+/** Reads `ca_provider` and `ca_config` of an agent's configuration. */
+export function ownConfiguration(own: { provider?: string | undefined; initialConfig?: Record<string, unknown> }): GivenConfiguration {
+  return readConfiguration({ provider: own.provider || 'consul', config: own.initialConfig ?? {} })
+}
+
 /** Returns the members with these names, which may be written in any case and with underscores. */
 export function knownMembers(object: object, names: readonly string[]): Record<string, unknown> {
   const spelled = new Map(names.map(name => [name.toLowerCase(), name]))

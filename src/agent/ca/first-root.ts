@@ -17,7 +17,7 @@ import {
   SerialNumbers,
   type StoredConfiguration,
 } from './ca-records.ts'
-import { readConfiguration, readSettings, type GivenConfiguration } from './configuration.ts'
+import { ownConfiguration, readConfiguration, readSettings, type GivenConfiguration } from './configuration.ts'
 import { checkRoot, clusterIdOf, isActive, readImportedRoot } from './imported-root.ts'
 import { issuerSource } from './issuer-sources.ts'
 import { checkByHandshake, signingRootOf } from './issuer.ts'
@@ -34,13 +34,6 @@ export interface FirstRootOptions {
   provider?: string | undefined
   /** `ca_config` of the agent's configuration. */
   initialConfig?: Record<string, unknown>
-}
-
-export function ownConfiguration({
-  provider,
-  initialConfig = {},
-}: Pick<FirstRootOptions, 'provider' | 'initialConfig'>): GivenConfiguration {
-  return readConfiguration({ provider: provider || 'consul', config: initialConfig })
 }
 
 /** Returns the revision that contains the cluster's configuration and an active root with its key. */

@@ -9,7 +9,7 @@ import type { Logger } from '../../lib/log.ts'
 import { actingAs } from '../audit/actor.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import type { IssuerSource } from './issuer.ts'
-import { signingEndMs, validityOf } from './root.ts'
+import { signerCertificate, signingEndMs, validityOf } from './root.ts'
 
 const pollMs = 5000
 const loginEveryMs = 86_400_000
@@ -105,6 +105,6 @@ const textOf = (error: unknown) => messageOf(error).replace('error configuring p
 
 /** The time at which this share of the actual lifetime of a root's signer has passed. Vault may have shortened it, and backdating is no part of it. */
 export function signerLifeMs(root: CaRoot, share: number): number {
-  const startMs = validityOf(root.issuerChain?.[0] ?? root.rootCert).notBeforeMs + (root.issuerBackdatedMs ?? 0)
+  const startMs = validityOf(signerCertificate(root)).notBeforeMs + (root.issuerBackdatedMs ?? 0)
   return startMs + (signingEndMs(root) - startMs) * share
 }

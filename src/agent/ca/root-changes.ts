@@ -25,8 +25,6 @@ export interface RootChange {
   crossSignsUntilMs: number | undefined
 }
 
-/** A year, and some time to spare. It is limited because every handshake carries the cross-certificate. */
-export const manualCrossSigningMs = 400 * 86_400_000
 export const maxCrossCertificates = 4
 
 export async function changeRoot(state: CaState, { next, isForeign, crossSignsUntilMs }: RootChange, parts: ChangeParts): Promise<Op[]> {

@@ -4,7 +4,7 @@
  */
 import type { Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { backdateMs } from '../../lib/validity.ts'
+import { absenceLimitMs, backdateMs } from '../../lib/validity.ts'
 import { keys } from '../catalog/keys.ts'
 import type { CaRoot, Tables } from '../catalog/tables.ts'
 import type { Op, Store, Watch } from '../store/store.ts'
@@ -19,16 +19,24 @@ import {
   type CaState,
   type StoredConfiguration,
 } from './ca-records.ts'
-import { hiddenValue, providerError, readConfiguration, readSettings, type CaSettings, type GivenConfiguration } from './configuration.ts'
-import { ownConfiguration, type FirstRootOptions } from './first-root.ts'
+import {
+  hiddenValue,
+  ownConfiguration,
+  providerError,
+  readConfiguration,
+  readSettings,
+  type CaSettings,
+  type GivenConfiguration,
+} from './configuration.ts'
+import type { FirstRootOptions } from './first-root.ts'
 import { checkRoot, isActive, isSamePem, readImportedRoot, type ImportedRoot } from './imported-root.ts'
 import { IssuerRenewal, signerLifeMs } from './issuer-renewal.ts'
 import { issuerSource } from './issuer-sources.ts'
 import { signingRootOf, type IssuerSource } from './issuer.ts'
-import { activation, cancelStaging, changeRoot, dropRoots, manualCrossSigningMs } from './root-changes.ts'
+import { activation, cancelStaging, changeRoot, dropRoots } from './root-changes.ts'
 import { pruneRoots } from './root-pruning.ts'
 import { RootRenewal, rootRenewalMs } from './root-renewal.ts'
-import { newRoot, signingEndMs, validityOf, type SigningRoot } from './root.ts'
+import { newRoot, signerCertificate, signingEndMs, validityOf, type SigningRoot } from './root.ts'
 
 export interface RootKeeperOptions extends FirstRootOptions {
   /** For changes that no client asked for. */
@@ -195,7 +203,8 @@ export class RootKeeper {
   }
 
   #changeRoot(state: CaState, next: SigningRoot, isForeign: boolean, isForced = false): Promise<Op[]> {
-    const crossSignsUntilMs = isForced ? undefined : this.#options.clock.nowMs() + manualCrossSigningMs
+    // The cross-certificate lasts no longer than needed, because every handshake carries it.
+    const crossSignsUntilMs = isForced ? undefined : this.#options.clock.nowMs() + absenceLimitMs
     return changeRoot(state, { next, isForeign, crossSignsUntilMs }, { ...this.#options, serials: this.serials })
   }
 
@@ -245,9 +254,9 @@ export class RootKeeper {
   }
 
   /** Other PKIs do not backdate, so a new issuer waits until it is valid for clocks that are behind, if the current one lasts that long. */
-  #isTooNew({ issuerChain, rootCert }: CaRoot, current: CaRoot): boolean {
+  #isTooNew(next: CaRoot, current: CaRoot): boolean {
     const { clock, clockLagMs = () => 0 } = this.#options
-    const usableMs = validityOf(issuerChain?.[0] ?? rootCert).notBeforeMs + Math.min(clockLagMs(), backdateMs)
+    const usableMs = validityOf(signerCertificate(next)).notBeforeMs + Math.min(clockLagMs(), backdateMs)
     return clock.nowMs() < usableMs && usableMs + backdateMs < signingEndMs(current)
   }
 

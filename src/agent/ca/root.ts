@@ -77,8 +77,13 @@ export function commonNameOf(root: CaRoot): string {
   return new X509Certificate(root.rootCert).subject.replace(/^CN=/, '')
 }
 
+/** The certificate whose key signs the leaves: the issuer, or else the root itself. */
+export function signerCertificate({ issuerChain, rootCert }: CaRoot): string {
+  return issuerChain?.[0] ?? rootCert
+}
+
 export function signerOf({ root, key }: SigningRoot): Signer {
-  return { commonName: commonNameOf(root), key, written: writtenName(root.issuerChain?.[0] ?? root.rootCert) }
+  return { commonName: commonNameOf(root), key, written: writtenName(signerCertificate(root)) }
 }
 
 /** When the first certificate between the leaves and their root expires. No leaf is valid for longer. */

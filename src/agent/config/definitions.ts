@@ -5,7 +5,7 @@ import { entryNotes } from '../../mesh/config/entry-notes.ts'
 import { registrationNotes } from '../../mesh/config/registration-notes.ts'
 import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
 import { checkCheck, checkServiceDefinition, definedChecks, isScriptCheck } from '../../mesh/registration.ts'
-import { caProviders, readConfiguration } from '../ca/configuration.ts'
+import { caProviders, ownConfiguration } from '../ca/configuration.ts'
 import { issuerSource } from '../ca/issuer-sources.ts'
 import { hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
@@ -63,7 +63,7 @@ export function checkDefinitions(definitions: Definitions): string[] {
   if (!['', ...caProviders].includes(connect.caProvider))
     throw new MeshError('unsupported', `connect.ca_provider ${connect.caProvider} is not supported; use one of ${caProviders.join(', ')}`)
   try {
-    const given = readConfiguration({ provider: connect.caProvider || 'consul', config: connect.caConfig })
+    const given = ownConfiguration({ provider: connect.caProvider, initialConfig: connect.caConfig })
     issuerSource(given, 'agent')
     if (given.configuration.config['IntermediatePKIPath'])
       notes.push("connect.ca_config.intermediate_pki_path has no effect: the issuer's key is kept by the servers, not by Vault")

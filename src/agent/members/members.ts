@@ -58,9 +58,6 @@ export const Member = z.object({
 })
 export type Member = z.infer<typeof Member>
 
-/** A year, and some time to spare. */
-export const absenceLimitMs = 400 * 86_400_000
-
 /** The topic of all members. */
 export const membersTopic = 'member'
 

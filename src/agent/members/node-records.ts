@@ -6,6 +6,7 @@
 import { MeshError } from '../../lib/errors.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import { absenceLimitMs } from '../../lib/validity.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import type { NodeSet, NodeSetReply } from '../../wire/node-link.ts'
 import { actingAs, currentActor } from '../audit/actor.ts'
@@ -21,7 +22,7 @@ import type { JoinedNode } from './joined-node.ts'
 import { MemberUpdates } from './member-updates.ts'
 import { checkName, nameProblem } from './node-names.ts'
 import { removalOps } from './returning-nodes.ts'
-import { absenceLimitMs, putMember, type Member, type MemberState, type MemberTable } from './members.ts'
+import { putMember, type Member, type MemberState, type MemberTable } from './members.ts'
 import { SetDifference, type NodeChange } from './set-difference.ts'
 
 export interface NodeRecordsOptions {

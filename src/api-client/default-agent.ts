@@ -33,7 +33,7 @@ export async function awaitOwnAgent(
   const named = flags.httpAddr ?? fromEnvironment(context, 'HTTP_ADDR')
   const home = context.env['HOME']
   if (named !== undefined && /^(?:http|unix):/.test(named)) return undefined
-  // It may have come up since the caller looked for it.
+  // The agent may have started since the caller looked for it.
   if (findOwnAgent(home, named)) return flags
   for (;;) {
     await delay(pollMs, undefined, { ref: false })

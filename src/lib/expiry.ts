@@ -1,5 +1,5 @@
 /**
- * What shares, ACL tokens and join tokens have in common. A server cannot tell a corrected clock from one that was set back. So it records each expiry,
+ * Expiry rules for shares, ACL tokens and join tokens. A server cannot tell a corrected clock from one that was set back. So it records each expiry,
  * which no clock undoes, and keeps the record, from which an operator can restore the access.
  */
 

@@ -12,7 +12,7 @@ export const DropRequest = z.object({ active: z.boolean(), dryRun: z.boolean().o
 
 export interface RootChange {
   ActiveRootID: string
-  /** It becomes active once everyone has it. */
+  /** The staged root, which becomes active once all peers, hosts and proxies have it. */
   StagedRootID?: string | undefined
   /** Ids of roots. */
   Dropped: string[]

@@ -51,7 +51,7 @@ export class AclTables {
   readonly #found = new Map<string, AclToken>()
   /** When tokens expire (wall clock, ms), by accessor. Has only tokens that expire. */
   readonly expiries = new Map<string, number>()
-  /** The same for the tokens whose expiry is recorded, which are not in `expiries`. */
+  /** Expiration times of the tokens whose expiry is recorded, by accessor. These tokens are not in `expiries`. */
   readonly expired = new Map<string, number>()
   /** Undefined in a cluster whose mode was never set. */
   mode: AclMode | undefined

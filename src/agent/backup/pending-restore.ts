@@ -11,7 +11,7 @@ import type { SealedStore } from '../store/sealed-store.ts'
 export interface PendingRequest {
   /** Equals that in the record of the restore, unless another restore has begun since. */
   startedMs: number
-  /** What the caller has proven. */
+  /** The credentials of the restore's caller: proof of the cluster key, and a management token. */
   hasKey: boolean
   isManagement: boolean
 }

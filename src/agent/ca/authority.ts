@@ -59,7 +59,7 @@ const shorteningMs = 60_000
 export class CertificateAuthority {
   /** This start has created the cluster's id and first root. */
   readonly isNew: boolean
-  /** Who the staged root waits for. Only the leading server knows it (root-activation.ts). */
+  /** The peers, hosts and proxies that lack the staged root. Only the leading server knows them (root-activation.ts). */
   awaited: readonly string[] = []
   readonly #keeper: RootKeeper
   readonly #store: Store
@@ -74,7 +74,7 @@ export class CertificateAuthority {
   /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
   readonly #partitions = new Map<string, { rate?: TokenBucket; leaves: LeafCache }>()
   readonly #listeners = new Set<() => void>()
-  /** Parsed once for each state. */
+  /** Cache of the parsed certificates of each root, until the state is read again. */
   readonly #signings = new WeakMap<SigningRoot, Signing>()
 
   private constructor(options: CertificateAuthorityOptions, state: CaState, { revision, isNew }: { revision: number; isNew: boolean }) {

@@ -41,7 +41,7 @@ export interface CaRoot {
   issuerChain?: string[] | undefined
   /** How long before its creation the issuer is valid, if that was requested. */
   issuerBackdatedMs?: number | undefined
-  /** It is trusted already, and becomes active once all peers, hosts and proxies have it. */
+  /** A staged root is in the trust bundle, and becomes active once all peers, hosts and proxies have it. */
   isStaged?: boolean | undefined
   active: boolean
   privateKeyType: string

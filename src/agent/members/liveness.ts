@@ -147,7 +147,7 @@ export class Liveness {
     this.#leaving.set(node.id, afterRunningFor(this.#options.clock, livenessTimes.restartMs, leave))
   }
 
-  /** Its agent has to join again. With `mayReturn`, its key suffices for that. */
+  /** Removes a member, whose agent must then join again. With `mayReturn`, the agent's key suffices for that. */
   async forget(id: string, mayReturn = false): Promise<void> {
     this.#rules.left(id)
     this.#addresses.delete(id)

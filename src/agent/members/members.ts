@@ -51,7 +51,7 @@ export const Member = z.object({
   roots: z.string().optional(),
   /** The operator has made it leave, so its key admits it no longer once `reconnect_timeout` is over. */
   isForcedOut: z.boolean().optional(),
-  /** It did not reconnect within `reconnect_timeout`, and is no member any more. Its key admits it again for `absenceLimitMs` after `changedAt`. */
+  /** The node was removed after `reconnect_timeout`. It can rejoin with its key for `absenceLimitMs` after `changedAt`. */
   isAbsent: z.boolean().optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),

@@ -124,7 +124,7 @@ export function repairKeyFile(path: string, keys: readonly ClusterKey[]): boolea
     if (readKeyFile(path)?.some(({ id }) => id === keys[0]!.id)) return false
   } catch (error) {
     if (!(error instanceof MeshError && error.code === 'invalid')) throw error
-    // Its intact lines may have keys that the agent has not read.
+    // Keep the damaged file: its intact lines may have keys that the agent has not read.
     renameSync(path, `${path}.damaged`)
   }
   putKeysFirst(path, keys)

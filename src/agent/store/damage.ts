@@ -1,6 +1,6 @@
 /** The error for stored data that differ from what was written. The message is the finding alone; `StoreGuard` adds the store and the next step. */
 
-/** This is no `MeshError`, so that it rolls back the whole group in which it is thrown. */
+/** `Damage` is no `MeshError`, so that it rolls back the whole group in which it is thrown. */
 export class Damage extends Error {
   override readonly name = 'Damage'
 }

@@ -21,7 +21,7 @@ export class NodeClocks {
     this.#dropOld()
   }
 
-  /** What the clock of each node shows now. */
+  /** Returns the current time of each node, extrapolated from its last report. */
   list(): [node: string, nowMs: number][] {
     this.#dropOld()
     const nowMs = this.#clock.monotonicMs()

@@ -268,7 +268,7 @@ export class Gateway {
     this.#balancers.readHeader(socket, { timeoutMs: this.#limits.peekMs, isOptional: true, proceed, refuse })
   }
 
-  /** The same for a connection that another worker has accepted and counted. */
+  /** Serves a connection that another worker has accepted and counted. */
   #acceptPassed(socket: Socket, { table, hello, sni }: PassedState): void {
     socket.on('error', () => {})
     if (this.#admit(socket)) this.#dispatch(socket, table, Buffer.from(hello, 'base64'), sni)

@@ -56,7 +56,7 @@ export interface FirstWorker {
   onConnection?: (socket: Socket, state: PassedState) => void
 }
 
-/** What the worker that accepted a connection knows of it. */
+/** The state that a worker sends with a connection when it passes it to the first worker. */
 export interface PassedState {
   table: 'wan' | 'lan'
   sni: string

@@ -35,7 +35,7 @@ export function watchRestore(call: Call): () => Promise<string[]> {
   return watch({ ...partsOf(call), acl: call.agent.acl, partitions: call.agent.partitions }, call.signal)
 }
 
-/** The same for a stopped server, which no proxy can confirm anything to. */
+/** Like `watchRestore`, for a stopped server: the report has no confirmations of proxies. */
 export function watchOfflineRestore(cluster: AgentParts): () => Promise<string[]> {
   return watch(cluster, undefined)
 }

@@ -20,7 +20,7 @@ interface Party {
   name: string
   isConnected: boolean
   hasRoots: boolean
-  /** It verifies this cluster's servers before it can learn new roots. A peer that this cluster dials does not. */
+  /** True if the party dials this cluster, and so must verify a server before it can learn new roots. */
   dialsUs: boolean
   /** A staged root does not wait for an unused token, or for a host that was removed for its absence. */
   isAwaited: boolean

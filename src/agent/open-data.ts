@@ -34,7 +34,6 @@ import { Servers } from './servers/servers.ts'
 import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { LeaderElection } from './store/leader-election.ts'
-import { newerMembersFormat } from './catalog/open-store.ts'
 
 export interface DataOptions {
   logger: Logger
@@ -156,7 +155,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     lostProxies: lost,
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger }), each => each.close()),
-    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: () => options.servers.olderThan(newerMembersFormat) }),
+    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: format => options.servers.olderThan(format) }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
     transactions: new Transactions({ store, tables, datacenter }),

@@ -19,7 +19,11 @@ export interface Subject {
   value: (stored: Stored) => object
 }
 
-const configGroups: Record<string, string> = { 'service-intentions': 'intentions', 'exported-services': 'exports' }
+const configGroups: Record<string, string> = {
+  'service-intentions': 'intentions',
+  'exported-services': 'exports',
+  'imported-services': 'imports',
+}
 
 /** The first match counts. */
 export const subjects: readonly Subject[] = [

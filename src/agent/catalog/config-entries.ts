@@ -9,8 +9,11 @@ import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/co
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../mesh/config/restrictions.ts'
 import type { ShareEntries, ShareEntry } from '../../mesh/config/shares.ts'
+import { hostConflict } from '../../mesh/imports.ts'
 import { isHttpLike, protocolOf } from '../../mesh/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import { importsFormat, newerMembersFormat } from './open-store.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
@@ -34,13 +37,13 @@ export class ConfigEntries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
-  /** Names of the servers that do not know `newerMembers`. */
-  readonly #olderServers: (() => string[]) | undefined
+  /** Names of the servers that cannot read this data format. */
+  readonly #olderServers: ((format: number) => string[]) | undefined
   readonly #virtualIps: VirtualIps
   /** Writes that are validated against many other entries run one after another. */
   readonly #locks = new KeyedMutex()
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: () => string[] }) {
+  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
     this.#olderServers = options.olderServers
     this.#store = options.store
     this.#tables = options.tables
@@ -162,7 +165,9 @@ export class ConfigEntries {
 
   #commit<T>(kind: ConfigEntryKind, propose: () => Proposal<T>): Promise<T> {
     const write = () => commit(this.#store, this.#tables, propose)
-    return concernsChains(kind) || ['jwt-provider', 'api-gateway', 'http-route'].includes(kind) ? this.#locks.run('graph', write) : write()
+    return concernsChains(kind) || ['jwt-provider', 'api-gateway', 'http-route', 'imported-services'].includes(kind)
+      ? this.#locks.run('graph', write)
+      : write()
   }
 
   /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */
@@ -171,6 +176,7 @@ export class ConfigEntries {
     if (current) this.beforeChange?.(current)
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
+    if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
     const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }) : undefined
     if (problem !== undefined) throw new MeshError('invalid', problem)
@@ -198,6 +204,22 @@ export class ConfigEntries {
     return compare
   }
 
+  /** An imported host must lead to one service, and must not be the address of a `Destination`. */
+  #checkHosts(next: EntryOf<'imported-services' | 'service-defaults'>): void {
+    const isOther = (each: typeof next) => each.kind !== next.kind || !isSameName(each.name, next.name)
+    const stored = [
+      ...this.#tables.configEntries('imported-services').value,
+      ...(next.kind === 'imported-services' ? this.#tables.configEntries('service-defaults').value.filter(each => each.destination) : []),
+    ]
+    const all = [...stored.filter(isOther), next]
+    const imports = all.filter(each => each.kind === 'imported-services')
+    const destinations = all.flatMap(each =>
+      each.kind === 'service-defaults' ? { name: each.name, addresses: each.destination?.addresses ?? [] } : [],
+    )
+    const problem = hostConflict(imports, destinations)
+    if (problem !== undefined) throw new MeshError('invalid', problem)
+  }
+
   #checkProviders(names: readonly string[]): Compare[] {
     const providers = names.map(each => [each, this.#tables.configEntry('jwt-provider', each).value] as const)
     const missing = providers.filter(([, provider]) => provider === undefined)
@@ -219,7 +241,10 @@ export class ConfigEntries {
   }
 
   #refuseIfMisread(entry: ConfigEntry): void {
-    const older = this.#olderServers?.() ?? []
+    const unaware = entry.kind === 'imported-services' ? (this.#olderServers?.(importsFormat) ?? []) : []
+    if (unaware.length > 0)
+      throw new MeshError('invalid', `the servers ${unaware.join(', ')} would not enforce imported-services; update them first`)
+    const older = this.#olderServers?.(newerMembersFormat) ?? []
     const member = older.length > 0 && newerMembers.exec(JSON.stringify({ ...entry, meta: undefined }))?.findLast(Boolean)
     if (member) throw new MeshError('invalid', `the servers ${older.join(', ')} would misread ${wireName(member)}; update them first`)
   }

@@ -11,6 +11,8 @@ export const partitionsFormat = 4
 export const newerMembersFormat = 5
 /** The first whose records carry a checksum. */
 export const checksumFormat = 6
+/** The first that knows `imported-services`. */
+export const importsFormat = 6
 
 /** Records that decide who may do what. They may stay unchanged for years. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//

@@ -25,6 +25,7 @@ export function readPermissions(kind: ConfigEntryKind, name: string): Permission
     case 'api-gateway':
       return [{ resource: 'service', access: 'read', name }]
     case 'exported-services':
+    case 'imported-services':
     case 'jwt-provider':
     case 'http-route':
     case 'tcp-route':

@@ -7,6 +7,7 @@ import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefault
 import type { Permission, ServiceIntentions } from './intention-entry.ts'
 import { headerProblem, metaLimits, metaProblems, methodsProblem, pathProblem, several } from './entry-problems.ts'
 import { checkGatewayEntry } from './gateway-entry-check.ts'
+import { checkImportedServices, normaliseImports } from './imported-services.ts'
 import { precedenceOf } from './intention.ts'
 import { checkJwtProvider, defaultClockSkewSeconds } from './jwt-provider.ts'
 import { peerLimitProblems, quotaProblem, rateLimitProblems } from './quotas.ts'
@@ -27,6 +28,8 @@ export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartitio
       return checkMesh(entry, partition)
     case 'exported-services':
       return checkExportedServices(entry, partition)
+    case 'imported-services':
+      return several(metaProblems(entry.meta)) ?? checkImportedServices(entry)
     case 'service-intentions':
       return checkIntentions(entry)
     case 'service-resolver':
@@ -50,6 +53,7 @@ export function normaliseConfigEntry(given: ConfigEntry, partition = defaultPart
   if (entry.kind === 'service-defaults') return entry.protocol ? { ...entry, protocol: entry.protocol.toLowerCase() } : entry
   if (entry.kind === 'service-router') return { ...entry, routes: entry.routes?.map(upperCasedRoute) }
   if (entry.kind === 'jwt-provider') return { ...entry, clockSkewSeconds: entry.clockSkewSeconds || defaultClockSkewSeconds }
+  if (entry.kind === 'imported-services') return normaliseImports(entry)
   if (entry.kind !== 'service-intentions') return entry
   const sources = entry.sources.map(source => ({
     ...source,

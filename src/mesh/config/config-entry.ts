@@ -7,6 +7,7 @@ import { multiError, type ErrorCode } from '../../lib/errors.ts'
 import { decode, duration, type DecodeIssue } from '../../lib/shape.ts'
 import { count, indexes, opaque } from './entry-members.ts'
 import { ApiGateway, FileSystemCertificate, HttpRoute, IngressGateway, InlineCertificate, TcpRoute } from './gateway-entry.ts'
+import { ImportedServices } from './imported-services.ts'
 import { ServiceIntentions } from './intention-entry.ts'
 import { JwtProvider } from './jwt-provider.ts'
 import { PeerLimit, RateLimits } from './quotas.ts'
@@ -148,6 +149,7 @@ export const configEntryKinds = {
   'proxy-defaults': ProxyDefaults,
   mesh: Mesh,
   'exported-services': ExportedServices,
+  'imported-services': ImportedServices,
   'service-intentions': ServiceIntentions,
   'service-resolver': ServiceResolver,
   'service-router': ServiceRouter,

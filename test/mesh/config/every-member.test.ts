@@ -35,6 +35,7 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('peerLimits', `peer ${rate} maxConcurrentRequests maxConnections bytesPerSecond`)}
     ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
   'exported-services': 'services.name services.consumers.peer services.consumers.partition',
+  'imported-services': 'services.name services.callers services.hosts',
   'service-intentions': `${jwt} ${under('sources', `name peer partition action expiresAt ${under('limits', `${rate} maxConcurrentRequests`)} ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,
   'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset failover.partition
     ${under('redirect failover.targets', 'service serviceSubset peer partition')}

@@ -18,6 +18,7 @@ type Cluster = Parts & { partitions?: AgentParts['partitions'] | undefined }
 /** The intentions and exports are compared rule by rule. These kinds restrict access, too. */
 const restricting = new Set([
   'mesh',
+  'imported-services',
   'jwt-provider',
   'service-defaults',
   'proxy-defaults',

@@ -1,0 +1,91 @@
+/**
+ * The `imported-services` entry: which local services may call the services of one peer, and under which host names. This file has the schema and the
+ * checks; mesh/imports.ts applies the entries. Only the importer names hosts, so no pattern may let a peer choose a domain by the name of a service.
+ */
+import * as z from 'zod'
+import { peerNamePattern } from '../peering.ts'
+import { nameKey } from '../service-name.ts'
+import { indexes } from './entry-members.ts'
+
+export const ImportedService = z.object({
+  /** May end in `*`. */
+  name: z.string().default(''),
+  /** Local services or edge gateways; `*` is all of them. */
+  callers: z.array(z.string()).default([]),
+  hosts: z.array(z.string()).optional(),
+})
+export type ImportedService = z.infer<typeof ImportedService>
+
+export const ImportedServices = z.object({
+  kind: z.literal('imported-services'),
+  /** A peer, or `*` for the peers without an entry of their own. */
+  name: z.string().default(''),
+  services: z.array(ImportedService).default([]),
+  ...indexes,
+})
+export type ImportedServices = z.infer<typeof ImportedServices>
+
+/** Starts a host that is a pattern. */
+export const servicePlaceholder = '{service}.'
+
+const hostPattern = /^(?=.{1,253}$)[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?(?:\.[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)*$/
+/** URL parsers read a host whose last label is a number as an IPv4 address. */
+const addressPattern = /:.*:|(?:^|\.)(?:\d+|0x[\da-f]*)$/
+/** A top-level domain, or a common registry under a country's, such as co.uk. */
+const registryPattern = /^(?:[^.]+|(?:ac|co|com|edu|go|gov|ne|net|or|org)\.[a-z]{2})$/
+
+/** A host as it is stored and compared: in lower case, and without the root's dot. */
+export function hostKey(host: string): string {
+  return nameKey(host).replace(/\.$/, '')
+}
+
+export function normaliseImports(entry: ImportedServices): ImportedServices {
+  const services = entry.services.map(({ name, callers, hosts }) => ({
+    name,
+    callers: [...new Set(callers)],
+    ...(hosts?.length && { hosts: hosts.map(hostKey) }),
+  }))
+  return { ...entry, services }
+}
+
+/** Checks a normalized entry by itself. `hostConflict` in mesh/imports.ts compares its hosts. */
+export function checkImportedServices({ name: peer, services }: ImportedServices): string | undefined {
+  if (peer !== '*' && !peerNamePattern.test(peer)) return 'Name must be the name of a peer, or "*" for all peers without an entry'
+  const seen = new Set<string>()
+  for (const [i, service] of services.entries()) {
+    const problem = seen.has(nameKey(service.name))
+      ? `Name: ${service.name} is listed twice; merge the two items`
+      : serviceProblem(service, peer)
+    if (problem !== undefined) return `Services[${i}].${problem}`
+    seen.add(nameKey(service.name))
+  }
+  return undefined
+}
+
+function serviceProblem({ name, callers, hosts = [] }: ImportedService, peer: string): string | undefined {
+  if (name === '') return 'Name is required'
+  if (name.slice(0, -1).includes('*')) return `Name: "*" is allowed only at the end, as in "kafka*"; got ${JSON.stringify(name)}`
+  if (name.includes('@')) return `Name: remove the peer from ${JSON.stringify(name)}; the Name of the entry is the peer`
+  const caller = callers.find(each => each !== '*' && !/^[^*@,\s]+$/.test(each))
+  if (caller !== undefined) return `Callers: ${JSON.stringify(caller)} must be the name of one local service, or "*" for all`
+  if (peer === '*' && hosts.length > 0) return 'Hosts: a host leads to one peer; move it to the entry of that peer'
+  for (const host of hosts) {
+    const problem = hostProblem(host, name)
+    if (problem !== undefined) return `Hosts: ${JSON.stringify(host)} ${problem}`
+  }
+  return undefined
+}
+
+function hostProblem(host: string, service: string): string | undefined {
+  const isPattern = host.startsWith(servicePlaceholder)
+  const domain = isPattern ? host.slice(servicePlaceholder.length) : host
+  if (/[{}*]/.test(domain)) return 'is not a valid pattern: {service} must be the whole first label, as in {service}.west.example'
+  if (addressPattern.test(domain)) return 'is an IP address; give a host name'
+  if (!hostPattern.test(domain)) return 'is not a host name; give it without a scheme, port or path'
+  if (/(?:^|\.)(?:consul|localhost)$/.test(domain)) return 'is in a reserved domain (consul, localhost); choose another domain'
+  if (!isPattern) return service.endsWith('*') ? `cannot name all of ${service}; use a pattern such as {service}.${host}` : undefined
+  if (registryPattern.test(domain))
+    return `would let the peer capture any domain under ${domain} by naming a service after it; add the peer's domain, as in {service}.example.${domain}`
+  const label = nameKey(service).replace(/\*$/, 'x')
+  return label.includes('.') || !hostPattern.test(label) ? `needs a service name that is one DNS label, which ${service} is not` : undefined
+}

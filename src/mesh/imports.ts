@@ -1,0 +1,87 @@
+/**
+ * Applies the `imported-services` entries: who may call a peer's service, and which host names lead to it. Without an entry for the peer or for `*`,
+ * every local service may call. With one, only the listed pairs may.
+ */
+import { hostKey, servicePlaceholder, type ImportedServices } from './config/imported-services.ts'
+import { nameKey } from './service-name.ts'
+
+/** The entry that decides for `peer`: its own, or else `*`. */
+export function importEntryOf(entries: readonly ImportedServices[], peer: string): ImportedServices | undefined {
+  return entries.find(each => each.name === nameKey(peer)) ?? entries.find(each => each.name === '*')
+}
+
+/** `name` is that of an item, and may end in `*`. */
+export function coversService(name: string, service: string): boolean {
+  return name.endsWith('*') ? nameKey(service).startsWith(nameKey(name.slice(0, -1))) : nameKey(name) === nameKey(service)
+}
+
+/** The items that cover a service add up. A caller is compared exactly, like the source of an intention that allows. A local service has the peer ''. */
+export function mayImport(entries: readonly ImportedServices[], caller: string, service: string, peer: string): boolean {
+  const entry = peer === '' ? undefined : importEntryOf(entries, peer)
+  return (
+    !entry ||
+    entry.services.some(({ name, callers }) => coversService(name, service) && callers.some(each => each === caller || each === '*'))
+  )
+}
+
+export interface ImportedHost {
+  /** In lower case. A pattern starts with `{service}.`. */
+  host: string
+  peer: string
+  /** In lower case. It ends in `*` exactly if `host` is a pattern. */
+  service: string
+}
+
+/** The hosts of all entries, whoever may call them: a refused caller must not fall back to public DNS. A pattern for one service is expanded. */
+export function importedHosts(entries: readonly ImportedServices[]): ImportedHost[] {
+  return entries.flatMap(({ name: peer, services }) =>
+    services.flatMap(({ name, hosts = [] }) => {
+      const service = nameKey(name)
+      return hosts.map(host => ({ host: service.endsWith('*') ? host : host.replace(servicePlaceholder, `${service}.`), peer, service }))
+    }),
+  )
+}
+
+/** The service that a host leads to, whether or not the peer shares it. An exact host wins over a pattern, which `isPattern` reports. */
+export function serviceOfHost(
+  hosts: readonly ImportedHost[],
+  given: string,
+): { service: string; peer: string; isPattern: boolean } | undefined {
+  const host = hostKey(given)
+  const exact = hosts.find(each => each.host === host && !each.service.endsWith('*'))
+  if (exact) return { service: exact.service, peer: exact.peer, isPattern: false }
+  const dot = host.indexOf('.')
+  if (dot < 1) return undefined
+  const [service, pattern] = [host.slice(0, dot), servicePlaceholder + host.slice(dot + 1)]
+  const found = hosts.find(each => each.host === pattern && coversService(each.service, service))
+  return found && { service, peer: found.peer, isPattern: true }
+}
+
+/** Describes the first host that would have two meanings. `destinations` are the `service-defaults` with their `Destination` addresses. */
+export function hostConflict(
+  entries: readonly ImportedServices[],
+  destinations: readonly { name: string; addresses: readonly string[] }[],
+): string | undefined {
+  const hosts = importedHosts(entries)
+  const seen = new Map<string, ImportedHost[]>()
+  for (const each of hosts) {
+    const same = seen.get(each.host) ?? []
+    const other = same.find(earlier => !each.service.endsWith('*') || patternsCollide(earlier, each))
+    if (other)
+      return `the host ${each.host} is listed for both ${other.service}@${other.peer} and ${each.service}@${each.peer}; remove one of them`
+    seen.set(each.host, [...same, each])
+  }
+  for (const { name, addresses } of destinations) {
+    for (const address of addresses) {
+      const found = serviceOfHost(hosts, address)
+      if (found)
+        return `the host ${address} would be both a Destination of service-defaults/${name} and a host in imported-services/${found.peer}; remove one of them`
+    }
+  }
+  return undefined
+}
+
+/** Patterns of one peer agree on the service of every host. */
+function patternsCollide(a: ImportedHost, b: ImportedHost): boolean {
+  return a.peer !== b.peer && (coversService(a.service, b.service.slice(0, -1)) || coversService(b.service, a.service.slice(0, -1)))
+}

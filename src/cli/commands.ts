@@ -36,6 +36,7 @@ export const commands: readonly CommandGroup[] = [
     load: async () => (await import('./commands/peering.ts')).registerPeering,
   },
   { names: ['share', 'unshare'], load: async () => (await import('./commands/share.ts')).registerShare },
+  { names: ['import', 'unimport'], load: async () => (await import('./commands/import.ts')).registerImport },
   {
     names: ['config'],
     listed: ['config', 'Read and write config entries'],

@@ -39,6 +39,11 @@ const definitions = {
   'peering-down': { why: 'the peering was terminated, or is not connected and the service was never imported' },
   'peering-stale': { why: 'the peering is not connected; calls use the data received last' },
   'not-exported': { why: 'the service is not exported to the cluster or the partition of the caller' },
+  'not-imported': {
+    why: 'an `imported-services` entry applies to the peer, and does not list this caller for the service',
+    call: { flag: '-', cause: 'no import allows the call', advice: 'Allow it with isthmus import, or stop the calls.' },
+    denial: 'by the imports of this cluster',
+  },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
   'no-route': { why: 'no route, or no host or rule of a gateway, matches the request', call: { flag: 'NR', cause: 'no route matches' } },
   'unreachable-target': {

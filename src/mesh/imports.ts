@@ -2,11 +2,15 @@
  * Applies the `imported-services` entries: who may call a peer's service, and which host names lead to it. Without an entry for the peer or for `*`,
  * every local service may call. With one, only the listed pairs may.
  */
+import { shellWord } from '../lib/shell-word.ts'
 import { hostKey, servicePlaceholder, type ImportedServices } from './config/imported-services.ts'
 import { nameKey } from './service-name.ts'
 
+/** The members of an entry that decide who may call. */
+export type Consent = Pick<ImportedServices, 'name' | 'services'>
+
 /** The entry that decides for `peer`: its own, or else `*`. */
-export function importEntryOf(entries: readonly ImportedServices[], peer: string): ImportedServices | undefined {
+export function importEntryOf<T extends Consent>(entries: readonly T[], peer: string): T | undefined {
   return entries.find(each => each.name === nameKey(peer)) ?? entries.find(each => each.name === '*')
 }
 
@@ -16,12 +20,33 @@ export function coversService(name: string, service: string): boolean {
 }
 
 /** The items that cover a service add up. A caller is compared exactly, like the source of an intention that allows. A local service has the peer ''. */
-export function mayImport(entries: readonly ImportedServices[], caller: string, service: string, peer: string): boolean {
+export function mayImport(entries: readonly Consent[], caller: string, service: string, peer: string): boolean {
   const entry = peer === '' ? undefined : importEntryOf(entries, peer)
   return (
     !entry ||
     entry.services.some(({ name, callers }) => coversService(name, service) && callers.some(each => each === caller || each === '*'))
   )
+}
+
+/** The entries reduced to what one caller may call, so that its proxy learns nothing about other callers. */
+export function importsOfCaller(entries: readonly Consent[], caller: string): Consent[] {
+  return entries.map(({ name, services }) => ({
+    name,
+    services: services
+      .filter(({ callers }) => callers.includes(caller) || callers.includes('*'))
+      .map(each => ({ name: each.name, callers: [caller] })),
+  }))
+}
+
+/** The command that allows a call. */
+export function importCommand(caller: string, { service, peer }: { service: string; peer: string }): string {
+  return `isthmus import ${shellWord(`${service}@${peer}`)} --for ${shellWord(caller)}`
+}
+
+/** The body of the 403 response to a refused call, and the text of its log line. */
+export function importRefusal(caller: string, target: { service: string; peer: string }): string {
+  const command = importCommand(caller, target)
+  return `this cluster does not import ${target.service}@${target.peer} for ${caller}; to allow the call, an operator runs: ${command}`
 }
 
 export interface ImportedHost {

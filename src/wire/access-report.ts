@@ -14,6 +14,8 @@ export const AccessReport = z.object({
   Unconfirmed: z.array(Item),
   /** Each advice ends with the command that ends this access. */
   Open: z.array(Item),
+  /** The calls that a change of imports refuses. Absent if there are none. */
+  Refused: z.array(Item).optional(),
   /** The number of items that did not fit. */
   Omitted: z.number(),
 })
@@ -27,8 +29,11 @@ export function shortened(report: AccessReport, length: number): AccessReport {
   const fitting = (items: AccessReport['Open'], room: number) => items.filter(each => (room -= asciiJson(each).length + 1) >= 0)
   const Unconfirmed = fitting(report.Unconfirmed, report.Open.length > 0 ? (length * 2) / 3 : length)
   const Open = fitting(report.Open, length - asciiJson(Unconfirmed).length)
-  const omitted = report.Unconfirmed.length - Unconfirmed.length + report.Open.length - Open.length
-  return { ...report, Unconfirmed, Open, Omitted: report.Omitted + omitted }
+  const Refused = fitting(report.Refused ?? [], length - asciiJson([Unconfirmed, Open]).length)
+  const count = (lists: Pick<AccessReport, 'Unconfirmed' | 'Open' | 'Refused'>) =>
+    lists.Unconfirmed.length + lists.Open.length + (lists.Refused?.length ?? 0)
+  const Omitted = report.Omitted + count(report) - count({ Unconfirmed, Open, Refused })
+  return { IsEnforced: report.IsEnforced, Confirmed: report.Confirmed, Unconfirmed, Open, ...(Refused.length > 0 && { Refused }), Omitted }
 }
 
 export function accessHeaders(report: AccessReport): Record<string, string> {
@@ -44,10 +49,11 @@ export function readAccessHeader(text: string): AccessReport | undefined {
 }
 
 /** For people. Empty if no proxy is concerned and nothing is open. */
-export function accessLines({ Confirmed, Unconfirmed, Open, Omitted }: AccessReport): string[] {
+export function accessLines({ Confirmed, Unconfirmed, Open, Refused = [], Omitted }: AccessReport): string[] {
   return [
     ...(Confirmed > 0 ? [`Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.`] : []),
     ...Unconfirmed.map(({ Text, Advice }) => `Not confirmed: ${Text} ${Advice}`),
+    ...Refused.map(({ Text, Advice }) => `Now refused: ${Text} ${Advice}`),
     ...Open.map(({ Text, Advice }) => `Still open: ${Text} ${Advice}`),
     ...(Omitted > 0 ? [`And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.`] : []),
   ]

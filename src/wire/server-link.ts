@@ -26,7 +26,13 @@ export const OpenTaps = z.object({ taps: z.array(z.object({ service: z.string(),
 export type OpenTaps = z.infer<typeof OpenTaps>
 
 /** `services` may have `*`. It does not cover mesh gateways. */
-export const ConcernedProxies = z.object({ revision: z.number(), services: z.array(z.string()), meshGateways: z.boolean() })
+export const ConcernedProxies = z.object({
+  revision: z.number(),
+  services: z.array(z.string()),
+  meshGateways: z.boolean(),
+  /** Imports have changed, so client-only sidecars are concerned, too. */
+  ofImports: z.boolean().optional(),
+})
 export type ConcernedProxies = z.infer<typeof ConcernedProxies>
 
 export const Confirmation = z.object({ ask: z.string() })
@@ -37,6 +43,8 @@ export const ProxyStream = RefusedProxy.extend({
   process: z.string(),
   nodeId: z.string(),
   isEnvoy: z.boolean(),
+  /** Only for `ofImports`: the targets in its snapshot that no import allows. */
+  refusedImports: z.array(z.object({ service: z.string(), peer: z.string() })).optional(),
   /** `unable`: the proxy or its client agent is of a release that does not confirm. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
 })

@@ -23,6 +23,9 @@ export function snapshotText(line: SnapshotLine): string {
 }
 
 function lineText(line: SnapshotLine): string {
+  // An earlier release only drains the connections to an upstream without endpoints. It closes them if it has no roots for the peer.
+  if (line.kind === 'upstream' && line.value?.refusedCaller !== undefined)
+    return JSON.stringify({ ...line, value: { ...line.value, peer: `${line.value.peer} (not imported)` }, current: line.value })
   const text = JSON.stringify(line)
   if ((line.kind !== 'chain' && line.kind !== 'listener') || !/"caseInsensitive":true|TimeoutMs":-/.test(text)) return text
   return JSON.stringify({ ...(JSON.parse(text, inEarlierTerms) as object), current: line.value })

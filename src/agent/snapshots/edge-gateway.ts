@@ -15,6 +15,7 @@ import { serviceId } from '../../mesh/spiffe.ts'
 import { readChain } from '../catalog/chains.ts'
 import { allRoutes, edgeSources } from '../catalog/edge-sources.ts'
 import { addChain, addInPartition } from './chains.ts'
+import { consentOf } from './consent.ts'
 import { localityOf } from './endpoints.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
@@ -104,6 +105,7 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
     localConnectTimeoutMs: 5000,
     localRequestTimeoutMs: 15_000,
     isLocalRequestTimeoutDefault: true,
+    ...consentOf(service, builder, context),
     ...(metrics && { metrics }),
     ...recordingOf(service, builder, context),
     ...meshSettingsOf(builder, context),

@@ -19,7 +19,7 @@ import { resolvedTarget, type PartitionTarget as Target } from './partition-targ
 export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const query = findQuery(builder.read(context.tables.preparedQueries()), upstream.destinationName)
-  const found = query && (firstTarget(query, dialled, builder, context) ?? lastResort(query, dialled, builder, context))
+  const found = query && bestTarget(query, dialled, builder, context)
   // Without a result, the app gets an error.
   const target = found ?? localTarget(query?.service.service ?? upstream.destinationName, '', context)
   const protocol = upstream.config?.['protocol']
@@ -32,10 +32,12 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
   })
 }
 
-function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
+/** A peer's service that is not imported for the caller counts only if nothing else is found: the app then learns why its calls fail. */
+function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
   const places = [query.service, ...failoverTargets(query, datacenter)]
+  let refused: Target | undefined
   for (const { peer, partition: given } of places) {
     const partition = otherPartition(given, tables.partitionName)
     if (partition !== undefined) {
@@ -49,7 +51,8 @@ function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBu
       // The proxies that a peer sends stand for its gateways: they have neither the tags nor the health of the instances.
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
       const target = isFound ? peerTarget(service, peer, dialled, builder, context) : undefined
-      if (target) return target
+      if (target && target.refusedCaller === undefined) return target
+      refused ??= target
       continue
     }
     const instances = builder.read(tables.connectInstances(service))
@@ -59,7 +62,7 @@ function firstTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBu
     builder.add('endpoints', endpoints, lanEndpoints(chosen))
     return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
   }
-  return undefined
+  return lastResort(query, dialled, builder, context) ?? refused
 }
 
 /** Instances whose agent is away may still serve, as for any upstream (endpoints.ts). They count only if the query finds no other. */

@@ -18,6 +18,7 @@ import type { Intentions, Self } from '../../mesh/plan/snapshot.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
 import { captureSettings } from '../../mesh/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
+import { consentOf } from './consent.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { callersOf, sidecarExports, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
@@ -131,6 +132,7 @@ function sidecarSelf(
     ...(localIdleTimeoutMs === undefined ? {} : { localIdleTimeoutMs }),
     ...(mesh?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
     ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
+    ...consentOf(instance.service, builder, context),
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),

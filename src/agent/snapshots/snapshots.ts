@@ -9,7 +9,7 @@ import { clientOnlyService } from '../../mesh/client-only.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { Resource, SnapshotLine } from '../../mesh/plan/snapshot.ts'
+import type { Resource, SnapshotLine, UpstreamName } from '../../mesh/plan/snapshot.ts'
 import type { WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
 import { nextHeartbeatMs } from '../../wire/internal-api.ts'
@@ -120,7 +120,7 @@ export class Snapshots {
       names,
       isLocalProxy,
     }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[]; isLocalProxy?: boolean } = {},
-  ): { flush(): void; close(): void } | undefined {
+  ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports'> | undefined {
     const context = { ...this.#context, node, names, isLocalProxy }
     // What is remembered of tables is remembered by the object: one for as long as the token may see the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
@@ -224,6 +224,13 @@ class SnapshotStream {
   /** Sends the pending changes now, and a `sync` also without any. */
   flush(): void {
     if (!this.#closed) this.#tell(true)
+  }
+
+  /** The targets of the sent snapshot that no import allows. */
+  refusedImports(): UpstreamName[] {
+    return [...this.#sent.values()].flatMap(each =>
+      each.kind === 'upstream' && each.value?.refusedCaller !== undefined ? { service: each.value.service, peer: each.value.peer } : [],
+    )
   }
 
   #watch(topics: readonly string[]): void {

@@ -8,6 +8,7 @@ import type { Locality } from '../../mesh/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/service.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { addLocalUpstream } from './chains.ts'
+import { refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
 import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
@@ -60,18 +61,21 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
   builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic })
 }
 
-/** How to reach a service of a peer, with its endpoints; undefined until the peer has sent it. */
+/** How to reach a service of a peer, with its endpoints; undefined until the peer has sent it. Every way to a peer leads here, so this enforces the imports. */
 export function peerTarget(
   service: string,
   peer: string,
   dialled: Dialled,
   builder: SnapshotBuilder,
   context: SnapshotContext,
-): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints'> | undefined {
+): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller'> | undefined {
   const instances = builder.read(context.tables.connectInstances(service, peer))
   const meta = peerMetaOf(instances)
   // The roots stay while the peer sends no gateway, so that the proxy lets calls end that are under way.
   if (!rootsOfPeer(peer, builder, context) || meta === undefined) return undefined
+  const refused = refusedCaller(dialled.proxy, service, peer, builder, context)
+  if (refused !== undefined)
+    return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: [], endpoints: '', refusedCaller: refused }
   const isChosenLocal = gatewayMode(dialled, builder, context) === 'local'
   // Two upstreams may lead to this service in different modes.
   const name = names.upstream(service, peer) + (isChosenLocal && hasOtherModes(dialled, builder, context) ? '&gateways=local' : '')

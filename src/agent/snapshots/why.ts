@@ -8,6 +8,7 @@ import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from '../../mesh/config/shares.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
+import { importEntryOf } from '../../mesh/imports.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { consumersIn, partitionConsumersIn } from '../../mesh/routing/exported.ts'
@@ -82,6 +83,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
+    importEntry: peer => importEntryOf(tables.configEntries('imported-services').value, peer)?.name,
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
     unknownConsumers: service =>
       consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).filter(

@@ -3,6 +3,7 @@
  * the proxy answers, so a lost answer is repeated. An open stream proves nothing: the proxy may be frozen, or its network cut.
  */
 import { randomUUID } from 'node:crypto'
+import { clientOnlyService } from '../../mesh/client-only.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
@@ -14,10 +15,14 @@ export const confirmationLimits = {
   longestMs: 20_000,
 } as const
 
+/** Limits the answer to another server: a transparent Envoy has every imported service as a target. */
+const maxRefusedImports = 20
+
 interface Stream {
   proxy: Omit<ProxyStream, 'state'>
   /** Sends the pending changes and a `sync`. Undefined if the proxy cannot confirm. */
   flush: (() => void) | undefined
+  refusedImports: () => ProxyStream['refusedImports']
   /** Revisions. */
   asked: number
   confirmed: number
@@ -46,9 +51,13 @@ export class Confirmations {
   }
 
   /** Registers a stream until it is closed. `ask` belongs into each of its `sync` lines. */
-  follow(proxy: Stream['proxy'], flush: Stream['flush']): { ask(): string | undefined; close(): void } {
+  follow(
+    proxy: Stream['proxy'],
+    flush: Stream['flush'],
+    refusedImports: Stream['refusedImports'] = () => [],
+  ): { ask(): string | undefined; close(): void } {
     const id = randomUUID()
-    const stream = { proxy, flush, asked: 0, confirmed: 0, sinceMs: 0 }
+    const stream = { proxy, flush, refusedImports, asked: 0, confirmed: 0, sinceMs: 0 }
     this.#streams.set(id, stream)
     return {
       ask: () => (stream.asked > stream.confirmed ? `${id}.${stream.asked}` : undefined),
@@ -70,8 +79,16 @@ export class Confirmations {
   /** Asks the proxies that were not asked yet, and returns the state of each stream. Call it until none is pending. */
   poll(concerned: ConcernedProxies): ProxyStream[] {
     const applies = isConcerned(concerned)
-    const streams = [...this.#streams.values()].filter(each => applies(each.proxy))
-    return streams.map(stream => Object.assign({ state: this.#stateOf(stream, concerned.revision) }, stream.proxy))
+    const streams = [...this.#streams.values()].filter(
+      each => applies(each.proxy) && (concerned.ofImports || !clientOnlyService(each.proxy.proxyId)),
+    )
+    return streams.map(stream =>
+      Object.assign(
+        { state: this.#stateOf(stream, concerned.revision) },
+        stream.proxy,
+        concerned.ofImports ? { refusedImports: stream.refusedImports()?.slice(0, maxRefusedImports) } : {},
+      ),
+    )
   }
 
   #stateOf(stream: Stream, revision: number): ProxyStream['state'] {

@@ -22,6 +22,7 @@ export interface UpstreamWay {
   cluster: string | undefined
   routes: Json[] | undefined
   filters: () => Json[]
+  refusedMark: string
 }
 
 /** The port of a virtual address is 0. */
@@ -42,7 +43,7 @@ export function addCapture(
     if (!chains.has(name)) chains.set(name, filters())
     return { action: { name, typed_config: { '@type': 'type.googleapis.com/google.protobuf.StringValue', value: name } } }
   }
-  const toUpstream = (name: string) => to(name, wayTo(name).filters)
+  const toUpstream = (name: string) => to(name + wayTo(name).refusedMark, wayTo(name).filters)
   // Envoy closes a connection that has no filters.
   const closed = to('?closed', () => [])
   const passed = () => {

@@ -51,7 +51,13 @@ export function addEdgeGateway(into: Configuration, plan: SidecarPlan, keys: Env
     const chain = tls
       ? { filters, transport_socket: clientsTls(tls, secrets!, protocol), transport_socket_connect_timeout: '10s' }
       : { filters }
-    const members = { filter_chains: [chain], listener_filters: tls ? [readsServerName] : [], traffic_direction: 'OUTBOUND' }
+    const called = listener.hosts.flatMap(({ rules }) => rules.flatMap(({ targets }) => targets.map(each => each.service)))
+    const name = [...new Set(called)].map(each => new Called(each, plan, clusters).refusedMark).join('')
+    const members = {
+      filter_chains: [{ ...chain, ...(name && { name }) }],
+      listener_filters: tls ? [readsServerName] : [],
+      traffic_direction: 'OUTBOUND',
+    }
     for (const address of new Set(bindsOf(self).map(each => each.address)))
       into.put('listener', listenerAt(nameOf(listener), { address, port }, members))
   }

@@ -97,7 +97,8 @@ export class EdgeTable {
     const called = new Called(target.service, this.#plan, this.#clusters)
     if (!isHttpLike(called.protocol))
       return [{ ...common, match: { ...matchOf(own), runtime_fraction }, route: { cluster: this.#clusters.of([]) } }]
-    return called.branches().flatMap(({ match, destination, action }) => {
+    return called.branches().flatMap(({ match, destination, action, refusal: refused }) => {
+      if (refused) return [{ ...common, match: { ...both(own, match), runtime_fraction }, ...refused }]
       const rewritten =
         target.rewrite === undefined
           ? rewriteOf(match, destination.prefixRewrite || undefined)

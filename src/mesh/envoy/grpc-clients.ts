@@ -29,7 +29,7 @@ export function translateForGrpc(
   for (const [name, { resource }] of dialled) {
     if (!isHttp2(resource.protocol)) continue
     const called = new Called(name, plan, clusters)
-    into.put('routes', routeTable(name, called.routes().map(withDeadline)))
+    into.put('routes', routeTable(name, called.routes({ hasDirectResponses: false }).map(withDeadline)))
     const upstream = names.parse(name)
     const hosts = [...(upstream.service === name ? [name] : []), hostOf(upstream)]
     // A client that does not take the server name from its cluster sends the name that it dials.

@@ -24,7 +24,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     if (routes) into.put('routes', routeTable(name, routes))
     const { stats } = namesOf(name, self)
     const filters = () => [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
-    ways.set(name, { cluster, routes, filters })
+    ways.set(name, { cluster, routes, filters, refusedMark: called.refusedMark })
     return ways.get(name)!
   }
   for (const [name, { resource }] of [...plan.upstreams, ...plan.chains]) {
@@ -36,8 +36,9 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       into.problems.add(
         `the custom listener and cluster of ${name} are ignored, because a router, splitter or failover leads to several clusters`,
       )
-    const { cluster, filters } = wayTo(name)
-    if (listenerJson !== undefined && !isChain) {
+    const { cluster, filters, refusedMark } = wayTo(name)
+    // Envoy keeps a removed cluster for its drain time, and a custom listener would still lead there.
+    if (listenerJson !== undefined && !isChain && !refusedMark) {
       addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
       continue
     }
@@ -46,12 +47,12 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     const enable_reuse_port = into.around.hasExclusivePorts ? false : undefined
     const make = () =>
       listenerAt(id, listen, {
-        filter_chains: [{ filters: filters() }],
+        filter_chains: [{ filters: filters(), ...(refusedMark && { name: refusedMark }) }],
         traffic_direction: 'OUTBOUND',
         enable_reuse_port,
         ...balanced(isBalanced),
       })
-    into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster])
+    into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster, refusedMark])
   }
   addCapture(into, plan, wayTo)
 }

@@ -72,14 +72,31 @@ export class Called {
     return this.#resolve(this.#chain?.chain.startNode ?? '').cluster
   }
 
-  routes(): Json[] {
-    return this.branches().flatMap(({ match, destination, action }) =>
-      closingLogins(this.protocol, { match: matchOf(match), route: action(destination), ...editsOf(destination) }),
+  /** A gRPC client has no direct responses, so it gets a cluster without endpoints for a refused target. */
+  routes({ hasDirectResponses = true } = {}): Json[] {
+    return this.branches().flatMap(({ match, destination, action, refusal }) =>
+      refusal && hasDirectResponses
+        ? [{ match: matchOf(match), ...refusal }]
+        : closingLogins(this.protocol, { match: matchOf(match), route: action(destination), ...editsOf(destination) }),
     )
   }
 
-  /** The routes of its router, in their order. */
-  branches(): { match: RouteMatch; destination: RouteDestination; action: (settings: RouteDestination) => Json }[] {
+  /**
+   * Names its targets that no import allows; empty without any. It belongs into the name of the filter chain: Envoy drains a renamed chain, and would
+   * otherwise never close an in-flight request.
+   */
+  get refusedMark(): string {
+    const all = this.#chain ? Object.values(this.#chain.targets) : [this.#name]
+    return all.map(name => (this.#targets.upstreams.get(name)?.problem?.code === 'not-imported' ? `!${name}` : '')).join('')
+  }
+
+  /** The routes of its router, in their order. `refusal` has the members of a route whose targets are all refused by the imports. */
+  branches(): {
+    match: RouteMatch
+    destination: RouteDestination
+    action: (settings: RouteDestination) => Json
+    refusal: Json | undefined
+  }[] {
     const start = this.#chain?.chain.startNode ?? ''
     const routes: { definition: Route; nextNode: string }[] = this.#chain?.chain.nodes[start]?.routes ?? [
       { definition: {}, nextNode: start },
@@ -88,7 +105,24 @@ export class Called {
       match: match?.http ?? {},
       destination,
       action: settings => this.#action(nextNode, settings),
+      refusal: this.#refusal(nextNode),
     }))
+  }
+
+  #refusal(key: string): Json | undefined {
+    const keys = this.#chain?.chain.nodes[key]?.splits?.map(each => each.nextNode) ?? [key]
+    const problems = keys.flatMap(each => this.#targetsAt(each)).flatMap(each => (each ? [each.problem] : []))
+    if (problems.length === 0 || problems.some(each => each?.code !== 'not-imported')) return undefined
+    return { direct_response: { status: 403, body: { inline_string: `isthmus: ${problems[0]!.text}\n` } } }
+  }
+
+  /** The targets of a resolver, in order of preference. */
+  #targetsAt(key: string): (UpstreamPlan | undefined)[] {
+    const { upstreams } = this.#targets
+    const chain = this.#chain
+    const resolver = chain?.chain.nodes[key]?.resolver
+    const ids = resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : []
+    return chain ? ids.map(id => upstreams.get(chain.targets[id] ?? '')) : [upstreams.get(this.#name)]
   }
 
   #action(key: string, destination: RouteDestination): Json {
@@ -111,11 +145,9 @@ export class Called {
   }
 
   #resolve(key: string): Resolved {
-    const { upstreams } = this.#targets
     const chain = this.#chain
     const resolver = chain?.chain.nodes[key]?.resolver
-    const ids = resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : []
-    const targets = chain ? ids.map(id => upstreams.get(chain.targets[id] ?? '')) : [upstreams.get(this.#name)]
+    const targets = this.#targetsAt(key)
     const first = targets.find(each => each !== undefined)?.resource
     // Behind a router or splitter, the timeout of a resolver has no effect.
     const timeoutMs = chain?.chain.startNode === key ? plannedTimeout(resolver?.requestTimeoutMs) : first?.requestTimeoutMs

@@ -132,7 +132,7 @@ function splitStep({ entry, via }: SplitPlan, percent: number, target: string | 
 }
 
 interface Chosen extends ReachedTarget {
-  order: { name: string; usable: boolean }[]
+  order: { name: string; usable: boolean; isRefused: boolean }[]
   current: number
 }
 
@@ -146,7 +146,11 @@ function chooseTarget(
   const plans = targets.map(id => upstreams.get(resource.targets[id] ?? ''))
   const usable = plans.map(plan => plan !== undefined && plan.picker.size > 0)
   const { current } = followHealth(firstTarget, usable, 0)
-  const order = targets.map((id, i) => ({ name: targetName(resource.chain, id), usable: usable[i]! }))
+  const order = targets.map((id, i) => ({
+    name: targetName(resource.chain, id),
+    usable: usable[i]!,
+    isRefused: plans[i]?.problem?.code === 'not-imported',
+  }))
   // In an incomplete chain, resolvers may have no targets.
   return { name: order[current]?.name ?? name, plan: plans[current], request, order, current }
 }
@@ -154,7 +158,8 @@ function chooseTarget(
 function resolverStep({ entry, name }: ResolverPlan, { name: target, order, current, plan }: Chosen, from: From): WhyStep {
   const sources = entry === '' ? {} : { from: from(entry) }
   const list = order.map(
-    ({ name: each, usable }, i) => `${i === current ? 'uses' : 'alternative:'} ${each}${usable ? '' : ' (unavailable)'}`,
+    ({ name: each, usable, isRefused }, i) =>
+      `${i === current ? 'uses' : 'alternative:'} ${each}${usable ? '' : isRefused ? ' (not imported for this caller)' : ' (unavailable)'}`,
   )
   const back = `after a failover, a proxy returns to a preferred target once that has been healthy for ${failoverLimits.failBackMs / 1000} s`
   const details = order.length > 1 ? { details: [...list, back] } : {}

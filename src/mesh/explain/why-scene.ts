@@ -72,6 +72,8 @@ export interface WhyScene {
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined
   imported(service: string, peer: string): ImportedFacts | undefined
+  /** The name of the `imported-services` entry that applies to a peer; undefined if none does. */
+  importEntry(peer: string): string | undefined
   /** Peers to which a name is exported. */
   consumers(service: string): readonly string[]
   /** Peers that the exports name for a service, but with which there is no peering. */

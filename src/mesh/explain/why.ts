@@ -14,6 +14,7 @@ import { externalSni } from '../sni.ts'
 import { names, type Endpoint } from '../plan/snapshot.ts'
 import { serviceId } from '../spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
+import { consentStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
 import { explainLink } from './why-linked.ts'
@@ -416,6 +417,9 @@ class Explanation {
       return void this.steps.push(...steps.map(step => (target === undefined ? step : { ...step, target })))
     }
     const { service, peer } = plan?.resource ?? { service: name.split(' ')[0]!, peer: '' }
+    const consent = plan && consentStep(this.#question.source.service, plan, this.#scene)
+    if (consent) this.#add({ ...consent, ...(target !== undefined && { target }) })
+    if (consent?.state === 'failed') return
     const called = peer === '' ? this.#scene.calledSidecar(service) : undefined
     const links = peer === '' ? this.#linkSteps(service, plan, called, target) : []
     const isMissing = ({ code }: WhyStep) => code === 'no-gateway'
@@ -478,7 +482,9 @@ class Explanation {
     this.probe = {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },
       protocol: resource.protocol,
-      targets: targets.flatMap(({ name: target, plan }) => (plan === undefined ? [] : [this.#probed(target, plan)])),
+      targets: targets.flatMap(({ name: target, plan }) =>
+        plan === undefined || plan.problem?.code === 'not-imported' ? [] : [this.#probed(target, plan)],
+      ),
     }
   }
 

@@ -19,6 +19,7 @@ import { isHashing, pickerOf } from '../balance/policy.ts'
 import { RequestHash } from '../balance/request-hash.ts'
 import { RoundRobin } from '../balance/round-robin.ts'
 import type { EdgeListener } from '../edge/listener.ts'
+import { importRefusal } from '../imports.ts'
 import { isHttpLike } from '../protocol.ts'
 import { compileRoutes } from '../gateway-routes.ts'
 import { Memo } from '../memo.ts'
@@ -97,7 +98,7 @@ export interface UpstreamPlan extends EndpointsPlan {
 }
 
 export interface UpstreamProblem {
-  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni'
+  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni' | 'not-imported'
   text: string
 }
 
@@ -431,7 +432,8 @@ class Compiler {
     for (const { name, version, value } of allOf(this.#resources, 'upstream')) {
       const owner = byPeer.get(value.peer)
       const problem = upstreamProblem(value, owner)
-      if (problem !== undefined) this.#problems.push(`upstream ${name}: ${problem.text}`)
+      const isRefused = problem?.code === 'not-imported'
+      if (problem !== undefined && !isRefused) this.#problems.push(`upstream ${name}: ${problem.text}`)
       // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
       const source = problem === undefined ? valueOf(this.#resources, 'endpoints', value.endpoints)?.value : undefined
       const endpoints = source?.endpoints ?? []
@@ -446,7 +448,8 @@ class Compiler {
           trustDomain: owner?.trustDomain ?? '',
           realm: owner?.realm ?? '',
           spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
-          rootPems: owner?.pems ?? [],
+          // Without roots, open connections are closed instead of drained.
+          rootPems: isRefused ? [] : (owner?.pems ?? []),
           endpoints,
           instances: source?.instances,
           behind: source?.behind,
@@ -467,7 +470,9 @@ class Compiler {
 }
 
 /** Why this upstream must not be dialled; undefined if it may be. Its identities and SNI must belong to the cluster that owns it. */
-function upstreamProblem({ service, peer, sni, spiffeIds }: UpstreamResource, owner: RootsPlan | undefined): UpstreamProblem | undefined {
+function upstreamProblem(resource: UpstreamResource, owner: RootsPlan | undefined): UpstreamProblem | undefined {
+  const { service, peer, sni, spiffeIds, refusedCaller } = resource
+  if (refusedCaller !== undefined) return { code: 'not-imported', text: importRefusal(refusedCaller, resource) }
   if (owner === undefined) {
     return { code: 'no-trust-bundle', text: `no trust bundle of ${peer === '' ? 'our own cluster' : `peer ${peer}`} yet` }
   }

@@ -5,6 +5,7 @@
 import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../balance/config.ts'
 import { EnvoySettings } from '../config/envoy-keys.ts'
+import { ImportedService } from '../config/imported-services.ts'
 import { JwtProviderResource } from '../config/jwt-provider.ts'
 import { EdgeListener } from '../edge/listener.ts'
 import { TlsLimits } from '../config/mesh-tls.ts'
@@ -85,6 +86,8 @@ export const Self = z.object({
   transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
+  /** What this service may call in peers (mesh/imports.ts), so that it also closes the draining connections to a target that has left the plan. */
+  imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),
   /** A sidecar has only those of its `inboundPeers`. */
@@ -168,6 +171,8 @@ export const UpstreamResource = z.object({
   sni: z.string(),
   /** Accepted identities of the server, compared byte for byte. */
   spiffeIds: z.array(z.string()),
+  /** Names the caller if no import allows it this target. `spiffeIds` and `endpoints` are then empty, so no release can dial it. */
+  refusedCaller: z.string().optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

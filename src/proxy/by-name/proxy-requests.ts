@@ -124,6 +124,11 @@ export class ProxyRequests implements RequestHandler {
       resolver.logRefusal(key, found, socket)
       return refuse(socket, refusedName(found))
     }
+    const withheld = found.refusal()
+    if (withheld) {
+      resolver.logRefusal(key, { reason: 'not-imported', text: withheld.body.replace(/^isthmus: |\n$/g, '') }, socket)
+      return refuse(socket, withheld)
+    }
     socket.write(established, 'latin1')
     found.adopt(socket)
   }

@@ -8,6 +8,7 @@ import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
+import type { UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
@@ -39,6 +40,13 @@ const edgeSettings: TimeSettings = {
 }
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
+
+/** The response to a call that no import allows; undefined for other problems. */
+export function notImported(problem: UpstreamProblem | undefined): Refused | undefined {
+  return problem?.code === 'not-imported'
+    ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: 'not-imported' }
+    : undefined
+}
 
 /** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */
 let lastTimeout: Cause | undefined
@@ -156,6 +164,11 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const limits = admission?.limits
     this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
+    const withheld = notImported(upstream?.plan.problem)
+    if (withheld !== undefined) {
+      this.upstream = upstream
+      return withheld
+    }
     if (upstream !== undefined && !this.reserveAt(upstream)) return tooMany
     this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
     this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs

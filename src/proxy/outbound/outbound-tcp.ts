@@ -7,11 +7,11 @@ import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
-import type { ConnectFailure } from '../http1/request-handler.ts'
+import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-import { noUpstream } from './outbound-request.ts'
+import { notImported, noUpstream } from './outbound-request.ts'
 import type { Router } from './router.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
@@ -69,7 +69,8 @@ export async function dialForRequests(
   if (found === undefined) {
     record.cause ??= { reason: 'unreachable-target', detail: '' }
     unreachable(record)
-    return noUpstream
+    const refused = notImported(record.upstream?.problem)
+    return refused ? { ...noUpstream, status: refused.status, body: refused.body } : noUpstream
   }
   const { upstream, dialled } = found
   const { stream } = dialled
@@ -79,6 +80,12 @@ export async function dialForRequests(
     else if (verdict === 'drain') setTimeout(() => stream.destroy(), retireLimits.requestsMs).unref()
   })
   return stream
+}
+
+/** The response for a CONNECT request, if no import allows the target of its tunnel. */
+export function refusedTunnel(router: Router): Refused | undefined {
+  const routed = router.route(noRequest)
+  return routed && notImported(router.target(routed.resolver)?.plan.problem)
 }
 
 /** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */

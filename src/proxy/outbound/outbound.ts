@@ -22,8 +22,9 @@ import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { ProxyMetrics, Tally, Via } from '../telemetry/metrics.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
+import type { Refused } from '../http1/request-handler.ts'
 import type { Client } from './outbound-request.ts'
-import { dialForRequests, serveOutboundTcp } from './outbound-tcp.ts'
+import { dialForRequests, refusedTunnel, serveOutboundTcp } from './outbound-tcp.ts'
 import { PlainHttp1 } from './plain-http1.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
@@ -69,6 +70,8 @@ export interface UpstreamPort {
   adopt(socket: ClientSocket): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
+  /** Set if no import allows a connection to it. An HTTP upstream refuses each request instead, because routes may lead elsewhere. */
+  refusal(): Refused | undefined
 }
 
 /** An open listener and the connections accepted from it. */
@@ -240,6 +243,7 @@ export class Outbound {
     const open: OpenListener = {
       ...planned,
       http1,
+      refusal: () => (isHttpLike(protocol) ? undefined : refusedTunnel(open.router)),
       key: keyOf(planned),
       connections,
       port: () => listen.port || open.listener?.port,
@@ -289,7 +293,9 @@ export class Outbound {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
         ? 'its connection limit is reached; raise MaxConnections'
-        : 'no endpoint was reached; "isthmus why" shows the cause'
+        : record.cause?.reason === 'not-imported'
+          ? record.cause.detail
+          : 'no endpoint was reached; "isthmus why" shows the cause'
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
     const tally = metrics.unanswered(name)

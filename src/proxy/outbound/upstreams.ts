@@ -1,9 +1,10 @@
 /**
  * Holds the upstreams and chains of a plan, and the router of each name. Objects are reused as long as the plan has them. An upstream that has left the
- * plan is closed when its requests have ended, or at once if its cluster is trusted no longer.
+ * plan is closed when its requests have ended, or at once if its cluster is trusted no longer or its import is withdrawn.
  */
 import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
+import { mayImport } from '../../mesh/imports.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
@@ -14,7 +15,7 @@ import { ChainRouter, SingleRoute, type Router } from './router.ts'
 import { retireLimits } from '../io/retire.ts'
 
 export interface RoutedPlan {
-  self: Pick<Self, 'outgoingTls' | 'outageToleranceMs'>
+  self: Pick<Self, 'service' | 'imports' | 'outgoingTls' | 'outageToleranceMs'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
   /** By realm. */
@@ -24,6 +25,11 @@ export interface RoutedPlan {
 interface Held {
   upstream: Upstream
   router: Router
+}
+
+/** Another protocol needs a new upstream. So does a redirect away from a peer's service, whose import may be withdrawn while its connections drain. */
+function isSameTarget({ resource: before }: UpstreamPlan, { resource: now }: UpstreamPlan): boolean {
+  return before.protocol === now.protocol && (before.peer === '' || before.service === now.service)
 }
 
 export class Upstreams {
@@ -61,9 +67,9 @@ export class Upstreams {
     const gone: Held[] = []
     for (const [name, held] of this.#held) {
       const next = plan.upstreams.get(name)
-      if (next !== undefined && next.resource.protocol === held.upstream.plan.resource.protocol) continue
+      if (next !== undefined && isSameTarget(held.upstream.plan, next)) continue
       this.#held.delete(name)
-      // Another protocol needs a new upstream. The old one is retired first, because both have the same name in the metrics.
+      // The old one is retired first, because both have the same name in the metrics.
       if (next !== undefined) this.#drain(held, plan, identity)
       else gone.push(held)
     }
@@ -107,10 +113,11 @@ export class Upstreams {
     }
   }
 
-  #drain(held: Held, { roots }: RoutedPlan, identity: ProxyIdentity): void {
+  #drain(held: Held, { roots, self }: RoutedPlan, identity: ProxyIdentity): void {
     const { upstream } = held
     const trusted = roots.get(upstream.plan.realm)
-    if (trusted === undefined) return this.#close(held)
+    const { service, peer } = upstream.plan.resource
+    if (trusted === undefined || !mayImport(self.imports ?? [], self.service, service, peer)) return this.#close(held)
     upstream.retire(identity, trusted.pems)
     if (this.#draining.has(held)) return
     const endsMs = performance.now() + retireLimits.requestsMs

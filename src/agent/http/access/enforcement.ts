@@ -3,6 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { shellWord } from '../../../lib/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/check.ts'
+import { clientOnlyService } from '../../../mesh/client-only.ts'
 import type { OpenAccess } from '../../../mesh/config/open-access.ts'
 import type { CheckServiceNode } from '../../../mesh/service.ts'
 import { relayedProcess } from '../../../wire/internal-api.ts'
@@ -75,7 +76,8 @@ function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['t
   const processOf = ({ node, proxyId, process }: ProxyStream) => `${proxyKey(node, proxyId)} ${process}`
   // A client agent has one id for all the processes behind it.
   const confirmed = new Set(streams.filter(each => each.state === 'confirmed' && each.process !== relayedProcess).map(processOf))
-  const isRegistered = ({ node, nodeId, proxyId }: ProxyStream) => tables.node(node).value?.id === nodeId && tables.serviceOf(node, proxyId)
+  const isRegistered = ({ node, nodeId, proxyId }: ProxyStream) =>
+    clientOnlyService(proxyId) ?? (tables.node(node).value?.id === nodeId && tables.serviceOf(node, proxyId))
   return streams.filter(
     each => each.state === 'confirmed' || !(confirmed.has(processOf(each)) || (each.state === 'overdue' && !isRegistered(each))),
   )
@@ -88,10 +90,12 @@ export async function confirmChange(
   by: Authorizer,
   signal: AbortSignal,
   isIgnored = (_node: string) => false,
-): Promise<{ confirmed: number; unconfirmed: Unconfirmed[]; envoys: ProxyStream[] }> {
+): Promise<{ confirmed: number; unconfirmed: Unconfirmed[]; envoys: ProxyStream[]; streams: ProxyStream[] }> {
   const { tables, traffic } = parts
   const instances = () => [
     ...(given.services.includes('*') ? registeredProxies(tables) : given.services.flatMap(name => tables.connectInstances(name).value)),
+    // Edge gateways call peers, too.
+    ...(given.ofImports ? given.services.flatMap(name => tables.instances(name).value) : []),
     ...tables.gateways().value,
   ]
   const terminating = instances()
@@ -140,7 +144,7 @@ export async function confirmChange(
     lacking: 'gateway',
   }))
   const envoys = heard.streams.filter(each => each.isEnvoy && !isIgnored(each.node))
-  return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys }
+  return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys, streams: heard.streams }
 }
 
 /** Only a check of the proxy itself shows that it is down. Those of its node or its app say nothing about it. */

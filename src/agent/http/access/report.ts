@@ -7,6 +7,7 @@ import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
+import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import {
   accessOf,
@@ -28,6 +29,7 @@ import type { JoinToken } from '../../members/join-tokens.ts'
 import type { Call } from '../route.ts'
 import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
 import { confirmChange, type Concerned, type EnforcingParts, type Unconfirmed } from './enforcement.ts'
+import { ImportChange } from './imports.ts'
 import { accessRules, exportsOf } from './rules.ts'
 
 /** In a body. */
@@ -58,11 +60,12 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
   const intentions = of<ServiceIntentions>('service-intentions')
   const exports = of<ExportedServices>('exported-services')
+  const imports = of<ImportedServices>('imported-services')
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
   const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
   const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
-  if (!known && !changesPermissions && [intentions, exports, peers, joinTokens].every(each => each.length === 0)) return undefined
+  if (!known && !changesPermissions && [intentions, exports, imports, peers, joinTokens].every(each => each.length === 0)) return undefined
 
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
@@ -79,7 +82,9 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const changed = [...changedRules(before, after), ...changedRules(after, before)]
   const revoked = revokedRules(before, after)
 
+  const consent = new ImportChange(imports, tables.configEntries('imported-services').value)
   const services = [
+    ...consent.callers,
     ...intentions.map(each => (each.before ?? each.after)!.name),
     ...[...unexported, ...ofDeleted].map(each => each.service),
   ]
@@ -87,14 +92,16 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const concerned = {
     services: [...services, ...(known?.concerned?.services ?? [])],
     meshGateways: meshGateways || known?.concerned?.meshGateways === true,
+    ofImports: imports.length > 0,
   }
-  const { confirmed, unconfirmed, envoys } =
+  const { confirmed, unconfirmed, envoys, streams } =
     concerned.services.length > 0 || concerned.meshGateways
       ? await confirmChange(partsOf(call), concerned, by, call.signal)
-      : { confirmed: 0, unconfirmed: [], envoys: [] }
+      : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
   // Without an export, the gateways refuse a peer, whatever its sidecars do. An Envoy gateway keeps open connections.
   const isCutAtGateways =
     !known?.concerned &&
+    imports.length === 0 &&
     !envoys.some(each => each.kind === 'mesh-gateway') &&
     changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
 
@@ -102,6 +109,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
   const open = [
+    ...consent.open(streams),
     ...revoked.flatMap(({ service, source }) => accessOf(source, service, visible)),
     ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
     ...[...affected].flatMap(peer => accessOfPeer(peer, concerned.services, visible)),
@@ -114,7 +122,8 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     ...(await Promise.all(joinTokens.map(each => joinTokenAccess(call, each)))).flat(),
   ]
   const agents = changesPermissions ? unreachedAgents(call) : []
-  return reportOf(confirmed, [...unconfirmed, ...agents], open, isCutAtGateways && intentions.length + unexported.length + peers.length > 0)
+  const isCut = isCutAtGateways && intentions.length + unexported.length + peers.length > 0
+  return reportOf(confirmed, [...unconfirmed, ...agents], open, isCut, consent.refused(streams, by))
 }
 
 export function reportOf(
@@ -122,10 +131,14 @@ export function reportOf(
   unconfirmed: readonly Unconfirmed[],
   open: readonly OpenAccess[],
   isCutAtGateways = false,
+  refused: readonly OpenAccess[] = [],
 ): AccessReport {
   const IsEnforced = !unconfirmed.some(({ lacking }) => lacking === 'gateway' || (lacking === 'sidecar' && !isCutAtGateways))
   const distinct = (items: readonly OpenAccess[]) => [...new Map(items.map(({ Text, Advice }) => [Text, { Text, Advice }])).values()]
-  return shortened({ IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Omitted: 0 }, maxLength)
+  return shortened(
+    { IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Refused: distinct(refused), Omitted: 0 },
+    maxLength,
+  )
 }
 
 export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Call): EnforcingParts {

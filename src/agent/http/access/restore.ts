@@ -52,7 +52,7 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
         ...revertedEntries(former?.entries, after.entries),
       ]
       const { confirmed, unconfirmed } = signal
-        ? await confirmChange(after.parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal)
+        ? await confirmChange(after.parts, { services: ['*'], meshGateways: true, ofImports: true }, managementAuthorizer, signal)
         : { confirmed: 0, unconfirmed: [] }
       const lines = accessLines(reportOf(confirmed, unconfirmed, open)).map(line => line.replace(/^Still open/, 'Open again'))
       if (partition === defaultPartition) return lines

@@ -166,7 +166,7 @@ async function snapshot(call: Call): Promise<Reply> {
       traffic.refusals.forget(proxyKey(node, proxyId))
       const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
       const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy })
-      // A client-only sidecar has no registration, and enforces nothing.
+      // A client-only sidecar has no registration, and enforces only imports.
       const registered = call.unfiltered.serviceOf(node, proxyId)
       const process = call.header(confirmsHeader)?.slice(0, 64)
       const facts = {
@@ -176,7 +176,9 @@ async function snapshot(call: Call): Promise<Reply> {
         isEnvoy,
       }
       const flush = process === undefined ? undefined : () => stream.flush()
-      if (registered) confirming = traffic.confirmations.follow({ ...proxyNames(node, registered), ...facts }, flush)
+      const service = clientOnlyService(proxyId)
+      const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
+      if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, () => stream.refusedImports())
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close: its health checks run at once.
       const onClose = () => {

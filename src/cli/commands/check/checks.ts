@@ -9,6 +9,7 @@ import { hasEnded } from '../../../mesh/peering.ts'
 import { shortTime, skewLimitsMs, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { withFlags } from '../../with-flags.ts'
+import { importCallers } from '../import-list.ts'
 import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/probe.ts'
@@ -145,14 +146,22 @@ async function why(client: AgentClient, query: Record<string, string>): Promise<
 async function checkImports(client: AgentClient, { peer }: PeerCondition): Promise<Result[]> {
   const names = Object.keys(await client.json<object>('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
+  const callerOf = await importCallers(client, peer)
   const results: Result[] = []
   while (services.length > 0)
-    results.push(...(await Promise.all(services.splice(0, probesAtOnce).map(service => checkImport(client, service, peer)))).flat())
+    results.push(
+      ...(
+        await Promise.all(
+          services.splice(0, probesAtOnce).map(service => checkImport(client, service, peer, callerOf(service, someCaller))),
+        )
+      ).flat(),
+    )
   return results
 }
 
-async function checkImport(client: AgentClient, service: string, peer: string): Promise<Result[]> {
-  const { verdict, text, next, probe } = await why(client, { source: someCaller, url: `http://${hostOf({ service, peer })}/` })
+async function checkImport(client: AgentClient, service: string, peer: string, source: string | undefined): Promise<Result[]> {
+  if (source === undefined) return [ok(`${service}@${peer} is not imported, so no local service may call it`)]
+  const { verdict, text, next, probe } = await why(client, { source, url: `http://${hostOf({ service, peer })}/` })
   if (verdict === 'unreachable' || probe === undefined) return [failed(`${service}@${peer}: ${text}`, next)]
   return (await probeEndpoints(probe)).map(({ at, code, text: outcome }) => {
     if (code === undefined) return ok(`${service}@${peer} is reachable through ${at}`)

@@ -1,0 +1,117 @@
+/** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
+import { shellWord } from '../../../lib/shell-word.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
+import type { OpenAccess } from '../../../mesh/config/open-access.ts'
+import { coversService, importCommand, importedHosts, importEntryOf, mayImport, serviceOfHost } from '../../../mesh/imports.ts'
+import { shown } from '../../../mesh/service-name.ts'
+import type { ProxyStream } from '../../../wire/server-link.ts'
+
+export interface ChangedImports {
+  before?: ImportedServices | undefined
+  after?: ImportedServices | undefined
+}
+
+export class ImportChange {
+  readonly #changes: readonly ChangedImports[]
+  readonly #before: readonly ImportedServices[]
+  readonly #after: readonly ImportedServices[]
+
+  /** `stored` are all entries after the changes. */
+  constructor(changes: readonly ChangedImports[], stored: readonly ImportedServices[]) {
+    const names = new Set(changes.map(({ before, after }) => (before ?? after)!.name))
+    this.#changes = changes
+    this.#after = stored
+    this.#before = [...stored.filter(each => !names.has(each.name)), ...changes.flatMap(each => each.before ?? [])]
+  }
+
+  /** The services whose proxies must confirm. A new or deleted entry concerns all, and so does a host. */
+  get callers(): string[] {
+    return this.#changes.flatMap(({ before, after }) =>
+      before && after && JSON.stringify(importedHosts([before])) === JSON.stringify(importedHosts([after]))
+        ? [...lostGrants(before, after), ...lostGrants(after, before)].map(each => each.caller)
+        : ['*'],
+    )
+  }
+
+  /** Names the running proxies that have a target which the change refuses. Their targets include the names that they have called. */
+  refused(streams: readonly ProxyStream[], by: Authorizer): OpenAccess[] {
+    const created = this.#changes.flatMap(({ before, after }) => (after && !before ? after.name : []))
+    return [
+      ...created.map(peer => ({
+        Text: `every call to ${peersText(peer)} that imported-services/${peer} does not list.`,
+        Advice: 'To see the list: isthmus import',
+      })),
+      ...this.#losses(streams)
+        .filter(({ stream }) => by.allows('service', 'read', stream.service))
+        .map(({ stream: { service: caller }, target }) => ({
+          Text: `${caller} has ${shown(target)} as an upstream, or has called it recently.`,
+          Advice: `To allow it: ${importCommand(caller, target)}`,
+        })),
+    ]
+  }
+
+  open(streams: readonly ProxyStream[]): OpenAccess[] {
+    const hosts = importedHosts(this.#after)
+    const envoys = new Set(this.#losses(streams).flatMap(({ stream }) => (stream.isEnvoy ? stream.service : [])))
+    return [
+      ...this.#changes.flatMap(({ before, after }) => (!before ? [] : after ? this.#stillAllowed(before, after) : this.#unlisted(before))),
+      ...importedHosts(this.#before)
+        .filter(({ host }) => !hosts.some(each => each.host === host) && !serviceOfHost(hosts, host))
+        .map(({ host, service, peer }) => ({
+          Text: `${host} no longer leads to ${peer}, so apps resolve it by DNS, outside the mesh.`,
+          Advice: `To refuse calls to it instead: isthmus import ${shellWord(shown({ service, peer }))} --host ${shellWord(host)}`,
+        })),
+      ...[...envoys].map(service => ({
+        Text: `the Envoy of ${service} refuses new calls, but closes open connections and streams only at its drain time, ten minutes by default.`,
+        Advice: 'To end them now, restart that Envoy.',
+      })),
+    ]
+  }
+
+  #losses(streams: readonly ProxyStream[]) {
+    return streams.flatMap(stream =>
+      (stream.refusedImports ?? [])
+        .filter(({ service, peer }) => mayImport(this.#before, stream.service, service, peer))
+        .map(target => ({ stream, target })),
+    )
+  }
+
+  /** The remaining items that overlap a removed grant. */
+  #stillAllowed(before: ImportedServices, after: ImportedServices): OpenAccess[] {
+    const overlaps = (a: string, b: string) => coversService(a, b) || coversService(b, a)
+    const lost = lostGrants(before, after)
+    return grantsOf(after)
+      .filter(kept => lost.some(({ name, caller }) => overlaps(kept.name, name) && overlaps(kept.caller, caller)))
+      .map(({ name, caller }) => ({
+        Text: `${caller === '*' ? 'every local service' : caller} may call ${name}@${after.name}.`,
+        Advice: `To end it: isthmus unimport ${shellWord(`${name}@${after.name}`)} --for ${shellWord(caller)}`,
+      }))
+  }
+
+  #unlisted({ name: peer }: ImportedServices): OpenAccess[] {
+    const fallback = importEntryOf(this.#after, peer)
+    if (fallback?.services.length === 0) return []
+    return [
+      {
+        Text: fallback
+          ? `imported-services/* now decides who may call ${peer}.`
+          : `every local service may now call ${peersText(peer)}, because no imported-services entry applies.`,
+        Advice: `To refuse them all: isthmus unimport --peer ${shellWord(peer)}`,
+      },
+    ]
+  }
+}
+
+function peersText(peer: string): string {
+  return peer === '*' ? 'a peer without an entry of its own' : peer
+}
+
+function grantsOf({ services }: ImportedServices): { name: string; caller: string }[] {
+  return services.flatMap(({ name, callers }) => callers.map(caller => ({ name, caller })))
+}
+
+function lostGrants(before: ImportedServices, after: ImportedServices): { name: string; caller: string }[] {
+  const kept = new Set(grantsOf(after).map(each => JSON.stringify(each)))
+  return grantsOf(before).filter(each => !kept.has(JSON.stringify(each)))
+}

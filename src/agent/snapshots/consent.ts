@@ -1,0 +1,27 @@
+/** Applies the `imported-services` entries to the snapshot of one caller: a sidecar, or an edge gateway under its own name. */
+import { importsOfCaller, mayImport } from '../../mesh/imports.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { NodeService } from '../../mesh/service.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+
+/** The name in the proxy's certificate. */
+function callerOf({ kind, service, proxy }: NodeService): string {
+  return kind === 'connect-proxy' ? (proxy.destinationServiceName ?? '') : service
+}
+
+/** The caller's name if it may not call the service; otherwise undefined. */
+export function refusedCaller(
+  proxy: NodeService,
+  service: string,
+  peer: string,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): string | undefined {
+  const entries = [peer, '*'].flatMap(name => builder.read(tables.configEntry('imported-services', name)) ?? [])
+  return mayImport(entries, callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+}
+
+export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'imports'> {
+  const entries = builder.read(tables.configEntries('imported-services'))
+  return entries.length === 0 ? {} : { imports: importsOfCaller(entries, callerOf(proxy)) }
+}

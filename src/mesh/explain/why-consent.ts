@@ -1,0 +1,18 @@
+/** The step of `why` about the imports of this cluster: whether they allow the caller a peer's service. */
+import { importCommand } from '../imports.ts'
+import type { UpstreamPlan } from '../plan/plan.ts'
+import { shown } from '../service-name.ts'
+import type { WhyStep } from './why-report.ts'
+import { provenanceOf, type WhyScene } from './why-scene.ts'
+
+/** Undefined for a local target, and for a peer to which no entry applies. */
+export function consentStep(caller: string, { resource, problem }: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
+  const name = resource.peer === '' ? undefined : scene.importEntry(resource.peer)
+  if (name === undefined) return undefined
+  const entry = `imported-services/${name}`
+  const from = provenanceOf(entry, scene)
+  if (problem?.code !== 'not-imported')
+    return { step: 'import', state: 'ok', text: `${entry} lets ${caller} call ${shown(resource)}`, from }
+  const text = `${entry} does not list ${caller} for ${shown(resource)}, so its proxy refuses the call`
+  return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: `to allow it: ${importCommand(caller, resource)}` }
+}

@@ -131,6 +131,11 @@ export abstract class PooledConnection<Lease = unknown> {
   /** Called with the limit on requests that the server has set on another connection. */
   expectLimit?(maxRequests: number): void
 
+  /** The time on the clock of `openedAtMs`. */
+  nowMs(): number {
+    return this.facts.group.nowMs()
+  }
+
   /** Connections of a lower load are used first. */
   get load(): number {
     return this.requests

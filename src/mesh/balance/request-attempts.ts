@@ -83,6 +83,8 @@ export class RequestAttempts implements Affinity {
   /** When the timeout of the request is reached; 0 is never. */
   private endsMs = 0
   private retries = 0
+  /** When the last attempt broke, by the clock of the pool. */
+  private retriedAtMs = -Infinity
   private failovers = 0
   private isAdmitted = false
   private isRetrying = false
@@ -147,11 +149,13 @@ export class RequestAttempts implements Affinity {
    */
   retryAfter(end: AttemptEnd, isSafe: boolean, isWhole: boolean): boolean {
     if (end === 'draining') return isWhole && this.failover()
+    if (end === 'broken' && isSafe && this.wasRetriedOnDeadConnection()) return this.failover()
     // The server did not process a refused request. A route that retries gRPC statuses is for calls, which are never idempotent by their method.
     const allowed = end === 'refused' || end === 'grpc-status' ? isWhole : isSafe
     const most = end === 'refused' ? Math.max(attemptLimits.refused, this.policy.retries) : this.policy.retries
     if (!allowed || this.retries >= most || !this.charge(end)) return false
     this.retries += 1
+    this.retriedAtMs = end === 'broken' ? (this.connection?.nowMs() ?? -Infinity) : -Infinity
     // A broken stream is no error of the endpoint: the server may have closed it because it was idle.
     this.endAttempt(true, end !== 'broken' && end !== 'refused')
     return true
@@ -254,6 +258,12 @@ export class RequestAttempts implements Affinity {
     this.isCharged = budget.begin(circuit.requests)
     if (!this.isCharged) retries['over-budget'].count += 1
     return this.isCharged
+  }
+
+  /** A dying instance closes all its connections, but a busy proxy may send a retry on one before it has noticed that. */
+  private wasRetriedOnDeadConnection(): boolean {
+    const { connection } = this
+    return this.retries > 0 && connection?.state === 'CLOSED' && connection.isMultiplexed && connection.openedAtMs < this.retriedAtMs
   }
 
   private failover(): boolean {

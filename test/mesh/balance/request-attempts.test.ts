@@ -3,6 +3,7 @@ import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/balance/config.ts'
 import { Outlier } from '../../../src/mesh/balance/outlier.ts'
+import type { PooledConnection } from '../../../src/mesh/balance/pooled-connection.ts'
 import { attemptLimits, RequestAttempts, type AttemptEnd, type UpstreamShare } from '../../../src/mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
@@ -106,4 +107,20 @@ t.test('one attempt waits no longer than the whole request may', async t => {
   attempts.begin()
   attempts.timeoutMs = 0
   t.equal(begun(upstream().share).startTimeout(0, 1000), 0, 'no limit')
+})
+
+t.test('a retry does not count if its multiplexed connection was lost together with the first', async t => {
+  const isRetriedAgain = (second: Partial<PooledConnection>) => {
+    const attempts = begun(upstream().share)
+    const breakOn = (connection: Partial<PooledConnection>) => {
+      const lost = { isMultiplexed: true, state: 'CLOSED', openedAtMs: 0, nowMs: () => 100, ...connection }
+      attempts.connected(endpoint, attempts.attemptId, lost as PooledConnection)
+      return attempts.retryAfter('broken', true, true)
+    }
+    return breakOn({}) && breakOn(second)
+  }
+  t.ok(isRetriedAgain({}), 'the request is sent a third time')
+  t.notOk(isRetriedAgain({ openedAtMs: 110 }), 'not if the connection was opened for the retry')
+  t.notOk(isRetriedAgain({ state: 'READY' }), 'not if only the stream broke')
+  t.notOk(isRetriedAgain({ isMultiplexed: false }), 'not if the request may have closed the connection')
 })

@@ -148,7 +148,12 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
 
   async #end(how: 'drain' | 'handOver'): Promise<void> {
     this.#ending = how
-    for (const worker of this.#workers.values()) send(worker, { end: how })
+    const others = [...this.#workers.values()].filter(({ index }) => index !== 1)
+    for (const worker of others) send(worker, { end: how })
+    // Messages arrive in order, so after these answers the first worker has every connection that the others have passed to it.
+    await Promise.all(others.map(worker => this.#ask(worker, 'notReady', undefined)))
+    const first = this.#workers.get(1)
+    if (first) send(first, { end: how })
     while (this.#workers.size > 0) {
       await new Promise<void>(resolve => {
         this.#onExit = resolve

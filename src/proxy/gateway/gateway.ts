@@ -34,6 +34,7 @@ import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
+import { dialPlain } from '../upstream/dial.ts'
 import { retireLimits } from '../io/retire.ts'
 
 export interface GatewayLimits {
@@ -124,6 +125,7 @@ export class Gateway {
   readonly #quotas: GatewayQuotas<Client>
   #plan: GatewayPlan | undefined
   #onListening = () => {}
+  #hasStoppedAccepting = false
   /**
    * The WAN address, if it is not one of this machine (NAT). WAN callers then arrive at the LAN address, which serves the shared table.
    */
@@ -168,6 +170,7 @@ export class Gateway {
 
   /** Drains the callers whose TLS ends here. The gateway cannot send a GOAWAY on other connections. */
   drain(how = { hasStopped: false }): void {
+    this.#hasStoppedAccepting ||= how.hasStopped
     this.#terminator.drain()
     this.#reverse.drain(how)
   }
@@ -323,14 +326,27 @@ export class Gateway {
   /** A reverse session ends in one process, so workers pass the sessions, and the connections that need one, to the first worker. */
   #needsFirstWorker(table: Table, sni: string): boolean {
     const { firstWorker } = this.#options
-    if (firstWorker === undefined) return false
+    if (firstWorker === undefined || this.#hasStoppedAccepting) return false
     if (this.#reverse.serves(sni)) return !firstWorker.isThisProcess
-    const route = this.#table(table).get(sni)
     // The first worker passes to itself while it has no session, because the supervisor holds connections until a hot restart is complete.
+    return this.#lacksSession(table, sni)
+  }
+
+  #lacksSession(table: Table, sni: string): boolean {
+    const route = this.#table(table).get(sni)
     return route?.scope === 'imported' && this.#reverse.carries(route.peer) && !this.#reverse.hasSession(route.peer)
   }
 
+  /** After a hot restart, the successor has the reverse sessions. It listens at the address that the client has dialed. */
+  async #relayToSuccessor(socket: Socket, hello: Buffer, sni: string): Promise<void> {
+    const dialed = await dialPlain({ address: socket.localAddress ?? '', port: socket.localPort ?? 0 }, this.#limits.connectMs)
+    if (!dialed.ok) return this.#refuse(socket, 'no-session', sni)
+    dialed.stream.write(hello)
+    openTunnel(socket, dialed.stream, { idleMs: this.#limits.tunnelIdleMs })
+  }
+
   #dispatch(socket: Socket, table: Table, hello: Buffer, sni: string): void {
+    if (this.#hasStoppedAccepting && this.#lacksSession(table, sni)) return void this.#relayToSuccessor(socket, hello, sni)
     if (!this.#reverse.serves(sni)) return void this.#forward(socket, name => this.#table(table).get(name), hello, sni)
     socket.unshift(hello)
     // A session is no call that a drain has to wait for; the calls on it count by themselves.

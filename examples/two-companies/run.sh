@@ -35,10 +35,12 @@ await() {
   until "$@" >await.log 2>&1; do [ $SECONDS -lt $end ] || return 1; sleep 0.3; done
 }
 
-# What west runs anyway. PostgreSQL asks for a password on 127.0.0.1, too, and refuses to run as root.
+# What west runs anyway. PostgreSQL trusts 127.0.0.1, as by default, and refuses to run as root.
 export PGUSER=shop PGDATABASE=postgres PGPASSWORD=$RANDOM$RANDOM$RANDOM
 as_postgres() { on west-apps unshare --map-user=65534 --map-group=65534 "$@"; }
-as_postgres initdb --no-sync -D pg -U shop -A scram-sha-256 --pwfile <(echo "$PGPASSWORD") >initdb.log
+as_postgres initdb --no-sync -D pg -U shop --pwfile <(echo "$PGPASSWORD") &>initdb.log
+# The sidecar connects from this address, so the partner needs the password.
+echo 'host all all 127.0.0.6/32 scram-sha-256' >>pg/pg_hba.conf
 as_postgres postgres -D pg -h 127.0.0.1 -k '' -c dynamic_shared_memory_type=mmap 2>postgres.log &
 on west-apps node -e 'http.createServer((_, response) => response.end("orders of west\n")).listen(8080, "127.0.0.1")' &
 
@@ -49,7 +51,7 @@ await quietly east members
 isthmus west gateway --address 10.0.1.1:8443 &>gateway.log &
 isthmus west join-token create --service api,db >apps.enrol
 isthmus west-apps sidecar --join apps.enrol --as api --port 8080 --protocol http &>api.log &
-isthmus west-apps sidecar --join apps.enrol --as db --port 5432 &>db.log &
+isthmus west-apps sidecar --join apps.enrol --as db --port 5432 --source-address 127.0.0.6 &>db.log &
 for each in gateway api db; do await grep 'is running' $each.log; done
 isthmus west peering generate-token --name east >west.peering
 isthmus east peering establish --name west --peering-token @west.peering
@@ -61,6 +63,8 @@ await quietly "${http[@]}"
 await quietly "${sql[@]}"
 isthmus "${http[@]}" | grep 'orders of west'
 isthmus "${sql[@]}" | grep 'rows of west'
+if PGPASSWORD=wrong quietly "${sql[@]}" &>sql.log; then exit 1; fi
+grep 'password authentication failed' sql.log
 
 quietly west snapshot save backup.tgz
 

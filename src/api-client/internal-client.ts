@@ -8,7 +8,7 @@ import type { Duplex } from 'node:stream'
 import type { AgentAddress } from '../lib/agent-address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
-import { exposesChecksHeader, proxyNode } from '../wire/internal-api.ts'
+import { appSettingsHeader, exposesChecksHeader, proxyNode } from '../wire/internal-api.ts'
 import { requestAgent } from './request.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
@@ -54,7 +54,7 @@ export class InternalClient {
     onFailure: (message: string, isDown: boolean) => void,
     headers: Record<string, string> = {},
   ): ClientRequest {
-    const request = this.#request('GET', path, { ...headers, [exposesChecksHeader]: '1' })
+    const request = this.#request('GET', path, { ...headers, [exposesChecksHeader]: '1', [appSettingsHeader]: '1' })
     request.on('response', onAnswer)
     request.on('error', (error: NodeJS.ErrnoException) =>
       onFailure(messageOf(error), error.code === 'ECONNREFUSED' || error.code === 'ENOENT'),

@@ -13,6 +13,7 @@ import { Alias, lacksReason, type AliasTarget } from './alias.ts'
 import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from './poll.ts'
 import { probeOf } from './probes.ts'
 import { limitOutput, Ttl } from './ttl.ts'
+import { Loopback } from '../lib/dial/loopback.ts'
 
 const firstResultMs = 1000
 const shortageLogMs = 60_000
@@ -107,7 +108,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     const late = new Promise<undefined>(resolve => (timer = this.#options.clock.after(firstResultMs, () => resolve(undefined))))
     const outputMaxSize = this.#maxBytes(definition)
     const run = async () => {
-      const { status, output, shortage } = await probe({ ...definition, outputMaxSize }, stop.signal)
+      const { status, output, shortage } = await probe({ ...definition, outputMaxSize }, stop.signal, new Loopback())
       if (shortage !== undefined) return undefined
       return { status, output: this.#output.discard ? '' : output }
     }
@@ -221,8 +222,13 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     const counted = withThresholds(definition, report)
     const probe = probeOf(definition)
     if (probe) {
+      const loopback = new Loopback()
       const run = (stop: AbortSignal) =>
-        probe({ ...(this.#options.reroute?.(entry.check, definition) ?? definition), outputMaxSize: this.#maxBytes(definition) }, stop)
+        probe(
+          { ...(this.#options.reroute?.(entry.check, definition) ?? definition), outputMaxSize: this.#maxBytes(definition) },
+          stop,
+          loopback,
+        )
       return new Poll({
         clock,
         intervalMs: definition.intervalMs ?? 0,

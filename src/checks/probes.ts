@@ -1,4 +1,5 @@
 /** Selects the probe of a check by the members of its definition. */
+import type { Loopback } from '../lib/dial/loopback.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { isAliasCheck } from '../mesh/registration.ts'
 import { checkHttp } from './http.ts'
@@ -12,7 +13,7 @@ interface Kind {
   /** The type as shown in the API. */
   type: string
   asks: (definition: CheckDefinition) => unknown
-  probe: (definition: CheckDefinition, stop: AbortSignal) => Promise<Outcome>
+  probe: (definition: CheckDefinition, stop: AbortSignal, loopback?: Loopback) => Promise<Outcome>
 }
 
 const kinds: Kind[] = [

@@ -1,18 +1,37 @@
 /** A TCP check: passes when a connection succeeds within the timeout, with TCPUseTLS including the TLS handshake. Nothing is sent. */
+import { hostPort } from '../lib/address.ts'
+import { appCheckName, ipv4Loopback, type Loopback } from '../lib/dial/loopback.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
-import { dial, tlsOptions, withDeadline } from './connect.ts'
+import { dial, parseAddress, tlsOptions, withDeadline } from './connect.ts'
 import { failure, type Outcome } from './poll.ts'
 
-export async function checkTcp(definition: CheckDefinition, stop: AbortSignal): Promise<Outcome> {
-  const { tcp: address = '', tcpUseTls } = definition
+export async function checkTcp(definition: CheckDefinition, stop: AbortSignal, loopback?: Loopback): Promise<Outcome> {
+  const { tcp = '', name } = definition
+  const { host, port = 0 } = parseAddress(tcp) ?? {}
+  if (!loopback || name !== appCheckName || host !== ipv4Loopback) return (await attempt(definition, tcp, stop)).outcome
+  const connect = (address: string) => attempt(definition, hostPort(address, port), stop)
+  return (await loopback.connect(port, connect, each => each.isRefused)).outcome
+}
+
+async function attempt(
+  definition: CheckDefinition,
+  address: string,
+  stop: AbortSignal,
+): Promise<{ ok: boolean; isRefused: boolean; outcome: Outcome }> {
+  const { tcpUseTls } = definition
   try {
     const socket = await withDeadline(definition, stop, over =>
       dial(definition, address, tcpUseTls ? tlsOptions(definition) : undefined, over),
     )
     socket.destroy()
-    return { status: 'passing', output: `TCP${tcpUseTls ? '+TLS' : ''} connect ${address}: Success` }
+    return {
+      ok: true,
+      isRefused: false,
+      outcome: { status: 'passing', output: `TCP${tcpUseTls ? '+TLS' : ''} connect ${address}: Success` },
+    }
   } catch (error) {
-    return failure(messageOf(error), error)
+    const isRefused = (error as { cause?: NodeJS.ErrnoException }).cause?.code === 'ECONNREFUSED'
+    return { ok: false, isRefused, outcome: failure(messageOf(error), error) }
   }
 }

@@ -1,5 +1,5 @@
 /** The flags that enrol a proxy and define its service without a file. */
-import { Option, type Command } from 'commander'
+import { InvalidArgumentError, Option, type Command } from 'commander'
 import { doing } from '../api-client/errors.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -7,12 +7,16 @@ import type { ServiceSource } from '../registration/service-file.ts'
 import { parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
+import { memberMeta } from '../mesh/service-name.ts'
+import { isSourceAddress, sourceAddressKey } from '../mesh/config/source-address.ts'
 
 export interface ServiceFlags {
   service?: string
   as?: string
   port?: number
   protocol?: string
+  member?: string
+  sourceAddress?: string
   cacheDir?: string
 }
 
@@ -25,7 +29,7 @@ export function withJoinFlag(command: Command): Command {
 export function withServiceFlags(command: Command): Command {
   return withJoinFlag(command)
     .addOption(
-      new Option('--port <port>', 'with --as: register an instance whose app listens on this port of 127.0.0.1')
+      new Option('--port <port>', 'with --as: register an instance whose app listens on this port of 127.0.0.1 or ::1')
         .argParser(parsePort)
         .conflicts('service'),
     )
@@ -37,11 +41,30 @@ export function withServiceFlags(command: Command): Command {
         'grpc',
       ]),
     )
+    .option('--member <name>', 'with --port: the name of this instance for "isthmus share --members", such as kafka-0')
+    .option(
+      '--source-address <ip>',
+      "with --port: connect to the app from this loopback address, such as 127.0.0.6, so that the app's rules for 127.0.0.1 do not apply",
+      parseSourceAddress,
+    )
+}
+
+function parseSourceAddress(text: string): string {
+  if (!isSourceAddress(text)) throw new InvalidArgumentError('write an IPv4 loopback address, such as 127.0.0.6.')
+  return text
 }
 
 /** Undefined if the flags register nothing. */
-export function serviceSource({ service, as: name, port, protocol }: ServiceFlags): ServiceSource | undefined {
-  if (name !== undefined && port !== undefined) return { name, port }
+export function serviceSource({ service, as: name, port, protocol, member, sourceAddress }: ServiceFlags): ServiceSource | undefined {
+  if (name !== undefined && port !== undefined) {
+    const connect = { sidecar_service: { proxy: { config: { [sourceAddressKey]: sourceAddress } } } }
+    return { name, port, ...(member && { meta: { [memberMeta]: member } }), ...(sourceAddress && { connect }) }
+  }
+  if (sourceAddress !== undefined)
+    throw new UserError(
+      `--source-address needs --as NAME --port PORT; in a registration, set ${sourceAddressKey} in the Proxy.Config of the sidecar`,
+    )
+  if (member !== undefined) throw new UserError(`--member needs --as NAME --port PORT; in a registration, set Meta.${memberMeta}`)
   if ((port ?? protocol) !== undefined) throw new UserError('Write it as: --as NAME --port PORT [--protocol PROTOCOL]')
   return service
 }

@@ -1,6 +1,7 @@
 /** Warns when nothing listens at the address of the service, as after a wrong `port` in its file. */
 import { hostPort } from '../lib/address.ts'
 import type { Logger } from '../lib/log.ts'
+import { AppAddress } from '../proxy/inbound/app-address.ts'
 import type { App } from '../proxy/inbound/app-dialer.ts'
 import { dialPlain } from '../proxy/upstream/dial.ts'
 
@@ -9,7 +10,7 @@ const dialMs = 1000
 /** Dials the address, because a worker or a child process may listen there. A service without an address only makes calls. */
 export async function warnOfAbsentApp(app: App, logger: Pick<Logger, 'warn'>): Promise<void> {
   if (!app.socketPath && !app.port) return
-  const dialed = await dialPlain(app, dialMs, socket => socket.unref())
+  const dialed = await new AppAddress().dial(app, dialMs, at => dialPlain(at, dialMs, socket => socket.unref()))
   if (dialed.ok) return void dialed.stream.destroy()
   logger.warn(
     { address: app.socketPath || hostPort(app.address, app.port) },

@@ -57,7 +57,7 @@ export class AppConnections {
 
   readonly dial: DialApp = (app, timeoutMs, callerUri) => {
     const server = serverOf(app)
-    if (!takesMemory(server)) {
+    if (app.sourceAddress || !takesMemory(server)) {
       this.#counts('socket').count += 1
       return dialPlain(app, timeoutMs, socket => {
         this.#dialed.set(socket, { callerUri })

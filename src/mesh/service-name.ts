@@ -43,3 +43,6 @@ export function shown({ service, peer, partition }: { service: string; peer: str
   if (partition) return `${partition}/default/${service}`
   return peer === '' ? service : `${service}@${peer}`
 }
+
+/** The key in the `Meta` of an instance that gives it a name of its own (config/share-members.ts). A pod has its own name. */
+export const memberMeta = 'member'

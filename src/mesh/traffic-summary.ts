@@ -164,6 +164,7 @@ export const problemKinds = [
   'server-silent',
   'backup-partial',
   'entry-dormant',
+  'member-mismatch',
 ] as const
 export type ProblemKind = (typeof problemKinds)[number]
 

@@ -28,6 +28,7 @@ import { ProxyBase, type ProxyOptions, type RunningProxy, type SharedOptions } f
 import type { Upstream } from './upstream/upstream.ts'
 import { sidecarView } from './admin-views.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
+import { AppAddress } from './inbound/app-address.ts'
 
 export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
   limits?: Partial<Http1Limits & Http2Limits>
@@ -71,6 +72,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #captureLoaded: Promise<void> | undefined
   readonly #inbound: Inbound
   readonly #outbound: Outbound
+  readonly #appAddress = new AppAddress()
   readonly #expose: Expose
   readonly #keys: ProviderKeys
   #binding: SidecarBinding | undefined
@@ -104,6 +106,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       callerShare: newShare(),
       appShare: newShare(),
       dialApp: link?.dialApp,
+      appAddress: this.#appAddress,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })
     this.#outbound = new Outbound({
@@ -123,7 +126,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
-    this.#expose = new Expose(logger, sockets, {}, cpuShare, connections)
+    this.#expose = new Expose(logger, sockets, {}, cpuShare, connections, this.#appAddress)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()
@@ -226,7 +229,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#byName.outside.permit(!self.meshDestinationsOnly)
     if (self.transparent) {
       this.#captureLoaded ??= import('./capture/capture.ts')
-        .then(loaded => void (this.#capture = new loaded.Capture(this.#byName)))
+        .then(loaded => void (this.#capture = new loaded.Capture(this.#byName, this.#appAddress)))
         .catch((error: unknown) => this.logger.error(`${messageOf(error)}; only listed upstreams can be called`))
     }
     await this.#captureLoaded
@@ -237,6 +240,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #bind(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
     const binding = bindSidecar(plan, identity, this.#keys.loaded)
     this.#binding = binding
+    this.#appAddress.update(plan.self)
     this.#inbound.update(binding)
     return binding
   }

@@ -13,9 +13,11 @@ import { FileService, isTypical, type ServiceDefinition } from '../mesh/service.
 import { sidecarId } from '../mesh/service-name.ts'
 import type { CheckedService } from './node-checks.ts'
 import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
+import { appCheckName } from '../lib/dial/loopback.ts'
+import { sourceAddressOf } from '../mesh/config/source-address.ts'
 
 /** A file, or the definition itself. */
-export type ServiceSource = string | { name: string; port: number }
+export type ServiceSource = string | { name: string; port: number; meta?: object; connect?: object }
 
 export function sourceName(source: ServiceSource): string {
   return typeof source === 'string' ? source : `--as ${source.name}`
@@ -41,8 +43,9 @@ function withDefaults(definition: ServiceDefinition): ServiceDefinition {
   if (!isTypical(kind)) return definition
   const app = appOf(definition)
   const hasChecks = definedChecks(definition).length > 0
-  const checks: CheckDefinition[] =
-    hasChecks || !app ? [] : [{ name: 'App Listening', tcp: hostPort(app.host, app.port), intervalMs: checkInterval }]
+  // With a source address the sidecar never uses ::1, so the check must not pass there.
+  const name = sourceAddressOf(connect?.sidecarService?.proxy ?? {}) ? `${appCheckName} on IPv4` : appCheckName
+  const checks: CheckDefinition[] = hasChecks || !app ? [] : [{ name, tcp: hostPort(app.host, app.port), intervalMs: checkInterval }]
   return { ...definition, ...(checks.length > 0 && { checks }), connect: { ...connect, sidecarService: connect?.sidecarService ?? {} } }
 }
 

@@ -25,6 +25,8 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   limits: Quota.optional(),
   replace: z.boolean().optional(),
   replaceRequests: z.boolean().optional(),
+  members: names,
+  hostHeader: z.string().optional(),
 })
 
 /** The response to both. */
@@ -61,4 +63,8 @@ export interface ShareRow {
   MaxConcurrentRequests?: number | undefined
   /** Of all callers of the peer together. */
   PeerLimits: string
+  /** The members of the service that are exported to the peer. They have no rows of their own. */
+  Members?: string[] | undefined
+  /** The Host that the app gets from all callers. */
+  HostHeader?: string | undefined
 }

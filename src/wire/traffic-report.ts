@@ -151,6 +151,8 @@ export const HeardProxies = z.object({
   /** Those of them that are of a release without `RequestNormalization`, or whose client agent is. */
   outdated: z.array(z.string()).optional(),
   envoys: z.array(z.string()).optional(),
+  /** The following proxies that do not send `appSettingsHeader`. */
+  lackingAppSettings: z.array(z.string()).optional(),
   /** When the last certificate that this server signed for each expires, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** Those whose token it refuses. */

@@ -28,11 +28,11 @@ class TableEntries implements ChainEntries {
   index = 1
   readonly partition: string
   readonly #tables: ChainTables
-  readonly #change: Change | undefined
+  readonly #changes: readonly Change[]
 
-  constructor(tables: ChainTables, change?: Change) {
+  constructor(tables: ChainTables, changes: readonly Change[] = []) {
     this.#tables = tables
-    this.#change = change
+    this.#changes = changes
     this.partition = tables.partitionName
   }
 
@@ -43,8 +43,8 @@ class TableEntries implements ChainEntries {
   proxyDefaults = () => this.#get('proxy-defaults', 'global')
 
   #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
-    const change = this.#change
-    if (change?.kind === kind && isSameName(change.name, name)) return change.entry as EntryOf<K> | undefined
+    const change = this.#changes.find(each => each.kind === kind && isSameName(each.name, name))
+    if (change) return change.entry as EntryOf<K> | undefined
     const { value, index, topics } = this.#tables.configEntry(kind, name)
     this.index = Math.max(this.index, index)
     for (const topic of topics) this.topics.add(topic)
@@ -105,10 +105,10 @@ export function concernsChains(kind: ConfigEntryKind): boolean {
   return graphKinds.has(kind)
 }
 
-/** Explains why an entry must not be written or deleted; undefined if all affected chains stay valid. */
-export function chainProblem(tables: Tables, datacenter: string, change: Change): string | undefined {
+/** Explains why an entry must not be written or deleted; undefined if all affected chains stay valid. `together`: the entries of its transaction. */
+export function chainProblem(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): string | undefined {
   const exported = exportedNames(tables, change)
-  const entries = new TableEntries(tables, change)
+  const entries = new TableEntries(tables, [change, ...together])
   for (const service of concerned(tables, change, exported)) {
     const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
     if (!compiled.ok) return compiled.problem

@@ -74,7 +74,7 @@ export class ConfigEntries {
     })
   }
 
-  /** Stores what `compute` makes of the exports and intentions, in one transaction. Returns the entries that differ. */
+  /** Stores what `compute` makes of the entries of shares, in one transaction. Returns the entries that differ. */
   changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<{ before?: ShareEntry; after: ShareEntry }[]> {
     const tables = this.#tables
     return this.#commit('exported-services', () => {
@@ -90,18 +90,32 @@ export class ConfigEntries {
         partition,
         exports: read('exported-services', partition),
         intentions: name => read('service-intentions', name),
+        resolver: name => tables.configEntry('service-resolver', name).value,
+        defaults: name => tables.configEntry('service-defaults', name).value,
+        protocol: name => tables.protocol(name).value,
+        isService: name =>
+          [tables.instances(name), tables.connectInstances(name)].some(each => each.value.length > 0) ||
+          (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, name).value),
       })
       const ops: Op[] = []
       const result = next.flatMap(entry => {
         const { kind, name } = entry
         const before = read(kind, name)
         // The Meta of an entry survives its last export.
-        const isEmpty = kind === 'service-intentions' ? entry.sources.length === 0 : entry.services.length === 0 && !entry.meta
+        const isEmpty =
+          kind === 'service-intentions'
+            ? entry.sources.length === 0
+            : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
         const after = isEmpty ? entry : this.#checked(entry)
         if (isEmpty ? before === undefined : isSameRecord(before, after)) return []
-        for (const each of this.#checkTogether(kind, name, isEmpty ? undefined : after)) compare.set(each.key, each)
+        for (const each of this.#checkTogether(kind, name, isEmpty ? undefined : after, next)) compare.set(each.key, each)
         const key = keys.configEntry(kind, name)
         ops.push(isEmpty ? { op: 'delete', key } : putRecord(key, after))
+        if (beginsChain(kind)) {
+          const claim = this.#virtualIps.claim('', name)
+          ops.push(...claim.ops)
+          for (const each of claim.compare) compare.set(each.key, each)
+        }
         return [{ ...(before && { before }), after }]
       })
       return isDryRun ? { result } : { result, ops, compare: [...compare.values()] }
@@ -171,14 +185,15 @@ export class ConfigEntries {
   }
 
   /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */
-  #checkTogether(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined): Compare[] {
+  #checkTogether(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined, together: readonly ShareEntry[] = []): Compare[] {
     const current = this.#tables.configEntry(kind, name).value
     if (current) this.beforeChange?.(current)
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
-    const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }) : undefined
+    const others = together.map(entry => ({ kind: entry.kind, name: entry.name, entry }))
+    const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }, others) : undefined
     if (problem !== undefined) throw new MeshError('invalid', problem)
     if (kind !== 'service-defaults' && kind !== 'proxy-defaults') return []
     const compare: Compare[] = []

@@ -22,6 +22,7 @@ import { consentOf } from './consent.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { callersOf, sidecarExports, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { ipv6PortsOfOthers } from './ipv6-ports.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
@@ -29,6 +30,8 @@ import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
+import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
+import { sourceAddressOf } from '../../mesh/config/source-address.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
@@ -100,6 +103,8 @@ function sidecarSelf(
   const peerLimits = [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh?.peerLimits, peer) ?? []))]
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
+  const expose = firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths)
+  const othersIpv6Ports = ipv6PortsOfOthers(instance, [proxy.localServicePort ?? 0, ...expose.map(each => each.localPathPort)], tables)
   return {
     proxyId: instance.service.id,
     kind: 'sidecar',
@@ -111,7 +116,9 @@ function sidecarSelf(
     listen: listenAddress(instance),
     lanNamesOnWan: false,
     app: appOf(instance.service),
-    expose: firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths),
+    ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
+    ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
+    expose,
     ...([proxy, defaults, global].some(each => each?.expose.checks) && {
       exposedChecks: exposedChecksOf(instance, builder.read(tables.instances(service))),
     }),
@@ -150,7 +157,9 @@ function exposedChecksOf(sidecar: CheckServiceNode, apps: readonly CheckServiceN
 
 export function appOf({ proxy }: NodeService): NonNullable<Self['app']> {
   const app = { address: proxy.localServiceAddress || '127.0.0.1', port: proxy.localServicePort ?? 0 }
-  return proxy.localServiceSocketPath ? { ...app, socketPath: proxy.localServiceSocketPath } : app
+  if (proxy.localServiceSocketPath) return { ...app, socketPath: proxy.localServiceSocketPath }
+  const sourceAddress = sourceAddressOf(proxy)
+  return sourceAddress ? { ...app, sourceAddress } : app
 }
 
 function positive(value: unknown): number | undefined {

@@ -42,6 +42,7 @@ export class ProxyReports {
   readonly #streams = new Map<string, number>()
   /** Those of proxies that lack features: earlier releases and Envoys. */
   readonly #limited = new Set<{ proxy: string; isOutdated: boolean }>()
+  readonly #lackingAppSettings = new Set<{ proxy: string }>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
 
   constructor(clock: Clock) {
@@ -58,13 +59,15 @@ export class ProxyReports {
   }
 
   /** Counts a snapshot stream of the proxy until it is closed. */
-  follow(proxy: string, { isOutdated = false, isEnvoy = false } = {}): { close(): void } {
+  follow(proxy: string, { isOutdated = false, isEnvoy = false, lacksAppSettings = false } = {}): { close(): void } {
     const stream = { proxy, isOutdated }
     if (isOutdated || isEnvoy) this.#limited.add(stream)
+    if (lacksAppSettings) this.#lackingAppSettings.add(stream)
     this.#streams.set(proxy, (this.#streams.get(proxy) ?? 0) + 1)
     return {
       close: () => {
         this.#limited.delete(stream)
+        this.#lackingAppSettings.delete(stream)
         const left = this.#streams.get(proxy)! - 1
         if (left > 0) return void this.#streams.set(proxy, left)
         this.#streams.delete(proxy)
@@ -123,6 +126,7 @@ export class ProxyReports {
       signed: [...this.#signed],
       ...(outdated.length > 0 && { outdated }),
       ...(envoys.length > 0 && { envoys }),
+      ...(this.#lackingAppSettings.size > 0 && { lackingAppSettings: [...this.#lackingAppSettings].map(each => each.proxy) }),
     }
   }
 

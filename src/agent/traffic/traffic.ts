@@ -21,6 +21,7 @@ import { backupProblems } from './backup-problems.ts'
 import { clockProblems, peerClockProblems } from './clock-problems.ts'
 import { Confirmations, isConcerned } from './confirmations.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
+import { memberProblems } from './member-problems.ts'
 import { NodeClocks } from './node-clocks.ts'
 import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
@@ -221,6 +222,7 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca }: Round, by: Aut
     ...clockProblems(scene.heard, scene.nowMs, by),
     ...peerClockProblems(peerClocks, by),
     ...dormantProblems(scene.tables, by),
+    ...memberProblems(scene.tables, by),
     ...ofBackups,
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),

@@ -7,6 +7,8 @@ import { customLogNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
 import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
+import { sourceAddressKey, sourceAddressOf } from '../../mesh/config/source-address.ts'
+import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import type { NodeService } from '../../mesh/service.ts'
@@ -26,6 +28,7 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: reado
   yield* skippedQuotas(tables, by, envoys, true)
   yield* limitsOfEnvoys(tables, by, envoys)
   yield* skippedNormalization(tables, by, outdated)
+  yield* skippedAppSettings(tables, by, new Set(heard.flatMap(each => each.lackingAppSettings ?? [])))
   const gateways = tables.configEntries('api-gateway').value
   for (const entry of tables.configEntries().value) {
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
@@ -76,6 +79,33 @@ function* skippedNormalization(tables: Tables, by: Authorizer, outdated: Readonl
         text: `earlier releases ignore RequestNormalization, and an instance of ${name} or its client agent runs one`,
         advice: 'upgrade and restart both',
       })
+  }
+}
+
+function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySet<string>): Generator<Found> {
+  if (lacking.size === 0) return
+  for (const name of tables.services().value.keys()) {
+    const proxies = tables
+      .instances(name)
+      .value.flatMap(({ node, service }) => (lacking.has(proxyKey(node.node, service.id)) ? service : []))
+    if (proxies.length === 0 || !by.allows('service', 'read', name)) continue
+    const earlier = `an instance of ${name} or its client agent runs an earlier release`
+    if (proxies.some(each => sourceAddressOf(each.proxy)))
+      yield problemOf(`the registration of ${name}`, {
+        text: `${earlier}, which ignores ${sourceAddressKey}, so the app sees callers as 127.0.0.1`,
+        advice: 'upgrade and restart both',
+      })
+    const services = proxies.flatMap(each => servicesOf(each, tables))
+    const service = services.find(
+      each => hostHeaderOf(tables.configEntry('service-defaults', each).value) && by.allows('service', 'read', each),
+    )
+    if (service)
+      yield {
+        kind: 'not-enforced',
+        severity: 'warning',
+        text: `The Host header of ${service} is not set: ${earlier}.`,
+        advice: 'Upgrade and restart both.',
+      }
   }
 }
 

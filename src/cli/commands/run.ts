@@ -29,6 +29,7 @@ import { applyProtocol, serviceSource, withServiceFlags, type ServiceFlags } fro
 import { proxyNodeVariable } from '../../registration/node-registration.ts'
 import type { Registration, PlaceFlags } from '../../registration/registration.ts'
 import { canListen } from '../../registration/service-file.ts'
+import { noteForeignListener } from '../../lib/dial/loopback.ts'
 
 interface RunFlags extends PlaceFlags, NameFlags, ServiceFlags {
   admin?: HostPort
@@ -69,6 +70,7 @@ export function registerRun(program: Command, context: CliContext): void {
       throw new UserError(
         `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
       )
+    if (app !== undefined && !(await canListen('::1', app.port))) noteForeignListener(app.port)
     await applyProtocol(call)
     const code = await whileAlive(new Run(registration, { ...flags, as }, args, context).end())
     // A shell stops its loop or script only if the command itself has died of the signal.

@@ -30,6 +30,8 @@ interface Flags extends QuotaFlags {
   method?: string[]
   for?: string
   replace?: boolean
+  members?: string[]
+  hostHeader?: string
   dryRun?: boolean
   format: string
 }
@@ -45,7 +47,14 @@ const dryRun = ['--dry-run', 'show the changes without making them'] as const
 export function registerShare(program: Command, context: CliContext): void {
   const share = agentCommand<Flags>(program, 'share', "Let a peer's services call yours, or list who can", context, async call => {
     const { flags, args } = call
-    const terms = { Paths: flags.path, Methods: flags.method, TTL: flags.for, Replace: flags.replace }
+    const terms = {
+      Paths: flags.path,
+      Methods: flags.method,
+      TTL: flags.for,
+      Replace: flags.replace,
+      Members: flags.members,
+      HostHeader: flags.hostHeader,
+    }
     const Limits = quotaOf(flags)
     if (Object.values({ ...terms, ...Limits, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
       return list(call)
@@ -68,6 +77,12 @@ export function registerShare(program: Command, context: CliContext): void {
       'revoke the share after this time, such as 12h or 30d; renews an expired share on its former terms',
       parseLifetime,
     )
+    .option(
+      '--members <name>',
+      'also export these instances under their own names, such as kafka-0; comma-separated or repeated',
+      commaSeparated,
+    )
+    .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
   withFormat(withQuotaFlags(share))
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')
     .option(...dryRun)
@@ -147,6 +162,11 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
     row.ExpiresAt || 'never',
   ])
   say(context, table([['Service', 'Caller', 'Access', 'Limits per instance', 'Expires'], ...cells]))
+  const details = rows.flatMap(({ Service, Peer, Members, HostHeader }) => [
+    ...(Members ? [`Members of ${Service} for ${Peer}: ${Members.join(', ')}`] : []),
+    ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
+  ])
+  for (const line of new Set(details)) say(context, line)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(
     context,

@@ -86,6 +86,8 @@ export function registerSidecar(program: Command, context: CliContext): void {
         'service',
         'port',
         'protocol',
+        'member',
+        'sourceAddress',
         'join',
         'node',
         'address',

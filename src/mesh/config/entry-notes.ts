@@ -17,13 +17,19 @@ import { numberOf, outageToleranceKey } from '../proxy-settings.ts'
 import { reverseKey } from '../peer-way.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../records/tracing-settings.ts'
+import { headerNotes } from './header-notes.ts'
 
 /** The notes of an entry are sent in one header. */
 const maxNameNotes = 5
 const maxKeyNotes = 20
 
 export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys = true } = {}): string[] {
-  return [...notesByKind(entry), ...boundaryNotes(entry), ...(mayHaveEnvoys ? envoyNotes(entry) : [])]
+  return [
+    ...notesByKind(entry),
+    ...boundaryNotes(entry),
+    ...headerNotes(entry).slice(0, maxNameNotes),
+    ...(mayHaveEnvoys ? envoyNotes(entry) : []),
+  ]
 }
 
 /** Where a restriction ends, although its writer may expect more. */

@@ -12,6 +12,7 @@ import { PassiveHealthCheck, UpstreamLimits } from './config-entry.ts'
 import { notesOfRows, recordingNotes, sharedRows } from './entry-notes.ts'
 import { envoyKeyNote, onlyForEnvoys } from './envoy-keys.ts'
 import { metricsKeys } from './metrics-settings.ts'
+import { sourceAddressKey } from './source-address.ts'
 import { isTracingKey } from '../records/tracing-settings.ts'
 
 type Settings = Readonly<Record<string, unknown>>
@@ -51,6 +52,7 @@ const proxySettings: Readonly<Record<string, Judge>> = {
   isthmus_lan_names_on_wan: isFlag,
   isthmus_terminate_http: isFlag,
   [dedicatedKey]: isFlag,
+  [sourceAddressKey]: isText,
   [httpProxyPortKey]: value => (portOf(value) ? undefined : 'write a port from 1 to 65535'),
   [reverseKey]: () => 'it applies only in proxy-defaults, for the whole cluster',
   [outageToleranceKey]: () => 'it applies only in proxy-defaults, for the whole cluster',

@@ -1,18 +1,21 @@
 /**
  * A share is an export to a peer together with an intention for one of its services. It has no record of its own: these functions compute the
- * changes to the exported-services and service-intentions entries.
+ * changes to the exported-services and service-intentions entries, and to those for its members (share-members.ts) and its Host header.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isEarly } from '../../lib/expiry.ts'
 import { isSameJson } from '../../lib/same-json.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { neverExported } from '../routing/exported.ts'
+import { hostHeaderMeta } from '../match/host-rewrite.ts'
+import { consumersIn, neverExported } from '../routing/exported.ts'
 import { isSameName } from '../service-name.ts'
-import { ExportedServices } from './config-entry.ts'
+import { ExportedServices, type ServiceDefaults } from './config-entry.ts'
 import { expiryMsOf, IntentionSource, ServiceIntentions, type Permission } from './intention-entry.ts'
 import { quotaText, type Quota } from './quotas.ts'
+import type { ServiceResolver } from './routing-entry.ts'
+import { defaultsOf, membersOf, withMembers, type MemberEntries } from './share-members.ts'
 
-export interface ShareEntries {
+export interface ShareEntries extends MemberEntries {
   partition: string
   exports: ExportedServices | undefined
   intentions: (service: string) => ServiceIntentions | undefined
@@ -33,13 +36,19 @@ export interface ShareTerms {
   replace?: boolean | undefined
   /** Like `replace`, but keeps the expiry and the limits. */
   replaceRequests?: boolean | undefined
+  /** Exported in addition to the present ones. */
+  members?: string[] | undefined
+  /** For all callers of the service, so `replace` keeps it. Empty removes it. */
+  hostHeader?: string | undefined
 }
 
 /** The denial that an expiry leaves. `beforeExpiry` is only stored: no API shows or accepts it, and earlier releases ignore it. */
-export type ExpiredSource = IntentionSource & { beforeExpiry?: Pick<IntentionSource, 'action' | 'permissions' | 'description'> | undefined }
+export type ExpiredSource = IntentionSource & {
+  beforeExpiry?: (Pick<IntentionSource, 'action' | 'permissions' | 'description'> & { members?: string[] }) | undefined
+}
 
 /** An entry without sources or services is to be deleted. */
-export type ShareEntry = ExportedServices | ServiceIntentions
+export type ShareEntry = ExportedServices | ServiceIntentions | ServiceResolver | ServiceDefaults
 
 export function grantsAccess({ action, permissions = [] }: Pick<IntentionSource, 'action' | 'permissions'>): boolean {
   return action === 'allow' || permissions.some(each => each.action === 'allow')
@@ -59,12 +68,28 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     for (const caller of callers) {
       const at = sources.findIndex(each => isCaller(each, caller))
       const source = sharedSource(caller, sources[at] && renewed(entry, sources[at], terms), terms)
+      const before: ExpiredSource | undefined = sources[at]
+      const lapsed = membersOf(entries, service).filter(each => before?.beforeExpiry?.members?.includes(each))
       sources = at < 0 ? [...sources, source] : sources.with(at, source)
-      exports = withExport(exports, service, caller.peer)
+      for (const name of [service, ...lapsed, ...(terms.members ?? [])]) exports = withExport(exports, name, caller.peer)
     }
     return { ...entry, sources }
   })
-  return [exports, ...intentions]
+  const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withHostHeader(entries, each, terms)])
+  return [exports, ...intentions, ...others]
+}
+
+function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: ShareTerms): ServiceDefaults[] {
+  const entry = defaultsOf(entries, service)
+  const { [hostHeaderMeta]: present = '', ...others } = entry.meta ?? {}
+  if (hostHeader === undefined || hostHeader === present) return []
+  const meta = hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : others
+  return [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
+}
+
+/** The members of a service that are exported to the peer. */
+export function sharedMembers(entries: Pick<ShareEntries, 'exports' | 'resolver'>, service: string, peer: string): string[] {
+  return membersOf(entries, service).filter(each => consumersIn(entries.exports, each).includes(peer))
 }
 
 /** Gives an expired source its former terms. Throws if that needs terms that are lost, or if the share would no longer expire. */
@@ -133,7 +158,7 @@ function withExport(entry: ExportedServices, service: string, peer: string): Exp
 
 /**
  * Revokes the access of callers, by service; a caller without a name is the whole peer. One that a wildcard would still let in gets a denial.
- * A peer loses the export with its last caller.
+ * A peer loses the export, and those of the members, with its last caller.
  */
 export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, readonly PeerCaller[]>): ShareEntry[] {
   const remaining = (service: string) => {
@@ -152,13 +177,20 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
     const deciding = (caller: PeerCaller) => applying(caller.peer).find(each => isCaller(each, caller) || each.name === '*')
     const isAllowed = (caller: PeerCaller) => grantsAccess(deciding(caller) ?? {})
     const hasCallers = (peer: string) => applying(peer).some(({ name }) => isAllowed({ name, peer }))
+    const isMember = membersOf(entries, entries.resolver(service)?.redirect?.service ?? '').includes(service)
     for (const { name, peer } of callers) {
+      // The intentions of a member's service decide, so a denial of the member would have no effect.
+      if (isMember) {
+        exports &&= withoutExport(exports, service, peer)
+        continue
+      }
       if (name === '' ? hasCallers(peer) : isAllowed({ name, peer })) {
         const denial = IntentionSource.parse({ name: name || '*', peer, action: 'deny' })
         sources.splice(denial.name === '*' ? sources.length : 0, 0, denial)
       }
       // Other services may rely on an export of `*`.
-      if (exports && !hasCallers(peer) && (service !== '*' || name === '')) exports = withoutExport(exports, service, peer)
+      if (exports && !hasCallers(peer) && (service !== '*' || name === ''))
+        for (const each of [service, ...membersOf(entries, service)]) exports = withoutExport(exports, each, peer)
     }
     return { ...(entries.intentions(service) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })), sources }
   })
@@ -238,14 +270,14 @@ export function withDenial(expired: IntentionSource): IntentionSource {
   return wasDenied(expired) ? expired : { ...expired, description: expired.description!.replace('(', '(denied; ') }
 }
 
-/** The denial keeps the limits and the former terms, for a renewal. */
-export function deniedIfExpired(source: IntentionSource, nowMs: number): ExpiredSource {
+/** The denial keeps the limits, the former terms and the shared members, for a renewal. */
+export function deniedIfExpired(source: IntentionSource, nowMs: number, members: string[] = []): ExpiredSource {
   const { name, peer, action, permissions, description, limits, expiresAt } = source
   if (!(peer && expiryMsOf(source) <= nowMs)) return source
   if (hasExpired(source)) return { ...source, expiresAt: undefined }
   const terms = [accessText(source).slice(0, 120), quotaText(limits)].filter(Boolean).join('; ')
   const denial = IntentionSource.parse({ name, peer, action: 'deny', limits, description: `${expiredMark}${expiresAt} (${terms})` })
-  return { ...denial, beforeExpiry: { action, permissions, description } }
+  return { ...denial, beforeExpiry: { action, permissions, description, ...(members.length > 0 && { members }) } }
 }
 
 export function expire(entries: ShareEntries, service: string, nowMs: number): ShareEntry[] {
@@ -253,7 +285,10 @@ export function expire(entries: ShareEntries, service: string, nowMs: number): S
   if (entry === undefined) return []
   const expired = entry.sources.filter(each => expiryMsOf(each) <= nowMs).map(({ name, peer }) => ({ name, peer: peer! }))
   const exports = unshare(entries, new Map([[service, expired]])).filter(each => each.kind === 'exported-services')
-  return [...exports, { ...entry, sources: entry.sources.map(each => deniedIfExpired(each, nowMs)) }]
+  return [
+    ...exports,
+    { ...entry, sources: entry.sources.map(each => deniedIfExpired(each, nowMs, sharedMembers(entries, service, each.peer ?? ''))) },
+  ]
 }
 
 /** Without `service`: all of them. */

@@ -1,5 +1,6 @@
 /** Envoy extensions are never applied, so those that guard a service are refused. Apart from unenforced.ts, because registrations need only this. */
 import type { ProxyConfig } from '../service.ts'
+import { unusableSourceAddress } from './source-address.ts'
 
 export interface Unenforced {
   text: string
@@ -21,5 +22,6 @@ export function unenforcedExtension(extensions: readonly { name: unknown; requir
 }
 
 export function unenforcedOfProxy(proxy: ProxyConfig | undefined): Unenforced | undefined {
-  return unenforcedExtension(proxy?.envoyExtensions?.map(each => ({ name: each['Name'], required: each['Required'] })))
+  const extensions = proxy?.envoyExtensions?.map(each => ({ name: each['Name'], required: each['Required'] }))
+  return unenforcedExtension(extensions) ?? (proxy && unusableSourceAddress(proxy))
 }

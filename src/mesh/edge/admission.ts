@@ -7,6 +7,7 @@ import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
 import { isHttp2 } from '../protocol.ts'
 import { rewritten } from '../routing/routing.ts'
 import { hasDotSegment, withoutDotSegments, type EdgeRoutes, type RulePlan, type TargetPlan } from './edge-routes.ts'
+import { rewriteHost } from '../match/host-rewrite.ts'
 
 /** The other end of a connection. */
 export interface EdgeClient {
@@ -50,8 +51,14 @@ export function applyTarget(target: TargetPlan, protocol: string, head: Editable
     // The prefix `/api` leaves `../x` of `/api../x`.
     if (hasDotSegment(head.path)) return 'bad-path'
   }
+  const host = hostOfTarget(target)
+  if (host !== undefined) rewriteHost(head, host)
   for (const edit of target.requestHeaders) applyHeaderEdit(edit, head, client.address)
   return undefined
+}
+
+export function hostOfTarget({ requestHeaders }: TargetPlan): string | undefined {
+  return requestHeaders.findLast(each => each.host !== undefined)?.host
 }
 
 /** The last address in X-Forwarded-For is the one that this gateway saw; those before it are untrusted. */

@@ -1,5 +1,5 @@
 /** Finds the rule and the target of a request at a listener of an edge gateway: first the host, then the first rule of that host that matches. */
-import { compileHeaderEdit, type HeaderEdit } from '../match/header-edit.ts'
+import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString, judgePath } from '../match/path.ts'
 import { pathText } from '../match/text.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
@@ -143,7 +143,7 @@ function compileRule(source: EdgeRule, isGuarded: boolean, problems: string[]): 
       limits: limits && limitsOf(limits),
       service,
       weight,
-      requestHeaders: requestHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
+      requestHeaders: requestHeaders.flatMap(each => compileRequestEdit(each, problems) ?? []),
       responseHeaders: responseHeaders.flatMap(each => compileHeaderEdit(each, problems) ?? []),
       rewrite: rewrite === undefined ? undefined : { length, to: escapedRewrite(rewrite) },
     })),

@@ -7,6 +7,7 @@ import type { Configuration } from './configuration.ts'
 import { alpnOf, httpManager, rbacFilter, scriptFilter, scriptOfRoute, tcpProxy, tracingOf } from './filters.ts'
 import { extension, regex, seconds, typed, type Json } from './forms.ts'
 import type { Guards } from './escape-hatches.ts'
+import { hostFilter } from './host-script.ts'
 import { pathScript, plainPath } from './path-forms.ts'
 import { instanceLimitOf, RateLimits } from './rate-limits.ts'
 import { rbacRules, type Judged } from './rbac.ts'
@@ -70,6 +71,7 @@ export class Callers {
       extension(scriptFilter['name'] as string, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: this.#script() } }),
       extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual', this.#into.around) }),
       ...instanceLimitOf(this.#plan.self),
+      ...this.#forHost(),
     ]
     return {
       transport_socket: this.#tls,
@@ -98,10 +100,16 @@ export class Callers {
       scriptFilter,
       extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: {} }),
       ...new RateLimits(this.#plan).filters(),
+      ...this.#forHost(),
     ]
     return [
       httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...normalizationOf(this.#plan.self), ...this.#tracing }),
     ]
+  }
+
+  #forHost(): Json[] {
+    const { hostHeader } = this.#plan.self
+    return hostHeader === undefined ? [] : [hostFilter(hostHeader)]
   }
 
   get #hasPeers(): boolean {
@@ -124,7 +132,13 @@ export class Callers {
     const { self, authorizer } = this.#plan
     const sides = authorizer.callerRules()
     const timeoutMs = requestTimeoutMs ?? (self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs)
-    const route = { cluster, ...withTimeout(timeoutMs), idle_timeout: seconds(self.localIdleTimeoutMs), ...action }
+    const route = {
+      cluster,
+      ...withTimeout(timeoutMs),
+      idle_timeout: seconds(self.localIdleTimeoutMs),
+      ...action,
+      ...(self.hostHeader && { auto_host_rewrite: undefined }),
+    }
     const limits = new RateLimits(this.#plan)
     const rules = (judged: Judged) => ({
       [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged, this.#into.around) } }),

@@ -3,7 +3,7 @@ import type { UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2, isHttpLike } from '../protocol.ts'
 import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../plan/snapshot.ts'
 import type { Configuration } from './configuration.ts'
-import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json, type Place } from './forms.ts'
+import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { checkedAt, closingOnRevocation } from './revocations.ts'
 import { clientTls, verifiedBy } from './tls.ts'
@@ -147,12 +147,19 @@ export function assignment(cluster_name: string, endpoints: readonly Endpoint[],
   return { cluster_name, endpoints: [{ lb_endpoints }], policy: { overprovisioning_factor: 1_000_000 } }
 }
 
-export function appCluster(name: string, app: Place, protocol: string, connectTimeoutMs: number, ofEndpoint?: Json): Json {
+export function appCluster(
+  name: string,
+  app: NonNullable<Self['app']>,
+  protocol: string,
+  connectTimeoutMs: number,
+  ofEndpoint?: Json,
+): Json {
   return {
     name,
     type: app.socketPath || isIpAddress(app.address) ? 'STATIC' : 'STRICT_DNS',
     dns_lookup_family: app.socketPath || isIpAddress(app.address) ? undefined : 'V4_PREFERRED',
     connect_timeout: seconds(connectTimeoutMs),
+    upstream_bind_config: app.sourceAddress && { source_address: { address: app.sourceAddress, port_value: 0 } },
     load_assignment: { cluster_name: name, endpoints: [{ lb_endpoints: [{ endpoint: { address: addressAt(app), ...ofEndpoint } }] }] },
     typed_extension_protocol_options: isHttp2(protocol) ? speaksHttp2 : undefined,
   }

@@ -14,6 +14,7 @@ import { quoted, regex, typed, type Json } from './forms.ts'
 import { hasTokens } from './request-rules.ts'
 import { anyPath, Called, closingLogins, headerEdits, matchOf } from './routes.ts'
 import { demandingTokens, tokenDemand, type Providers } from './tokens.ts'
+import { hostSetBy } from '../match/header-edit.ts'
 
 const separator = String.raw`(?:[/\\]|%2f|%5c)`
 const dots = String.raw`(?:\.|%2e){1,2}(?:${separator}|;|$).*`
@@ -108,10 +109,12 @@ export class EdgeTable {
         [...target.requestHeaders, destination.requestHeaders],
         common['request_headers_to_remove'] as string[],
       )
+      const host = [...target.requestHeaders, destination.requestHeaders].map(hostSetBy).findLast(Boolean)
+      const settings = { ...withLimits(destination, target.limits), requestHeaders: host ? { set: { host } } : undefined }
       return closingLogins(called.protocol, {
         ...common,
         match: { ...both(own, match), runtime_fraction },
-        route: { ...action(withLimits(destination, target.limits)), prefix_rewrite: undefined, regex_rewrite: rewritten },
+        route: { ...action(settings), prefix_rewrite: undefined, regex_rewrite: rewritten },
         ...request,
         ...headerEdits('response', [destination.responseHeaders, ...target.responseHeaders]),
       })

@@ -78,7 +78,7 @@ function addExposed(into: Configuration, self: Self, all: Self['expose'], source
       into.add(
         'cluster',
         cluster,
-        () => appCluster(cluster, { address: self.app!.address, port: localPathPort }, protocol, self.localConnectTimeoutMs),
+        () => appCluster(cluster, { ...self.app!, socketPath: undefined, port: localPathPort }, protocol, self.localConnectTimeoutMs),
         [self],
       )
       return { match: { path }, route: { cluster } }

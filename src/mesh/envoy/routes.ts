@@ -9,7 +9,7 @@ import {
   type RouteDestination,
   type RouteMatch,
 } from '../config/routing-entry.ts'
-import { isEditable } from '../match/header-edit.ts'
+import { hostSetBy, isEditable } from '../match/header-edit.ts'
 import type { ChainPlan, UpstreamPlan } from '../plan/plan.ts'
 import { routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'
@@ -128,15 +128,17 @@ export class Called {
   #action(key: string, destination: RouteDestination): Json {
     const splits = this.#chain?.chain.nodes[key]?.splits?.filter(({ weight }) => scaledWeight(weight) > 0)
     const all = splits?.length ? splits.map(({ nextNode }) => this.#resolve(nextNode)) : [this.#resolve(key)]
+    const host = hostSetBy(destination.requestHeaders)
     const clusters = splits?.map(({ weight, definition }, i) => ({
       name: all[i]!.cluster,
       weight: scaledWeight(weight),
       ...editsOf(definition),
+      host_rewrite_literal: hostSetBy(definition.requestHeaders) ?? host,
     }))
     const { prefixRewrite, requestTimeoutMs, idleTimeoutMs } = destination
     const timeoutMs = plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs
     return {
-      ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
+      ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster, host_rewrite_literal: host }),
       prefix_rewrite: prefixRewrite || undefined,
       ...withTimeout(timeoutMs, { ...retriesOf(destination), ...atAnotherEndpoint }),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),

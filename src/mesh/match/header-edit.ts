@@ -1,9 +1,10 @@
 /**
  * Compiles the header changes of routes and splits (Add, Set, Remove). Headers for framing, connection and identity cannot be changed, and
- * values that would break a header line are ignored; both are reported.
+ * values that would break a header line are ignored; both are reported. The Host of a request is set apart from the others (host-rewrite.ts).
  */
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
+import { isHostHeader } from './host-rewrite.ts'
 import { byteString } from './path.ts'
 
 /** The head of a message whose headers can be changed. */
@@ -27,6 +28,8 @@ export interface HeaderEdit {
   append: readonly string[]
   /** A value has the variable for the client's address. */
   namesClient?: true
+  /** The new Host of a request. `applyHeaderEdit` leaves it to the caller, who must also restore it in the response. */
+  host?: string
 }
 
 const token = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
@@ -58,6 +61,29 @@ const untouchable = new Set([
 /** True if an entry may add, set or remove this header; `name` in lower case. */
 export function isEditable(name: string): boolean {
   return token.test(name) && !untouchable.has(name.replaceAll('_', '-'))
+}
+
+/** The valid Host that request modifiers set. A request has only one, so `Add` sets it, too. */
+export function hostSetBy(modifiers: HeaderModifiers | undefined): string | undefined {
+  const fields = Object.entries({ ...modifiers?.add, ...modifiers?.set })
+  const host = fields.findLast(([name]) => name.toLowerCase() === 'host')?.[1].trim()
+  return host !== undefined && isHostHeader(host) ? host : undefined
+}
+
+/** `compileHeaderEdit` for a request, whose Host can be set. */
+export function compileRequestEdit(modifiers: HeaderModifiers | undefined, problems: string[]): HeaderEdit | undefined {
+  const host = hostSetBy(modifiers)
+  const others = (fields: Record<string, string> = {}) =>
+    Object.fromEntries(
+      Object.entries(fields).filter(([name, value]) => {
+        if (name.toLowerCase() !== 'host') return true
+        if (!isHostHeader(value.trim()))
+          problems.push(`the header "Host" is not changed: ${JSON.stringify(value)} is not HOST or HOST:PORT`)
+        return false
+      }),
+    )
+  const edit = compileHeaderEdit({ ...modifiers, add: others(modifiers?.add), set: others(modifiers?.set) }, problems)
+  return host === undefined ? edit : { remove: [], append: [], ...edit, host }
 }
 
 /** Undefined if there is nothing to do. Ignored changes are added to `problems`. */

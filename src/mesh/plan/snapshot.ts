@@ -51,8 +51,12 @@ export const Self = z.object({
   lanNamesOnWan: z.boolean().default(false),
   /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
   passesToPeers: z.boolean().optional(),
-  /** The app: an address, or a unix socket. */
-  app: z.object({ address: z.string(), port: z.number().int(), socketPath: z.string().optional() }).optional(),
+  /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/config/source-address.ts. */
+  app: address.extend({ socketPath: z.string().optional(), sourceAddress: z.string().optional() }).optional(),
+  /** Ports of the app at which another service of its node has registered ::1, so the app is not looked for there. */
+  othersIpv6Ports: z.array(z.number()).optional(),
+  /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
+  hostHeader: z.string().optional(),
   expose: z.array(ExposePath).default([]),
   /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */
   exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),

@@ -1,8 +1,9 @@
 /** For diagnostics: a request as it is after the rewrites and header changes of the proxies on its way. */
 import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
 import { normalizeInbound, type RequestNormalization } from '../match/normalization.ts'
-import { rewritten, type SplitPlan, type RoutePlan } from './routing.ts'
+import { hostOfRoute, rewritten, type SplitPlan, type RoutePlan } from './routing.ts'
 import type { RouteFacts } from './route-table.ts'
+import { rewriteHost } from '../match/host-rewrite.ts'
 
 /** A copy of a request, on which diagnostics run the code that edits real requests. */
 export class SimulatedRequest implements EditableRequest {
@@ -40,10 +41,13 @@ export class SimulatedRequest implements EditableRequest {
   }
 }
 
-export function forwarded(request: RouteFacts, { rewrite, requestHeaders }: RoutePlan, split: SplitPlan | undefined): RouteFacts {
+export function forwarded(request: RouteFacts, route: RoutePlan, split: SplitPlan | undefined): RouteFacts {
+  const { rewrite, requestHeaders } = route
   if (rewrite === undefined && requestHeaders === undefined && split?.requestHeaders === undefined) return request
   const head = new SimulatedRequest(request)
   if (rewrite !== undefined) head.retarget(rewritten(rewrite, head.target, head.path))
+  const host = hostOfRoute(route, split)
+  if (host !== undefined) rewriteHost(head, host)
   for (const edit of [requestHeaders, split?.requestHeaders]) if (edit !== undefined) applyHeaderEdit(edit, head)
   return head
 }

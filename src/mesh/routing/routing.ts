@@ -4,7 +4,7 @@
  */
 import { defaultRetryLimits, type RetryLimits } from '../balance/config.ts'
 import type { ChainNode, DiscoveryChain } from './discovery-chain.ts'
-import { compileHeaderEdit, type HeaderEdit } from '../match/header-edit.ts'
+import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
 import { pathText, sentLength } from '../match/text.ts'
 import { noRoute, RouteTable, type RouteFacts } from './route-table.ts'
@@ -124,7 +124,7 @@ function compileRoute(entry: string, { definition, via }: Definition, next: Spli
     entry,
     via,
     rewrite: rewriteOf(match?.http ?? {}, destination.prefixRewrite ?? ''),
-    requestHeaders: compileHeaderEdit(destination.requestHeaders, problems),
+    requestHeaders: compileRequestEdit(destination.requestHeaders, problems),
     responseHeaders: compileHeaderEdit(destination.responseHeaders, problems),
     ...limitsOf(destination),
     retriesAsked: destination.numRetries ?? 0,
@@ -205,7 +205,7 @@ function compileNext(
     splits.push({
       entry,
       via,
-      requestHeaders: compileHeaderEdit(definition.requestHeaders, problems),
+      requestHeaders: compileRequestEdit(definition.requestHeaders, problems),
       responseHeaders: compileHeaderEdit(definition.responseHeaders, problems),
       resolver: compileResolver(chain, nextNode, resolvers, problems),
     })
@@ -233,4 +233,9 @@ function compileResolver(chain: DiscoveryChain, key: string, resolvers: Map<stri
   }
   resolvers.set(key, plan)
   return plan
+}
+
+/** The Host that a request gets on this route, if it is replaced. */
+export function hostOfRoute(route: RoutePlan, split: SplitPlan | undefined): string | undefined {
+  return split?.requestHeaders?.host ?? route.requestHeaders?.host
 }

@@ -25,11 +25,13 @@ import { dialPlain } from '../upstream/dial.ts'
 import { peekHost } from './host-peek.ts'
 import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
+import { AppAddress } from '../inbound/app-address.ts'
 
 const passTimeoutMs = 30_000
 const usualHosts = ['127.0.0.1', '::1']
 
 export class Capture {
+  readonly #appAddress: AppAddress
   readonly #parts: ByNameParts
   readonly #failures: FailureLog
   readonly #dns: MeshDns
@@ -44,9 +46,10 @@ export class Capture {
   #self: Self | undefined
 
   /** Throws if this host cannot capture. */
-  constructor(parts: ByNameParts) {
+  constructor(parts: ByNameParts, appAddress = new AppAddress()) {
     loadSystemCalls()
     this.#parts = parts
+    this.#appAddress = appAddress
     this.#plaintext = new RevocableSockets(parts.cpuShare)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
@@ -77,7 +80,7 @@ export class Capture {
     const { transparent, app, localConnectTimeoutMs = 0 } = this.#self ?? {}
     if (!transparent?.isPermissive || app === undefined || originalDestination(socket)?.port !== app.port) return false
     this.#parts.outbound.track(socket)
-    void forward(socket, this.#plaintext, dialPlain(app, localConnectTimeoutMs))
+    void forward(socket, this.#plaintext, this.#appAddress.dial(app, localConnectTimeoutMs))
     return true
   }
 

@@ -4,7 +4,7 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'
-import { admitAtEdge, applyTarget, type EdgeClient } from '../../mesh/edge/admission.ts'
+import { admitAtEdge, applyTarget, hostOfTarget, type EdgeClient } from '../../mesh/edge/admission.ts'
 import { chooseTarget, withoutPort, type EdgeRoutes, type TargetPlan } from '../../mesh/edge/edge-routes.ts'
 import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
@@ -17,6 +17,8 @@ import { fitsHttp1 } from '../http2/http1-carrier.ts'
 import type { RequestTallies } from '../telemetry/metrics.ts'
 import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
 import { noRouter, type Router } from '../outbound/router.ts'
+import { restoreHost } from '../../mesh/match/host-rewrite.ts'
+import type { ReadableHead } from '../telemetry/request-record.ts'
 
 /** A service that listeners lead to. */
 export interface EdgeService {
@@ -108,7 +110,9 @@ export class EdgeCall implements OutboundOptions, Admission {
     return refusal && (refusal === 'bad-path' ? badPath : noWebSockets)
   }
 
-  editResponse(head: EditableHead): void {
+  editResponse(head: EditableHead & ReadableHead): void {
+    const host = hostOfTarget(this.#target!)
+    if (host !== undefined) restoreHost(head, host, this.#authority)
     for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head, this.#client.address)
   }
 

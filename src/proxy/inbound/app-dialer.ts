@@ -7,6 +7,7 @@ import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/plan/snapshot.ts'
 import { failureText, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
+import { AppAddress } from './app-address.ts'
 
 type Self = SidecarPlan['self']
 export type App = NonNullable<Self['app']>
@@ -24,8 +25,15 @@ export class AppDialer {
   readonly #failures: FailureLog
   readonly #dial: DialApp
   readonly #cpuShare: CpuShare | undefined
+  readonly #address: AppAddress
 
-  constructor(failures: FailureLog, dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs), cpuShare?: CpuShare) {
+  constructor(
+    failures: FailureLog,
+    dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs),
+    cpuShare?: CpuShare,
+    address = new AppAddress(),
+  ) {
+    this.#address = address
     this.#cpuShare = cpuShare
     this.#failures = failures
     this.#dial = dial
@@ -34,7 +42,7 @@ export class AppDialer {
   /** Undefined if the proxy has no app. */
   async dial({ app, localConnectTimeoutMs }: Self, callerUri?: string): Promise<Dialed<Socket> | undefined> {
     if (!app) return undefined
-    const dialed = await this.#dial(app, localConnectTimeoutMs, callerUri)
+    const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
     if (dialed.ok) this.#cpuShare?.add(dialed.stream)
     else this.#failures.report('warn', '', `cannot reach the app at ${addressText(app)}: ${dialed.cause ?? dialed.reset}`)
     return dialed

@@ -8,6 +8,7 @@ import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 export interface Http2PathOptions {
   /** URL of the app. */
   target: string
+  connect: () => Promise<Socket>
   isExposed: (url: string | undefined) => boolean
   /** Gets the function that drains the session on this socket. */
   onSession: (socket: Socket, drain: () => void) => void
@@ -45,7 +46,11 @@ export function withHttp2(options: Http2PathOptions): (socket: Socket) => void {
   }
 }
 
-function forward(client: ServerHttp2Stream, headers: IncomingHttpHeaders, { target, isExposed, timeoutMs }: Http2PathOptions): void {
+function forward(
+  client: ServerHttp2Stream,
+  headers: IncomingHttpHeaders,
+  { target, connect, isExposed, timeoutMs }: Http2PathOptions,
+): void {
   const fail = (status = 503) => {
     if (client.headersSent || client.closed || client.destroyed) client.destroy(new Error('the response of the app is incomplete'))
     else client.respond({ ':status': status }, { endStream: true })
@@ -59,9 +64,10 @@ function forward(client: ServerHttp2Stream, headers: IncomingHttpHeaders, { targ
     }
   }
   if (!isExposed(headers[':path'])) return fail(404)
-  attempt(() => {
+  const send = (socket: Socket) => {
+    if (client.destroyed) return void socket.destroy()
     const session = nodeHttp2()
-      .connect(target, { settings: { enablePush: false } })
+      .connect(target, { settings: { enablePush: false }, createConnection: () => socket })
       .on('error', () => {})
     const deadline = setTimeout(() => fail(504), timeoutMs).unref()
     client.once('close', () => {
@@ -80,5 +86,8 @@ function forward(client: ServerHttp2Stream, headers: IncomingHttpHeaders, { targ
       }),
     )
     client.once('wantTrailers', () => attempt(() => client.sendTrailers(trailers))).pipe(app)
-  })
+  }
+  connect()
+    .then(send)
+    .catch(() => fail())
 }

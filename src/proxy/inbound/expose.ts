@@ -2,9 +2,10 @@
  * Serves exposed paths: one listener without TLS or authentication for each, for health checkers outside the mesh. It forwards only
  * requests for exactly this path, compared as it was sent and without its query.
  */
-import { createServer, ServerResponse, type ClientRequest, type IncomingMessage, type Server } from 'node:http'
+import { Agent, createServer, ServerResponse, type ClientRequest, type IncomingMessage, type Server } from 'node:http'
 import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
+import { callbackify } from 'node:util'
 import type { Logger } from '../../lib/log.ts'
 import { enforceTimeLimits } from '../../lib/request-time-limits.ts'
 import { hasBody } from '../../lib/whole-request.ts'
@@ -18,6 +19,8 @@ import { ConnectionRegistry } from '../io/connection-set.ts'
 import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 import { retire } from '../io/retire.ts'
 import { plainAddress } from '../../lib/origin.ts'
+import { dialUnshared } from '../upstream/dial.ts'
+import { AppAddress } from './app-address.ts'
 import { withHttp2 } from './expose-http2.ts'
 
 const defaultLimits = {
@@ -32,7 +35,7 @@ type Limits = typeof defaultLimits
 interface Exposed {
   at: { address: string; port: number }
   path: string
-  target: string
+  app: { address: string; port: number; sourceAddress: string | undefined }
   isHttp2: boolean
   /** Addresses of the clients that it serves; undefined for all. */
   sources: readonly string[] | undefined
@@ -51,6 +54,7 @@ export class Expose {
   readonly #limits: Limits
   readonly #cpuShare: CpuShare | undefined
   readonly #registry: ConnectionRegistry
+  readonly #appAddress: AppAddress
   readonly #entries = new Map<string, Entry>()
   /** Open connections with their path, also those of closed listeners. */
   readonly #connections = new Map<Socket, string>()
@@ -61,7 +65,9 @@ export class Expose {
     limits: Partial<Limits> = {},
     cpuShare?: CpuShare,
     registry = new ConnectionRegistry(),
+    appAddress = new AppAddress(),
   ) {
+    this.#appAddress = appAddress
     this.#registry = registry
     this.#cpuShare = cpuShare
     this.#logger = logger
@@ -75,9 +81,9 @@ export class Expose {
     const all = [...expose, ...(exposedChecks?.paths ?? [])]
     for (const each of all) {
       const { path, listenerPort: port, localPathPort, protocol } = each
-      const target = `http://${bracketed(app?.address || '127.0.0.1')}:${localPathPort}`
+      const local = { address: app?.address || '127.0.0.1', port: localPathPort, sourceAddress: app?.sourceAddress }
       const sources = expose.includes(each) ? undefined : exposedChecks!.sources
-      const exposed = { at: { address: listen.address, port }, path, target, isHttp2: protocol === 'http2', sources }
+      const exposed = { at: { address: listen.address, port }, path, app: local, isHttp2: protocol === 'http2', sources }
       wanted.set(JSON.stringify(exposed), exposed)
     }
     for (const [key, entry] of this.#entries) {
@@ -103,9 +109,18 @@ export class Expose {
     for (const socket of this.#connections.keys()) socket.destroy()
   }
 
-  #open({ at, path, target, isHttp2, sources }: Exposed): Entry {
+  #open({ at, path, app, isHttp2, sources }: Exposed): Entry {
     const { maxConnections, requestMs: requestTimeout, headersMs: headersTimeout, checkMs: connectionsCheckingInterval } = this.#limits
-    const proxy = httpProxy().createProxyServer({ target, proxyTimeout: requestTimeout, timeout: requestTimeout, xfwd: false })
+    const target = `http://${bracketed(app.address)}:${app.port}`
+    const connect = async () => {
+      const dialed = await this.#appAddress.dial(app, requestTimeout, dialUnshared)
+      if (dialed.ok) return dialed.stream
+      throw new Error(`cannot connect to ${target}: ${dialed.cause ?? dialed.reset}`)
+    }
+    const agent = Object.assign(new Agent(), {
+      createConnection: (_options: unknown, done: (error: unknown, socket: Socket) => void) => callbackify(connect)(done),
+    })
+    const proxy = httpProxy().createProxyServer({ target, agent, proxyTimeout: requestTimeout, timeout: requestTimeout, xfwd: false })
     const server = createServer({ requestTimeout, headersTimeout, connectionsCheckingInterval })
     enforceTimeLimits(server)
     // http-proxy reports a failure with either a response or a raw socket.
@@ -138,6 +153,7 @@ export class Expose {
       delete request.headers[xfccHeader]
       // Node has answered it, and http-proxy leaves out `proxyReq` for such requests.
       delete request.headers.expect
+      request.headers.connection = 'close'
       try {
         proxy.web(request, response)
       } catch {
@@ -172,7 +188,7 @@ export class Expose {
     const http1 = { reauthorize() {}, drain: closeWhenIdle, closeWhenIdle }
     const onSession = (socket: Socket, drain: () => void) => connections.add(socket, { reauthorize() {}, drain })
     const accept = isHttp2
-      ? withHttp2({ target, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuShare, timeoutMs: requestTimeout })
+      ? withHttp2({ target, connect, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuShare, timeoutMs: requestTimeout })
       : serveHttp1
     const listener = new Listener({
       at,

@@ -17,6 +17,8 @@ import { reportUnanswered } from './app-dialer.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
 import type { InboundMeter } from './inbound-meter.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
+import type { EditableHead } from '../../mesh/match/header-edit.ts'
+import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {
   authorizer: InboundAuthorizer
@@ -47,6 +49,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   caller: Principal | undefined
   tokens: Carried | undefined
   decision: DecisionLabel | 'none' = 'none'
+  private rewritten: { host: string; asked: string } | undefined
   private admitted: Admitted | undefined
   protected readonly options: InboundRequestOptions<Pool>
 
@@ -65,9 +68,15 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     attempts.begin()
     attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
     attempts.idleTimeoutMs = self.localIdleTimeoutMs
-    if (denied !== undefined || outside === undefined) return denied
-    const refused = outside.enter(attempts, head, record)
-    if (outside.host === undefined) return refused
+    this.rewritten = undefined
+    if (denied !== undefined) return denied
+    const refused = outside?.enter(attempts, head, record)
+    if (self.hostHeader !== undefined) {
+      this.head = asSent(this.head)
+      this.rewritten = { host: self.hostHeader, asked: rewriteHost(head, self.hostHeader) }
+      return refused
+    }
+    if (outside?.host === undefined) return refused
     this.head = asSent(this.head)
     if ('authority' in head) head.authority = outside.host
     else head.set('host', outside.host)
@@ -81,8 +90,9 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     return undefined
   }
 
-  editResponse(head: ReadableHead): void {
+  editResponse(head: EditableHead & ReadableHead): void {
     this.record.responded(head)
+    if (this.rewritten !== undefined) restoreHost(head, this.rewritten.host, this.rewritten.asked)
   }
 
   stillAllowed(): boolean {

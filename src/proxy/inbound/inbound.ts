@@ -22,6 +22,7 @@ import { defaultHttp1Limits, type Http1Limits } from '../http1/limits.ts'
 import { serveHttp2 } from '../http2/connection.ts'
 import { appChannelLimits, defaultHttp2Limits, type Http2Limits } from '../http2/limits.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
+import type { AppAddress } from './app-address.ts'
 import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
 import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
@@ -79,6 +80,7 @@ export interface InboundOptions extends EarliestTime {
   logger: Logger
   limits?: Partial<Http1Limits & Http2Limits>
   /** Default: a connection to the app's address. */
+  appAddress?: AppAddress
   dialApp?: DialApp | undefined
   /** In a shared process: for the connections of callers, and for those to the app. */
   callerShare?: CpuShare | undefined
@@ -123,7 +125,7 @@ export class Inbound {
     this.#failures = new FailureLog(options.logger)
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
-    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appShare)
+    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appShare, options.appAddress)
     this.#appPool = appPool(options.binding, this.#appDialer)
     this.#appHttp2Pool = appHttp2Pool(options.binding, this.#http2Limits, this.#appDialer)
     this.#accepted = metrics.connections('inbound')

@@ -10,7 +10,7 @@ import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import type { UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
-import { rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
+import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { failureText, limitReached, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
@@ -20,6 +20,7 @@ import type { Upstream } from '../upstream/upstream.ts'
 import type { Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
 import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
+import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
 
 export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no-route' }
 /** The failure that the server's sidecar reported. */
@@ -60,6 +61,7 @@ function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {
 
 /** A request head of HTTP/1.1 or HTTP/2. */
 export interface OutboundHead extends RouteFacts, Hashable, EditableHead {
+  get(name: string): string | undefined
   retarget(target: string): void
 }
 
@@ -78,7 +80,7 @@ export interface Admission {
   readonly limits: RequestLimits | undefined
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
-  editResponse(head: EditableHead): void
+  editResponse(head: EditableHead & ReadableHead): void
   /** Whether the request has the tokens that the present rules ask for, and until when by the wall clock. */
   stillAdmits(): boolean
   admitsUntilMs(): number
@@ -121,6 +123,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
   private wasAppUnreached = false
   private router: Router | undefined
   private routed: Routed | undefined
+  /** Set if the route has replaced the Host. */
+  private askedHost: string | undefined
   private head: OutboundHead | undefined
   private tried: Set<Upstream> | undefined
 
@@ -173,6 +177,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
     this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs
     if (route.rewrite !== undefined) head.retarget(rewritten(route.rewrite, head.target, head.path))
+    const host = hostOfRoute(route, split)
+    this.askedHost = host === undefined ? undefined : rewriteHost(head, host)
     if (route.requestHeaders !== undefined) applyHeaderEdit(route.requestHeaders, head, this.client.address)
     if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head, this.client.address)
     return undefined
@@ -201,6 +207,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
   editResponse(head: EditableHead & ReadableHead): void {
     this.record.responded(head)
     const { route, split } = this.routed!
+    if (this.askedHost !== undefined) restoreHost(head, hostOfRoute(route, split)!, this.askedHost)
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
     this.options.admission?.editResponse(head)

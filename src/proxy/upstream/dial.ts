@@ -42,18 +42,28 @@ export interface PlainTarget {
   address: string
   port: number
   socketPath?: string | undefined
+  /** The local address. `address` must then be an IP address of this host. */
+  sourceAddress?: string | undefined
   /** The address is a peer's, so the egress proxy applies. */
   leavesCluster?: boolean | undefined
 }
 
 /** `onSocket` gets the socket before it is connected. */
 export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (socket: Socket) => void): Promise<Dialed<Socket>> {
-  if (!target.socketPath && !dialer.isSingleAttempt(target.address, target.port, target.leavesCluster)) {
+  if (!target.socketPath && !target.sourceAddress && !dialer.isSingleAttempt(target.address, target.port, target.leavesCluster)) {
     return dialTcp(target, timeoutMs, onSocket).then(tcp => (tcp.ok ? { ...tcp, stream: useSharedBuffer(tcp.stream) } : tcp))
   }
-  const options = target.socketPath ? { path: target.socketPath } : { host: target.address, port: target.port }
+  const options = target.socketPath
+    ? { path: target.socketPath }
+    : { host: target.address, port: target.port, localAddress: target.sourceAddress }
   const socket = tryOpen(() => useSharedBuffer(connectTcp({ ...options, ...socketOptions })))
   if (socket) onSocket?.(socket)
+  return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
+}
+
+/** Like `dialPlain`, for Node's HTTP clients, which need a socket with a read buffer of its own. */
+export function dialUnshared({ address, port, sourceAddress }: PlainTarget, timeoutMs: number): Promise<Dialed<Socket>> {
+  const socket = tryOpen(() => connectTcp({ host: address, port, localAddress: sourceAddress, noDelay: true }))
   return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
 }
 

@@ -33,12 +33,21 @@ t.test('each step takes effect for its caller, and changes nothing for others', 
   })
   const property = fc.property(fc.array(step), steps => {
     const stored = new Map<string, ServiceIntentions>()
-    const entries: ShareEntries = { partition: 'default', exports: undefined, intentions: name => stored.get(name) }
+    const entries: ShareEntries = {
+      partition: 'default',
+      exports: undefined,
+      intentions: name => stored.get(name),
+      resolver: () => undefined,
+      defaults: () => undefined,
+      protocol: () => 'tcp',
+      isService: () => false,
+    }
     return steps.every(({ isShare, service, ...caller }) => {
       if (isShare && caller.name === '') return true
       const before = calls.map(each => isAllowed(entries, each))
       for (const entry of isShare ? share(entries, [service], [caller], {}) : unshare(entries, new Map([[service, [caller]]]))) {
         if (entry.kind === 'exported-services') entries.exports = entry
+        else if (entry.kind !== 'service-intentions') return false
         else if (entry.sources.length > 0 && checkConfigEntry(entry) !== undefined) return false
         else stored.set(entry.name, normaliseConfigEntry(entry))
       }

@@ -15,6 +15,7 @@ import { defaultPartition, otherPartition } from '../../../mesh/partition-name.t
 import { isSameName } from '../../../mesh/service-name.ts'
 import {
   confirmsHeader,
+  appSettingsHeader,
   exposesChecksHeader,
   heldRevisionHeader,
   internalApi,
@@ -31,6 +32,8 @@ import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+
+const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader]
 
 export interface ProxySnapshotsOptions {
   link: ServerLink
@@ -121,8 +124,9 @@ export class ProxySnapshots {
     const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
     if (!owner) return false
-    const feed = this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, [exposesChecksHeader, confirmsHeader]))
-    return feed !== undefined && feed.awaitsOthers(ask!, process!)
+    return [featureHeaders, featureHeaders.filter(name => name !== appSettingsHeader)].some(features =>
+      this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, features))?.awaitsOthers(ask!, process!),
+    )
   }
 
   /** Undefined if another program asks: proxies send their token in one header. */
@@ -160,7 +164,7 @@ export class ProxySnapshots {
     }
     const feed = this.#feedOf(
       owner,
-      [exposesChecksHeader, confirmsHeader].filter(name => name in response.req.headers),
+      featureHeaders.filter(name => name in response.req.headers),
       isRegisteredHere,
     )
     const names = parseNames(response.req.headers[namesHeader]?.toString())

@@ -20,6 +20,7 @@ import { parseSpiffeId, serviceId } from '../../../mesh/spiffe.ts'
 import {
   confirmsHeader,
   DefaultCall,
+  appSettingsHeader,
   exposesChecksHeader,
   FoundWay,
   heldRevisionHeader,
@@ -165,7 +166,8 @@ async function snapshot(call: Call): Promise<Reply> {
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
       const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
-      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy })
+      const lacksAppSettings = call.header(appSettingsHeader) === undefined
+      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy, lacksAppSettings })
       // A client-only sidecar has no registration, and enforces only imports.
       const registered = call.unfiltered.serviceOf(node, proxyId)
       const process = call.header(confirmsHeader)?.slice(0, 64)

@@ -1,4 +1,5 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
+import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { compareText } from '../../../lib/order.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
@@ -12,16 +13,20 @@ import {
   renewalAdvice,
   requestTermsOf,
   share,
+  sharedMembers,
   unshare,
   wasDenied,
   type PeerCaller,
   type ShareEntries,
   type ShareEntry,
 } from '../../../mesh/config/shares.ts'
+import { memberNamesOf } from '../../../mesh/config/share-members.ts'
+import { sourceAddressKey, sourceAddressOf } from '../../../mesh/config/source-address.ts'
+import { hostHeaderOf, isHostHeader } from '../../../mesh/match/host-rewrite.ts'
 import { parseServiceName } from '../../../mesh/explain/why-report.ts'
 import { isHttpLike } from '../../../mesh/protocol.ts'
 import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
-import { isSameName, nameKey } from '../../../mesh/service-name.ts'
+import { isSameName, memberMeta, nameKey } from '../../../mesh/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../wire/shares.ts'
 import { refineActor } from '../../audit/actor.ts'
 import { readChain } from '../../catalog/chains.ts'
@@ -32,12 +37,16 @@ import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 
+/** A member needs up to five writes, and etcd allows 128 in a transaction. */
+const maxMembers = 20
 const texts = { prefix: 'Request decode failed' }
 
 function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
   const exports = tables.configEntry('exported-services', partition).value
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
   const importers = new Set(exports?.services.flatMap(each => each.consumers.map(({ peer }) => peer)))
+  const resolver = (name: string) => tables.configEntry('service-resolver', name).value
+  const membersAt = (service: string, peer: string) => sharedMembers({ exports, resolver }, service, peer)
   const row = (Service: string, Peer: string, source?: IntentionSource): ShareRow => ({
     Service,
     Peer,
@@ -47,6 +56,8 @@ function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] 
     ExpiresAt: (source && expiryOf(source)) ?? '',
     Limits: quotaText(source?.limits),
     PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
+    ...(membersAt(Service, Peer).length > 0 && { Members: membersAt(Service, Peer) }),
+    HostHeader: hostHeaderOf(tables.configEntry('service-defaults', Service).value),
   })
   const rows = tables
     .configEntries('service-intentions')
@@ -60,7 +71,10 @@ function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] 
       listed.add(`${nameKey(name)}@${peer}`)
       rows.push(row(name, peer))
     }
-  return rows.sort((a, b) => compareText(a.Service, b.Service) || compareText(a.Peer, b.Peer) || compareText(a.Caller, b.Caller))
+  const members = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
+  return rows
+    .filter(each => each.Caller !== '' || !members.has(`${each.Service}@${each.Peer}`))
+    .sort((a, b) => compareText(a.Service, b.Service) || compareText(a.Peer, b.Peer) || compareText(a.Caller, b.Caller))
 }
 
 function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
@@ -89,26 +103,48 @@ async function put(call: Call): Promise<Reply> {
     throw badRequest(
       `paths and methods need an HTTP service, and ${services.find(isTcp)} is tcp: start it with --protocol http, or share it separately`,
     )
+  const members = [...new Set(request.members)]
+  if (members.length > 0 && (services.length > 1 || services[0] === '*'))
+    throw badRequest('members belong to one service: share it separately')
+  if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)
+  const { hostHeader } = request
+  if (hostHeader && !isHostHeader(hostHeader))
+    throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
+  if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
+  if (hostHeader && services.some(isTcp))
+    throw badRequest(`a Host header needs an HTTP service, and ${services.find(isTcp)} is tcp: start it with --protocol http`)
   const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const hasExpiry = (service: string, caller: PeerCaller) =>
     call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
   if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
     refineActor({ operation: 'share renewal' })
-  const result = await change(call, dryRun, entries => share(entries, services, callers, { ...request, expiresAt }))
+  const result = await change(call, dryRun, entries => share(entries, services, callers, { ...request, members, expiresAt }))
   for (const service of services) {
     for (const { name, peer, limits, expiresAt: end } of call.agent.tables.configEntry('service-intentions', service).value?.sources ?? [])
       if (name === '*' && (end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
         result.Warnings.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
-    if (isTcp(service))
+    if (isTcp(service) && !hasSourceAddress(service, call))
       result.Warnings.push(
-        `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser`,
+        `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser. To connect from another address, start its sidecar with --source-address 127.0.0.6 (Proxy.Config.${sourceAddressKey})`,
       )
     for (const target of targetsOf(service, call).filter(each => !services.includes(each)))
       result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: share it, too`)
   }
+  const present = new Set(call.agent.tables.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
+  const absent = members.filter(each => !present.has(each))
+  if (absent.length > 0)
+    result.Warnings.push(
+      `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
+    )
   if (call.unfiltered.gateways().value.length === 0)
     result.Warnings.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
   return json({ ...result, Access: await reportAccess(call) })
+}
+
+/** True if every sidecar of the service connects from another address than 127.0.0.1. `check` reports those that cannot. */
+function hasSourceAddress(service: string, { unfiltered }: Call): boolean {
+  const sidecars = unfiltered.connectInstances(service).value
+  return sidecars.length > 0 && sidecars.every(each => (sourceAddressOf(each.service.proxy) ?? ipv4Loopback) !== ipv4Loopback)
 }
 
 function targetsOf(service: string, { unfiltered, agent, caller }: Call): string[] {
@@ -125,7 +161,10 @@ async function remove(call: Call): Promise<Reply> {
   const revocation = (entries: ShareEntries, given: readonly string[], callers: typeof named) => {
     const rows = rowsOf(call.unfiltered, call.partition)
     const ofNamed = rows.filter(row => callers.some(each => each.peer === row.Peer)).map(row => row.Service)
-    const peersOf = (service: string) => rows.filter(row => row.Service === '*' || isSameName(row.Service, service)).map(row => row.Peer)
+    const peersOf = (service: string) =>
+      rows
+        .filter(row => row.Service === '*' || [row.Service, ...(row.Members ?? [])].some(each => isSameName(each, service)))
+        .map(row => row.Peer)
     const services = distinct(given.length > 0 ? given : ofNamed)
     return unshare(entries, new Map(services.map(each => [each, callers.length > 0 ? callers : distinct(peersOf(each)).map(wholePeer)])))
   }
@@ -156,7 +195,7 @@ async function change(call: Call, isDryRun: boolean | undefined, compute: (entri
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   return {
     Diff,
-    Warnings: [...new Set(changes.flatMap(each => entryNotes(each.after, { mayHaveEnvoys })))],
+    Warnings: [...new Set(changes.flatMap(({ after }) => (after.kind === 'service-defaults' ? [] : entryNotes(after, { mayHaveEnvoys }))))],
   }
 }
 
@@ -177,6 +216,14 @@ export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntr
 function linesOf(entry: ShareEntry): string[] {
   if (entry.kind === 'exported-services')
     return entry.services.flatMap(({ name, consumers }) => consumers.flatMap(({ peer }) => (peer ? `${name} to ${peer}` : [])))
+  if (entry.kind === 'service-defaults')
+    return [`protocol ${entry.protocol || 'tcp'}`, ...(hostHeaderOf(entry) ? [`Host header ${hostHeaderOf(entry)}, for all callers`] : [])]
+  if (entry.kind === 'service-resolver') {
+    const { redirect, subsets = {} } = entry
+    return redirect
+      ? [`redirect to the subset ${redirect.serviceSubset} of ${redirect.service}`]
+      : Object.keys(subsets).map(each => `subset ${each}`)
+  }
   return entry.sources.map(source => {
     const terms = [
       accessText(source),
@@ -212,7 +259,7 @@ export const shareRoutes: Route[] = [
     path: sharesPath,
     needs: permission('mesh', 'write'),
     body: ShareRequest,
-    what: 'exports services to peers and allows their callers, atomically; also needs intentions:write',
+    what: 'exports services to peers and allows their callers, atomically; also needs intentions:write, and service:write for members or a Host header',
     handler: put,
   },
   {

@@ -75,7 +75,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
       [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports],
     ]
   }
-  yield ['shares', await checkShares(client, sameAgent, nowMs).catch(unchecked)]
+  yield ['shares', [...(await checkShares(client, sameAgent, nowMs).catch(unchecked)), ...problems(/^member-/)]]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
@@ -175,8 +175,22 @@ async function checkShares(client: AgentClient, sameAgent: string, nowMs: number
   for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
     const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
     if (result) results.push(result)
+    if (result && result.State === 'ok') results.push(...(await checkMembers(client, row)))
   }
-  return results.map(each => ({ ...each, Next: each.Next && withFlags(each.Next, sameAgent) }))
+  return [...new Map(results.map(each => [each.Text, each])).values()].map(each => ({
+    ...each,
+    Next: each.Next && withFlags(each.Next, sameAgent),
+  }))
+}
+
+async function checkMembers(client: AgentClient, { Service, Caller, Peer, Members = [] }: ShareRow): Promise<Result[]> {
+  const results: Result[] = []
+  for (const member of Members) {
+    const { verdict, text } = await why(client, { source: `${Caller.replace('*', '') || someCaller}@${Peer}`, destination: member })
+    const next = `start it as a pod of that name or with --member ${member}; if it is gone: isthmus unshare ${member}`
+    if (verdict === 'unreachable') results.push(warning(`the member ${member} of ${Service}: ${text}`, next))
+  }
+  return results
 }
 
 async function checkShare(

@@ -1,0 +1,45 @@
+/** Finds the addresses at which programs of this host listen, without connecting to them. Only Linux tells; elsewhere there are none. */
+import { open } from 'node:fs/promises'
+import { SocketAddress } from 'node:net'
+import { endianness } from 'node:os'
+
+const listenState = '0A'
+const maxTableBytes = 4 * 1024 * 1024
+
+type Table = [address: string, port: number][]
+let next: Promise<Table> | undefined
+let last: Promise<unknown> = Promise.resolve()
+
+/** Never rejects. Callers share the next read of the kernel's tables, so the result is never older than the call. */
+export async function listeningAddresses(port: number): Promise<string[]> {
+  last = next ??= last.then(async () => {
+    next = undefined
+    return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/net/${name}`).catch((): Table => [])))).flat()
+  })
+  return [...new Set((await next).flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
+}
+
+async function readTable(path: string): Promise<Table> {
+  const file = await open(path)
+  let text = ''
+  try {
+    // Listeners come first, and a busy host has far more connections.
+    while (text.length < maxTableBytes) {
+      const { buffer, bytesRead } = await file.read()
+      const chunk = buffer.toString('latin1', 0, bytesRead)
+      text += chunk
+      if (!chunk.includes(` ${listenState} `)) break
+    }
+  } finally {
+    await file.close()
+  }
+  return [...text.matchAll(/: ([\dA-F]+):([\dA-F]{4}) \S+ 0A /g)].map(([, address, port]) => [address!, Number.parseInt(port!, 16)])
+}
+
+function addressOf(hex: string): string {
+  const bytes = Buffer.from(hex, 'hex')
+  if (endianness() === 'LE') bytes.swap32()
+  if (bytes.length === 4) return bytes.join('.')
+  const address = bytes.toString('hex').replace(/(.{4})(?!$)/g, '$1:')
+  return new SocketAddress({ address, family: 'ipv6' }).address.replace(/^::ffff:(?=\d+\.)/, '')
+}

@@ -1,0 +1,40 @@
+/**
+ * Chooses the loopback address of one app. An app that binds `localhost` may get only ::1, so that is tried when 127.0.0.1 refuses. Another program
+ * may have the same port on ::1, and must not get the app's calls while the app is down. So a port that was ever open on 127.0.0.1 stays there.
+ */
+import { listeningAddresses } from './listeners.ts'
+
+export const ipv4Loopback = '127.0.0.1'
+
+/** The name of the check that a service without checks gets. It follows the app to ::1, whereas a written check has the address that it names. */
+export const appCheckName = 'App Listening'
+
+const foreignPorts = new Set<number>()
+
+/** Records that ::1 had this port before this process started its app. */
+export function noteForeignListener(port: number): void {
+  foreignPorts.add(port)
+}
+
+export class Loopback {
+  readonly #ipv4Ports = new Set<number>()
+
+  /** `attempt` connects to one address. If both fail, the result is that of 127.0.0.1. */
+  async connect<Result extends { ok: boolean }>(
+    port: number,
+    attempt: (address: string) => Promise<Result>,
+    isRefused: (result: Result) => boolean,
+  ): Promise<Result> {
+    const first = await attempt(ipv4Loopback)
+    if (first.ok) this.#ipv4Ports.add(port)
+    if (!isRefused(first) || this.#ipv4Ports.has(port) || foreignPorts.has(port)) return first
+    const second = await attempt('::1')
+    return second.ok ? second : first
+  }
+
+  /** Learns where the app listens before its first call. */
+  async observe(port: number): Promise<void> {
+    if (this.#ipv4Ports.has(port)) return
+    if ((await listeningAddresses(port)).some(each => each === ipv4Loopback || each === '0.0.0.0')) this.#ipv4Ports.add(port)
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * Gives a request another Host, and keeps what the app compares with it consistent. A request is same-origin for the app exactly if it was so for the
+ * client: an Origin or Referer of the former host gets the new one, and one that merely names the new host is made foreign. No X-Forwarded-Host is
+ * added, because Rails and others would check that in place of Host. mesh/envoy/host-script.ts does the same in an Envoy.
+ */
+
+/** The key in the `Meta` of service-defaults with the Host that the service's sidecars send to the app. */
+export const hostHeaderMeta = 'isthmus-host-header'
+
+export const foreignHost = 'cross-origin.invalid'
+export const requestUrlHeaders = ['origin', 'referer'] as const
+export const responseUrlHeaders = ['location', 'content-location'] as const
+
+interface Head {
+  get(name: string): string | undefined
+  remove(name: string): void
+  append(name: string, value: string): void
+}
+
+export interface AddressedHead extends Head {
+  /** HTTP/1.1 only: the value of the Host field. */
+  host?: string | undefined
+  /** HTTP/2 only. */
+  authority?: string | undefined
+}
+
+export function isHostHeader(value: string): boolean {
+  return value.length <= 261 && /^(?:[\w.-]+|\[[\da-f:.]+\])(?::\d{1,5})?$/i.test(value)
+}
+
+export function hostHeaderOf(defaults: { meta?: Readonly<Record<string, string>> | undefined } | undefined): string | undefined {
+  const host = defaults?.meta?.[hostHeaderMeta]
+  return host !== undefined && isHostHeader(host) ? host : undefined
+}
+
+/** Returns the former host, for `restoreHost`. */
+export function rewriteHost(head: AddressedHead, host: string): string {
+  const asked = head.authority ?? head.get('host') ?? ''
+  if (head.authority === undefined) replace(head, 'host', (head.host = host))
+  else head.authority = host
+  for (const name of requestUrlHeaders) {
+    const url = head.get(name)
+    const next = url && (moved(url, asked, host) ?? moved(url, host, foreignHost))
+    if (next) replace(head, name, next)
+  }
+  if (head.get('x-forwarded-host')?.toLowerCase() === asked.toLowerCase()) replace(head, 'x-forwarded-host', host)
+  return asked
+}
+
+/** Leads a redirect to the app's own host back to the host that the client has asked for. */
+export function restoreHost(response: Head, host: string, asked: string): void {
+  for (const name of responseUrlHeaders) {
+    const url = response.get(name)
+    const next = url && moved(url, host, asked)
+    if (next) replace(response, name, next)
+  }
+}
+
+function replace(head: Head, name: string, value: string): void {
+  head.remove(name)
+  head.append(name, value)
+}
+
+/** Undefined unless the URL has the host `from`. */
+function moved(url: string, from: string, to: string): string | undefined {
+  const [, scheme = '', authority, rest] = /^(https?:)?\/\/([^/?#]*)(.*)$/is.exec(url) ?? []
+  const defaultPort = scheme.length === 'https:'.length ? /:443$/ : /:80$/
+  const plain = (host: string) => host.toLowerCase().replace(defaultPort, '')
+  return authority && plain(authority) === plain(from) ? `${scheme}//${to}${rest}` : undefined
+}

@@ -1,0 +1,35 @@
+/** Decides the address at which a sidecar connects to its app: the registered one, or ::1 by the rules of lib/dial/loopback.ts. */
+import type { Socket } from 'node:net'
+import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
+import { dialPlain, type Dialed } from '../upstream/dial.ts'
+
+type App = NonNullable<Self['app']>
+
+export class AppAddress {
+  readonly #loopback = new Loopback()
+  #self: Self | undefined
+
+  /** A sidecar's `self` changes when its app becomes healthy, so each worker learns the app's address even without a call. */
+  update(self: Self): void {
+    if (self === this.#self) return
+    this.#self = self
+    if (!self.app || !this.#mayFallBack(self.app)) return
+    const paths = [...self.expose, ...(self.exposedChecks?.paths ?? [])]
+    for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)
+  }
+
+  dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialPlain): Promise<Dialed<Socket>> {
+    if (!this.#mayFallBack(app)) return dial(app, timeoutMs)
+    return this.#loopback.connect(
+      app.port,
+      address => dial({ ...app, address }, timeoutMs),
+      dialed => !dialed.ok && dialed.cause === 'ECONNREFUSED',
+    )
+  }
+
+  /** An app may trust ::1 like 127.0.0.1, which a source address is meant to avoid. */
+  #mayFallBack({ address, port, socketPath, sourceAddress }: App): boolean {
+    return address === ipv4Loopback && !socketPath && !sourceAddress && !this.#self?.othersIpv6Ports?.includes(port)
+  }
+}

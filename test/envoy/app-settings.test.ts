@@ -1,0 +1,119 @@
+// What an app sees of its callers, behind a sidecar of isthmus and behind an Envoy: the Host header, and the source address.
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import t, { type Test } from 'tap'
+import { freePorts } from '../support/free-ports.ts'
+import { call, until } from '../support/processes.ts'
+import { registerWeb } from '../support/two-clusters.ts'
+import { skip, startEnvoy, startHost } from './envoy.ts'
+
+for (const isEnvoy of [false, true]) {
+  await t.test(isEnvoy ? 'Envoys' : 'sidecars of isthmus', { skip: isEnvoy && skip }, async t => {
+    const host = await startHost(t, 'dc1')
+    const { cluster } = host
+    const app = createServer(({ headers, socket }, response) => {
+      response.setHeader('location', headers['x-redirect'] ?? '/')
+      response.end(JSON.stringify({ ...headers, from: socket.remoteAddress }))
+    })
+    await once(app.listen(0, '127.0.0.1').unref(), 'listening')
+    const Port = (app.address() as AddressInfo).port
+    const [port, exposed] = (await freePorts(2)) as [number, number]
+    const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
+    await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
+    const Proxy = {
+      Config: { isthmus_source_address: '127.0.0.6' },
+      Expose: { Paths: [{ Path: '/health', ListenerPort: exposed, LocalPathPort: Port }] },
+    }
+    await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: { Proxy } } })
+    await registerWeb(cluster, [{ DestinationName: 'api', LocalBindPort: port }])
+    await Promise.all(
+      ['api', 'web'].map(name =>
+        isEnvoy ? startEnvoy(t, host, `${name}-sidecar-proxy`, { drains: true }) : cluster.proxy(name, 'sidecar', '--for', name),
+      ),
+    )
+    const send = (headers: Record<string, string> = {}) => call(port, '/', { headers: { host: 'api.example', ...headers } })
+    const seen = async (headers?: Record<string, string>) => (await send(headers)).json as Record<string, string>
+    const hostBecomes = (name: string) => until(`the app gets ${name}`, async () => (await seen())['host'] === name)
+    await hostBecomes('api.example')
+
+    await t.test('the app sees the source address', async t => {
+      t.equal((await seen())['from'], '127.0.0.6')
+      t.match((await call(exposed, '/health')).json, { from: '127.0.0.6' }, 'also on an exposed path')
+    })
+
+    const translates = (own: string) => async (t: Test) => {
+      const same = await seen({ origin: 'http://API.example:80', referer: 'http://api.example/form?a=b' })
+      t.match(same, { origin: `http://${own}`, referer: `http://${own}/form?a=b` }, 'a same-origin request stays one')
+      t.notOk(same['x-forwarded-host'])
+      for (const origin of [
+        'http://evil.example',
+        'http://api.example.evil.example',
+        'http://api.example:81',
+        'http://api.example@evil.example',
+        'null',
+      ])
+        t.equal((await seen({ origin }))['origin'], origin, `${origin} is unchanged`)
+      t.equal(
+        (await seen({ origin: `http://${own}` }))['origin'],
+        'http://cross-origin.invalid',
+        'a cross-origin request does not become same-origin',
+      )
+      t.equal((await send({ 'x-redirect': `http://${own}/next` })).headers['location'], 'http://api.example/next')
+      t.equal((await send({ 'x-redirect': 'https://login.example/' })).headers['location'], 'https://login.example/')
+    }
+
+    await t.test('a router and a splitter set Host', async t => {
+      await write({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { RequestHeaders: { Set: { Host: 'routed:1' } } } }] })
+      await hostBecomes('routed:1')
+      if (!isEnvoy) await t.test('with Origin, Referer and Location', translates('routed:1'))
+      await write({ Kind: 'service-splitter', Name: 'api', Splits: [{ Weight: 100, RequestHeaders: { Set: { host: 'split:2' } } }] })
+      await hostBecomes('split:2')
+      for (const kind of ['service-router', 'service-splitter']) await cluster.api('DELETE', `/v1/config/${kind}/api`)
+      await hostBecomes('api.example')
+    })
+
+    await t.test('share --host-header sets Host after authorization', async t => {
+      const Permissions = [
+        {
+          Action: 'deny',
+          HTTP: {
+            Header: [
+              { Name: 'origin', Exact: 'http://localhost:8000' },
+              { Name: 'x-redirect', Exact: 'guarded' },
+            ],
+          },
+        },
+        { Action: 'allow', HTTP: { PathPrefix: '/' } },
+      ]
+      await write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions }] })
+      const share = (value: string) => cluster.cli('share', 'api', '--with', 'web@east', '--host-header', value)
+      t.match(await share('http://localhost'), { code: 1, stderr: 'is not a Host header' })
+      t.match((await share('localhost:8000')).stdout, '+ service-defaults/api: Host header localhost:8000')
+      await hostBecomes('localhost:8000')
+      await t.test('with Origin, Referer and Location', translates('localhost:8000'))
+      t.equal(
+        (await send({ origin: 'http://api.example', 'x-redirect': 'guarded' })).status,
+        200,
+        'intentions see the Origin as it was sent',
+      )
+      await share('')
+      await hostBecomes('api.example')
+    })
+
+    if (isEnvoy) return
+    await t.test('settings that cannot work are refused or reported', async t => {
+      const register = (proxy: object) =>
+        cluster.api('PUT', '/v1/agent/service/register', { Name: 'db', Port, Connect: { SidecarService: { Proxy: proxy } } }, true)
+      t.match(await register({ Config: { isthmus_source_address: '::1' } }), { status: 400, text: 'not an IPv4 loopback address' })
+      t.match(await register({ ...Proxy, LocalServiceAddress: 'localhost' }), { status: 400, text: 'needs an app at an IPv4 address' })
+      await register({})
+      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '--source-address 127.0.0.6')
+      await register({ Config: Proxy.Config })
+      t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '127.0.0.1', 'no warning with a source address')
+      const RequestHeaders = { Set: { Host: 'a b', Upgrade: 'x' } }
+      const { headers } = await write({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { RequestHeaders } }] })
+      t.match(JSON.stringify(headers), /is not HOST or HOST:PORT.*routes cannot modify it/)
+    })
+  })
+}

@@ -6,8 +6,11 @@ import { podCheck } from './kubernetes.ts'
 import type { Self } from './plan/snapshot.ts'
 import { lanAddress, type CheckServiceNode, type NodeService } from './service.ts'
 
-/** `dns` gets the captured queries of the app, `stubZone` those that the host's resolver forwards. */
-export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654 } as const
+/**
+ * `dnsRelay` gets the captured queries of the app, each with the address of its name server. `dns` gets those whose server is unknown, as under the rules of
+ * earlier releases. `stubZone` gets those that the host's resolver forwards.
+ */
+export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654, dnsRelay: 8655 } as const
 export const virtualNetwork = '240.0.0.0/4'
 
 export function isVirtualAddress(address: string): boolean {

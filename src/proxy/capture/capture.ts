@@ -2,7 +2,7 @@
  * Serves the connections that firewall rules redirect to a transparent sidecar, by their original destination. Its ports are on loopback, and a connection
  * that no rule has redirected is refused: only the captured app calls with this identity. A port that cannot be bound never keeps the sidecar from serving.
  */
-import type { Socket as UdpSocket } from 'node:dgram'
+import type { RemoteInfo, Socket as UdpSocket } from 'node:dgram'
 import { isIP, type Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { hostPort, type HostPort } from '../../lib/address.ts'
@@ -22,6 +22,7 @@ import { Listener } from '../sockets/listener.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { dialPlain } from '../upstream/dial.ts'
+import { DnsRelay } from './dns-relay.ts'
 import { peekHost } from './host-peek.ts'
 import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
@@ -35,6 +36,7 @@ export class Capture {
   readonly #parts: ByNameParts
   readonly #failures: FailureLog
   readonly #dns: MeshDns
+  readonly #relay: DnsRelay
   /** Connections of callers without mTLS. */
   readonly #plaintext: RevocableSockets
   /** The local address and destination of this sidecar's own connections to hosts outside the mesh. */
@@ -53,6 +55,10 @@ export class Capture {
     this.#plaintext = new RevocableSockets(parts.cpuShare)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
+    this.#relay = new DnsRelay(
+      message => this.#dns.answer(message),
+      () => this.#failures.report('warn', '', `refused a DNS query: ${loopText()}`),
+    )
   }
 
   /** Resolves after the first attempt to bind each port. */
@@ -69,6 +75,7 @@ export class Capture {
       for (const host of [own, ...usualHosts]) {
         this.#listen('capture', { host, port: transparent.outboundPort }, socket => this.#serve(socket))
         this.#serveDns({ host, port: capturePorts.dns })
+        this.#relayDns({ host, port: capturePorts.dnsRelay })
       }
       this.#serveDns({ host: own, port: capturePorts.stubZone })
     }
@@ -93,6 +100,7 @@ export class Capture {
   close(): void {
     this.#stopListening()
     this.#dns.close()
+    this.#relay.close()
   }
 
   /** The usual loopback addresses are for a network namespace with one sidecar. On a shared host another one may have them. */
@@ -104,30 +112,51 @@ export class Capture {
     return listener
   }
 
+  /** Serves a port whose queries do not say which name server they were sent to. */
   #serveDns(at: HostPort): void {
-    const { logger } = this.#parts
     const isStubZone = at.port === capturePorts.stubZone
-    const respond = (message: Buffer, transport: Transport) =>
-      this.#dns.respond(message, transport, isStubZone).catch((error: unknown) => {
-        logInternalError(logger, error, 'answering a DNS query')
-        return undefined
-      })
+    const respond = (message: Buffer, transport: Transport) => this.#guarded(this.#dns.respond(message, transport, isStubZone))
     const { server } = createTcpServer({ respond: message => respond(message, 'tcp'), clock: systemClock, onConnections() {} })
-    // Whoever has the TCP port serves UDP, too.
-    this.#listen(isStubZone ? 'DNS zone' : 'DNS', at, socket => server.emit('connection', toNodeSocket(socket))).whenListening(() => {
+    const onConnection = (socket: ClientSocket) => server.emit('connection', toNodeSocket(socket))
+    this.#listenForDns(isStubZone ? 'DNS zone' : 'DNS', at, onConnection, message => respond(message, 'udp'))
+  }
+
+  /** Linux reports the original destination only for TCP. For UDP, the rules put it into the source address (connect/redirect-rules.ts). */
+  #relayDns(at: HostPort): void {
+    const onConnection = (socket: ClientSocket) => {
+      const server = originalDestination(socket)?.host
+      if (server === undefined) socket.destroy()
+      else void this.#relay.tcp(toNodeSocket(socket), server)
+    }
+    this.#listenForDns('DNS relay', at, onConnection, (message, { address, port }) => this.#guarded(this.#relay.udp(message, address, port)))
+  }
+
+  /** Whoever has the TCP port serves UDP, too. */
+  #listenForDns(
+    what: string,
+    at: HostPort,
+    onConnection: (socket: ClientSocket) => void,
+    respond: (message: Buffer, from: RemoteInfo) => Promise<Buffer | undefined>,
+  ): void {
+    this.#listen(what, at, onConnection).whenListening(() => {
       try {
         const udp = bindSharedUdp(at).on('error', () => {})
         this.#udp.push(udp)
-        udp.on('message', (message, { address, port }) => {
-          void respond(message, 'udp').then(reply => reply && port > 0 && this.#udp.includes(udp) && udp.send(reply, port, address))
+        udp.on('message', (message, from) => {
+          const { address, port } = from
+          void respond(message, from).then(reply => reply && port > 0 && this.#udp.includes(udp) && udp.send(reply, port, address))
         })
       } catch (error) {
-        logger.warn(
+        this.#parts.logger.warn(
           { address: hostPort(at.host, at.port), code: messageOf(error) },
           'cannot serve DNS over UDP: free the port, then restart',
         )
       }
     })
+  }
+
+  #guarded(reply: Promise<Buffer | undefined>): Promise<Buffer | undefined> {
+    return reply.catch((error: unknown) => void logInternalError(this.#parts.logger, error, 'answering a DNS query'))
   }
 
   #serve(client: ClientSocket): void {
@@ -162,7 +191,7 @@ export class Capture {
     if (this.#self!.meshDestinationsOnly)
       return this.#refuse(socket, `${hostPort(to.host, to.port)} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
     if (this.#ownFlows.has(flowOf(socket.remotePort, to)))
-      return this.#refuse(socket, `the sidecar's own connections are captured; run redirect-traffic with --proxy-uid ${process.getuid!()}`)
+      return this.#refuse(socket, loopText())
     // Node binds the local port in the next tick.
     const noteFlow = (own: Socket) =>
       process.nextTick(() => {
@@ -177,6 +206,10 @@ export class Capture {
     this.#failures.report('warn', '', `refused a connection: ${reason}`)
     resetWhenHeard(socket)
   }
+}
+
+function loopText(): string {
+  return `the sidecar's own connections are captured; run redirect-traffic with --proxy-uid ${process.getuid!()}`
 }
 
 function flowOf(sourcePort: number | undefined, { host, port }: HostPort): string {

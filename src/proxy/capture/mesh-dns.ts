@@ -25,13 +25,19 @@ export class MeshDns {
     this.#resolver = resolver
   }
 
+  /** Returns undefined unless the message asks for a name in the mesh. */
+  answer(message: Buffer): Promise<Buffer | undefined> | undefined {
+    const read = readQuery(message)
+    return read.kind === 'query' ? this.#ownAnswer(read.query) : undefined
+  }
+
   /** `isStubZone`: the query comes from the host's resolver, so it must not go back there. systemd-resolved also sends names outside `.consul`. */
   async respond(message: Buffer, transport: Transport, isStubZone: boolean): Promise<Buffer | undefined> {
     const read = readQuery(message)
     if (read.kind !== 'query') return read.kind === 'refused' ? writeRefusal(read) : undefined
     const { query } = read
-    const key = isPlain(query) ? keyOfHost(query.name, this.#resolver) : undefined
-    if (key !== undefined) return this.#answer(query, key)
+    const own = this.#ownAnswer(query)
+    if (own) return own
     if (isStubZone && query.labels.at(-1)?.toLowerCase() !== 'consul') return reply(query, rcodes.refused)
     const forwarded = await (isStubZone ? this.#agent : this.#systemRecursors()).ask(query, transport)
     forwarded?.writeUInt16BE(query.id, 0)
@@ -43,7 +49,12 @@ export class MeshDns {
     this.#system.recursors.close()
   }
 
-  async #answer(query: Query, key: string): Promise<Buffer | undefined> {
+  #ownAnswer(query: Query): Promise<Buffer | undefined> | undefined {
+    const key = isPlain(query) ? keyOfHost(query.name, this.#resolver) : undefined
+    return key === undefined ? undefined : this.#lookUp(query, key)
+  }
+
+  async #lookUp(query: Query, key: string): Promise<Buffer | undefined> {
     const { address, refusal = { reason: 'unknown', text: `${query.name} has no virtual address` } } = await this.#resolver.lookUp(key)
     if (address !== undefined)
       return reply(query, rcodes.noError, query.type === rrTypes.a ? [{ type: 'A', name: query.name, ttl: 0, address }] : [])
@@ -65,7 +76,7 @@ export class MeshDns {
   }
 }
 
-function reply(query: Query, rcode: Rcode, answer: DnsRecord[] = []): Buffer | undefined {
+export function reply(query: Query, rcode: Rcode, answer: DnsRecord[] = []): Buffer | undefined {
   const flags = { authoritative: true, truncated: false, recursionAvailable: true, opt: true }
   return writeReply(query, { ...flags, rcode, answer, authority: [], additional: [] }, { compress: true })
 }

@@ -10,8 +10,10 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { systemCalls, type SystemCalls } from '../../lib/system-calls.ts'
 
 const levels = { ip: 0, socket: 1, ipv6: 41 }
-const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80 }
+const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80, unicastInterface: 50 }
 const families = { ipv4: 2, ipv6: 10 }
+/** Index 1, in network byte order. */
+const loopbackInterface = Uint8Array.of(0, 0, 0, 1)
 const datagramCloseOnExec = 2 | 0o2_000_000
 
 /** Throws with the remedy. */
@@ -66,5 +68,7 @@ export function bindSharedUdp({ host, port }: HostPort): UdpSocket {
   const socket = createSocket(isIpv6 ? 'udp6' : 'udp4').bind({ fd, exclusive: true })
   // libuv has set it.
   set(options.reuseAddress, 0)
+  // The rules give a query the address of its name server as the source. Linux sends from 127/8 to such an address only through the loopback interface.
+  if (!isIpv6) system.setsockopt(fd, levels.ip, options.unicastInterface, loopbackInterface, 4)
   return socket
 }

@@ -3,7 +3,7 @@
  * All values were parsed as numbers or addresses.
  */
 import { hostPort, type HostPort } from '../../../lib/address.ts'
-import { virtualNetwork } from '../../../mesh/transparent.ts'
+import { capturePorts, virtualNetwork } from '../../../mesh/transparent.ts'
 
 export interface Redirection {
   /** On a shared host: only this user's connections are captured, at `address`. Otherwise all TCP of the network namespace. */
@@ -37,6 +37,7 @@ export function redirectRules(redirection: Redirection): string {
   const chains = [
     dnsZone(redirection),
     chain('output', outboundRules(redirection)),
+    dnsSource(redirection),
     app ? '' : chain('prerouting', inbound),
     udpFilter(redirection),
   ]
@@ -78,7 +79,18 @@ function dnsRules({ host, port, changesOnlyPort }: NonNullable<Redirection['dns'
   const query = 'meta l4proto { tcp, udp } th dport 53'
   const toHost = `${query} dnat ${familyOf(host)} to ${hostPort(host, port)}`
   if (changesOnlyPort) return [`${familyOf(host)} daddr ${host} ${toHost}`]
-  return host.startsWith('127.') ? [toHost, `${query} redirect to :${port}`] : [toHost]
+  if (!host.startsWith('127.')) return [toHost]
+  // The sidecar would not learn the interface of a link-local server, so it asks the servers of resolv.conf instead.
+  const linkLocal = port === capturePorts.dnsRelay ? [`ip6 daddr fe80::/10 ${query} redirect to :${capturePorts.dns}`] : []
+  return [toHost, ...linkLocal, `${query} redirect to :${port}`]
+}
+
+/** Linux does not report the original destination of a datagram, so a query reaches the sidecar with the address of its name server as the source. */
+function dnsSource({ dns }: Redirection): string {
+  if (dns?.port !== capturePorts.dnsRelay || dns.changesOnlyPort) return ''
+  const rule = (host: string, family = familyOf(host)) =>
+    `${family} daddr ${host} udp dport ${dns.port} ct status dnat snat ${family} to ct original ${family} daddr`
+  return chain('postrouting', [rule(dns.host), rule('::1')], 'nat', 99)
 }
 
 /**

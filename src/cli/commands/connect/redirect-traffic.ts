@@ -5,6 +5,7 @@ import { existsSync } from 'node:fs'
 import { isIP } from 'node:net'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { InternalClient } from '../../../api-client/internal-client.ts'
+import type { HostPort } from '../../../lib/address.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { createLogger } from '../../../lib/log.ts'
 import { parseNetwork } from '../../../lib/network.ts'
@@ -53,7 +54,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     "Redirect an app's connections to its transparent sidecar",
     context,
     async ({ flags, client }) => {
-      const redirection = flags.undo ? undefined : await redirectionOf(flags, client)
+      const redirection = flags.undo ? undefined : await redirectionOf(flags, client, context)
       const rules = redirection ? redirectRules(redirection) : undoRules(flags.appUid)
       if (flags.print) return void context.stdout.write(rules)
       if (redirection === undefined) return say(context, undo(rules, flags, context))
@@ -104,7 +105,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     .option('--undo', 'remove the rules of the network namespace, or those of --app-uid')
 }
 
-async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirection> {
+async function redirectionOf(flags: Flags, client: AgentClient, context: CliContext): Promise<Redirection> {
   const { appUid, proxyUid, proxyId, consulDnsIp, consulDnsPort } = flags
   if (appUid === undefined && flags.service !== undefined) throw new UserError('--service needs --app-uid USER, the user that runs the app')
   if (appUid === undefined && proxyUid === undefined) throw new UserError(`-proxy-uid is required; ${onHost}`)
@@ -123,7 +124,7 @@ async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirec
     app,
     inboundPort: inboundPort ?? 0,
     outboundPort: self?.transparent?.outboundPort ?? flags.proxyOutboundPort ?? capturePorts.outbound,
-    dns: flags.dns ? { host: app?.address ?? '127.0.0.1', port: capturePorts.dns } : otherDns,
+    dns: flags.dns ? sidecarDns(app?.address ?? '127.0.0.1', flags, context) : otherDns,
     excludedUids: [...(flags.proxyGid === undefined ? [proxyUid] : []), ...(flags.excludeUid ?? [])],
     proxyIds: flags.proxyGid === undefined ? undefined : { uid: proxyUid, gid: flags.proxyGid },
     openUdpPorts: flags.closeInboundUdp ? (flags.openUdpPort ?? []) : undefined,
@@ -131,6 +132,18 @@ async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirec
     excludedOutboundPorts: flags.excludeOutboundPort ?? [],
     excludedNetworks: flags.excludeOutboundCidr ?? [],
   }
+}
+
+/** A running sidecar of an earlier release has no relay. */
+function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
+  const listens = (port: number) => isListening({ host, port }, flags, context) === true
+  return { host, port: !flags.print && listens(capturePorts.dns) && !listens(capturePorts.dnsRelay) ? capturePorts.dns : capturePorts.dnsRelay }
+}
+
+/** Undefined if `ss` cannot tell. */
+function isListening({ host, port }: HostPort, flags: Flags, context: CliContext): boolean | undefined {
+  const { status, stdout } = run(['ss', '-Hltn', 'src', `${host}:${port}`], '', flags, context)
+  return status === 0 ? stdout !== '' : undefined
 }
 
 /** Where the sidecar serves checks and metrics. */
@@ -169,9 +182,10 @@ function undo(rules: string, flags: Flags, context: CliContext): string {
   )
 }
 
-function* warningsOf({ app, outboundPort }: Redirection, flags: Flags, context: CliContext): Generator<string> {
-  const listening = run(['ss', '-Hltn', 'src', `${app?.address ?? '127.0.0.1'}:${outboundPort}`], '', flags, context)
-  if (listening.status === 0 && listening.stdout === '') {
+function* warningsOf({ app, outboundPort, dns }: Redirection, flags: Flags, context: CliContext): Generator<string> {
+  if (flags.dns && dns?.port === capturePorts.dns)
+    yield 'the sidecar runs an earlier release, which sends all queries to the servers of resolv.conf: upgrade it, then run this command again'
+  if (isListening({ host: app?.address ?? '127.0.0.1', port: outboundPort }, flags, context) === false) {
     const lost = flags.dns ? 'captured connections and all DNS queries' : 'captured connections'
     yield `no transparent sidecar${flags.service ? ` of ${flags.service}` : ''} listens yet, so ${lost} fail: start it, or check its name and Mode`
   }

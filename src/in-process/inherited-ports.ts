@@ -36,18 +36,24 @@ let promisedFile: string | undefined
 export function promisePorts(): void {
   // Those of a parent that runs another service.
   for (const name of [variable, placeVariable, fileVariable]) delete process.env[name]
+  promisedFile = makeFile()
+  if (promisedFile) process.env[fileVariable] = promisedFile
+}
+
+function makeFile(): string | undefined {
   try {
     const directory = mkdtempSync(join(tmpdir(), 'isthmus-ports-'))
     process.once('exit', () => rmSync(directory, { recursive: true, force: true }))
-    process.env[fileVariable] = promisedFile = join(directory, 'ports.json')
+    return join(directory, 'ports.json')
   } catch {
     // Without a place for the file, its workers reach upstreams only by their ports.
+    return undefined
   }
 }
 
 /** For a child that must ask the broker for every name, and not use the ports of an ancestor that runs another service. */
-export function placeOnly({ partition, datacenter }: Place): Record<string, string> {
-  return { [variable]: '[]', [fileVariable]: '', [placeVariable]: JSON.stringify({ partition, datacenter }) }
+export function placeOnly(place: Place): Record<string, string> {
+  return variablesOf([], place)
 }
 
 export function rowOf(upstream: NamedPort & { name: string }): Row {
@@ -56,17 +62,25 @@ export function rowOf(upstream: NamedPort & { name: string }): Row {
   return upstream.isBound() ? [...row] : [...row, upstream.spare() ?? null]
 }
 
-export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, { partition, datacenter }: Place): void {
-  const place = { partition, datacenter }
-  const rows = [...upstreams].map(rowOf)
-  const text = JSON.stringify(rows)
-  process.env[placeVariable] = JSON.stringify(place)
-  process.env[variable] = text.length > maxLength ? '[]' : text
-  if (promisedFile === undefined || rows.length === 0) return
+export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, place: Place): void {
+  Object.assign(process.env, variablesOf([...upstreams].map(rowOf), place))
+}
+
+/** Imported hosts that are too many for a variable go into the file: without them, a child would call the public hosts of these names. */
+function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localHosts }: Place): Record<string, string> {
+  const place = { partition, datacenter, importedHosts, localHosts }
+  const fits = (value: object) => JSON.stringify(value).length <= maxLength
+  if (!fits(place)) promisedFile ??= makeFile()
   try {
-    replaceFile(promisedFile, JSON.stringify({ rows, place } satisfies Passed), 0o600, { durable: false })
+    if (promisedFile && (rows.length > 0 || importedHosts))
+      replaceFile(promisedFile, JSON.stringify({ rows, place } satisfies Passed), 0o600, { durable: false })
   } catch {
     // The disk is full, or the directory was cleaned away: tried again with the next plan.
+  }
+  return {
+    [variable]: JSON.stringify(fits(rows) && fits(place) ? rows : []),
+    [placeVariable]: JSON.stringify(fits(place) ? place : { partition, datacenter }),
+    [fileVariable]: promisedFile ?? '',
   }
 }
 

@@ -8,7 +8,7 @@ import { Socket, type NetConnectOpts } from 'node:net'
 import type * as Undici from 'undici'
 import { splitHostPort } from '../lib/address.ts'
 import { MeshError } from '../lib/errors.ts'
-import { hostOf, parseMeshName } from '../mesh/mesh-names.ts'
+import { hostOf, parseImportedHost, parseMeshName } from '../mesh/mesh-names.ts'
 import { current, type Caller, type RunningMesh } from './running-mesh.ts'
 import type { MeshOptions } from './settings.ts'
 
@@ -97,10 +97,17 @@ function createDispatcher(): Undici.Dispatcher {
       const { protocol, hostname: host, port } = options
       if (protocol !== 'http:' && parseMeshName(host) !== undefined)
         return done(new MeshError('invalid', `the mesh adds TLS by itself: call http://${host}`), null)
-      const socket = protocol === 'http:' ? connect({ host, port: port || 80 }) : undefined
+      const isTls = protocol !== 'http:'
+      const isOffered = !isTls || parseImportedHost(host, current.mesh?.place) !== undefined
+      const socket = isOffered ? connect({ host, port: port || (isTls ? 443 : 80) }) : undefined
       if (socket === undefined) return usual(options, done)
       const failed = (error: Error) => done(error, null)
-      socket.once('error', failed).once('connect', () => done(null, socket.off('error', failed)))
+      socket.once('error', failed).once('connect', () => {
+        socket.off('error', failed)
+        // The app's own TLS runs inside that of the mesh.
+        if (isTls) usual({ ...options, httpSocket: socket }, done)
+        else done(null, socket)
+      })
     },
   })
 }

@@ -3,6 +3,7 @@
  * that `isthmus/register` has loaded.
  */
 import type { Socket } from 'node:net'
+import type { Place } from '../mesh/mesh-names.ts'
 import type { Destination, Taken } from './upstream-ports.ts'
 
 /** A service that has proved its identity by mTLS. */
@@ -17,6 +18,8 @@ export interface Caller {
 }
 
 export interface RunningMesh {
+  /** Undefined until the plan is known. */
+  readonly place: Place | undefined
   /** Connects a socket that is for an upstream. */
   take(socket: Socket, destination: Destination): Taken
   /** An address that leads to the upstream of this mesh name, for a client that opens its own sockets. */

@@ -32,6 +32,9 @@ const definitions = {
   'certificate-missing': { why: 'a certificate that the listener names has no entry' },
   'certificate-mismatch': { why: 'no certificate of the listener is for the host' },
   redirected: { why: 'the listener answers with a redirect to HTTPS' },
+  'host-not-enforced': {
+    why: "the imported host is resolved outside the mesh: a local Kubernetes Service has that name, or the caller's sidecar is an Envoy",
+  },
   'upstream-missing': {
     why: "the registration of the caller's sidecar has neither this upstream nor one that leads to it by a route, split, redirect or failover",
   },

@@ -3,7 +3,8 @@
  * every local service may call. With one, only the listed pairs may.
  */
 import { shellWord } from '../lib/shell-word.ts'
-import { hostKey, servicePlaceholder, type ImportedServices } from './config/imported-services.ts'
+import type { ImportedServices } from './config/imported-services.ts'
+import { coversService, serviceOfHost, servicePlaceholder, type ImportedHost } from './imported-hosts.ts'
 import { nameKey } from './service-name.ts'
 
 /** The members of an entry that decide who may call. */
@@ -12,11 +13,6 @@ export type Consent = Pick<ImportedServices, 'name' | 'services'>
 /** The entry that decides for `peer`: its own, or else `*`. */
 export function importEntryOf<T extends Consent>(entries: readonly T[], peer: string): T | undefined {
   return entries.find(each => each.name === nameKey(peer)) ?? entries.find(each => each.name === '*')
-}
-
-/** `name` is that of an item, and may end in `*`. */
-export function coversService(name: string, service: string): boolean {
-  return name.endsWith('*') ? nameKey(service).startsWith(nameKey(name.slice(0, -1))) : nameKey(name) === nameKey(service)
 }
 
 /** The items that cover a service add up. A caller is compared exactly, like the source of an intention that allows. A local service has the peer ''. */
@@ -49,14 +45,6 @@ export function importRefusal(caller: string, target: { service: string; peer: s
   return `this cluster does not import ${target.service}@${target.peer} for ${caller}; to allow the call, an operator runs: ${command}`
 }
 
-export interface ImportedHost {
-  /** In lower case. A pattern starts with `{service}.`. */
-  host: string
-  peer: string
-  /** In lower case. It ends in `*` exactly if `host` is a pattern. */
-  service: string
-}
-
 /** The hosts of all entries, whoever may call them: a refused caller must not fall back to public DNS. A pattern for one service is expanded. */
 export function importedHosts(entries: readonly ImportedServices[]): ImportedHost[] {
   return entries.flatMap(({ name: peer, services }) =>
@@ -65,21 +53,6 @@ export function importedHosts(entries: readonly ImportedServices[]): ImportedHos
       return hosts.map(host => ({ host: service.endsWith('*') ? host : host.replace(servicePlaceholder, `${service}.`), peer, service }))
     }),
   )
-}
-
-/** The service that a host leads to, whether or not the peer shares it. An exact host wins over a pattern, which `isPattern` reports. */
-export function serviceOfHost(
-  hosts: readonly ImportedHost[],
-  given: string,
-): { service: string; peer: string; isPattern: boolean } | undefined {
-  const host = hostKey(given)
-  const exact = hosts.find(each => each.host === host && !each.service.endsWith('*'))
-  if (exact) return { service: exact.service, peer: exact.peer, isPattern: false }
-  const dot = host.indexOf('.')
-  if (dot < 1) return undefined
-  const [service, pattern] = [host.slice(0, dot), servicePlaceholder + host.slice(dot + 1)]
-  const found = hosts.find(each => each.host === pattern && coversService(each.service, service))
-  return found && { service, peer: found.peer, isPattern: true }
 }
 
 /** Describes the first host that would have two meanings. `destinations` are the `service-defaults` with their `Destination` addresses. */

@@ -6,7 +6,7 @@ export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'ist
 /** A check of the pod's node. Only servers write it, and it is critical until they have seen the pod. Its notes are the pod's address. */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 
-/** The ports of a Kubernetes Service that lead into the mesh. */
+/** A Kubernetes Service, with the ports that lead into the mesh. One without such a port is stored for its names, which win over imported host patterns. */
 export interface ClusterIp {
   namespace: string
   name: string

@@ -129,8 +129,9 @@ t.test('a Service joins the mesh with its first ready pod, honors its selector, 
   const shows = (expected: object) =>
     eventually(
       () =>
-        JSON.stringify(Object.fromEntries(parts.tables.clusterIps().value.map(each => [each.name, each.ports]))) ===
-        JSON.stringify(expected),
+        JSON.stringify(
+          Object.fromEntries(parts.tables.clusterIps().value.flatMap(each => (each.ports.length > 0 ? [[each.name, each.ports]] : []))),
+        ) === JSON.stringify(expected),
     )
   add('staging', 'foreign', { app: 'api' })
   add('shop', 'headless', { app: 'api' }, 'None')
@@ -139,6 +140,8 @@ t.test('a Service joins the mesh with its first ready pod, honors its selector, 
   const port = { port: 80, service: 'api' }
   first.setReady(true)
   await shows({ all: [port] })
+  const headless = parts.tables.clusterIps().value.find(each => each.name === 'headless')
+  t.ok(headless?.hosts.includes('headless.shop.svc.cluster.local'), 'the names of a Service outside the mesh are stored, too')
   second.setReady(true)
   await shows({ all: [port], one: [{ ...port, instances: [second.address] }] })
   api.delete(second.path)

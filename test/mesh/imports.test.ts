@@ -3,7 +3,8 @@ import t from 'tap'
 import { checkConfigEntry, normaliseConfigEntry } from '../../src/mesh/config/config-entry-check.ts'
 import { parseConfigEntry } from '../../src/mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../src/mesh/config/imported-services.ts'
-import { hostConflict, importedHosts, mayImport, serviceOfHost } from '../../src/mesh/imports.ts'
+import { serviceOfHost } from '../../src/mesh/imported-hosts.ts'
+import { hostConflict, importedHosts, mayImport } from '../../src/mesh/imports.ts'
 
 function entry(Name: string, ...Services: { Name: string; Callers?: string[]; Hosts?: string[] }[]): ImportedServices {
   const parsed = parseConfigEntry({ Kind: 'imported-services', Name, Services })

@@ -52,6 +52,13 @@ else if (enterNetwork()) {
     await redirect('--undo --app-uid 1001')
   })
 
+  t.test('imported hosts are reported as not enforced', async t => {
+    const entry = { Kind: 'imported-services', Name: 'west', Services: [{ Name: 'api', Callers: ['web'], Hosts: ['api.west.example'] }] }
+    t.match(JSON.stringify((await write(entry)).headers), /Hosts are not enforced for an app whose sidecar is an Envoy/, 'by the write')
+    t.match((await east.cli('check')).stdout, /is an Envoy: it serves no DNS, so imported hosts such as api.west.example/, 'by check')
+    t.match((await east.cli('why', 'web', 'http://api.west.example')).stdout, /is an Envoy, which serves no DNS/, 'by why')
+  })
+
   t.test('in a namespace, it follows MeshDestinationsOnly and MutualTLSMode', async t => {
     t.match(await redirect(dns), { code: 0 })
     const outside = [pod.ipv4, `[${pod.ipv6}]`]

@@ -26,6 +26,7 @@ import { ipv6PortsOfOthers } from './ipv6-ports.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
+import { hostNamesOf } from './host-names.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
@@ -140,6 +141,7 @@ function sidecarSelf(
     ...(mesh?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
     ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
     ...consentOf(instance.service, builder, context),
+    ...(instance.service.kind === 'connect-proxy' && hostNamesOf(instance.service.meta, builder, tables)),
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),

@@ -58,6 +58,11 @@ export class ProxyReports {
     return [...this.#limited].some(each => !each.isOutdated)
   }
 
+  /** Knows only the proxies that follow this server. */
+  isEnvoy(proxy: string): boolean {
+    return [...this.#limited].some(each => each.proxy === proxy && !each.isOutdated)
+  }
+
   /** Counts a snapshot stream of the proxy until it is closed. */
   follow(proxy: string, { isOutdated = false, isEnvoy = false, lacksAppSettings = false } = {}): { close(): void } {
     const stream = { proxy, isOutdated }

@@ -9,6 +9,7 @@ import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
 import { sourceAddressKey, sourceAddressOf } from '../../mesh/config/source-address.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
+import { importedHosts } from '../../mesh/imports.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import type { NodeService } from '../../mesh/service.ts'
@@ -132,6 +133,12 @@ function* limitsOfEnvoys(tables: Tables, by: Authorizer, envoys: ReadonlySet<str
     proxies.find(each => hasCustomLog({ ...global, ...each.proxy.config })),
     customLogNote,
     'Remove it, and set AccessLogs in proxy-defaults.',
+  )
+  const [imported] = importedHosts(tables.configEntries('imported-services').value)
+  yield* warning(
+    imported && proxies.find(each => each.kind === 'connect-proxy'),
+    `it serves no DNS, so imported hosts such as ${imported?.host} are not enforced, and its app resolves them outside the mesh`,
+    'Use a sidecar of isthmus for apps that call these hosts.',
   )
 }
 

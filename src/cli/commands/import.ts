@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { hostKey } from '../../mesh/config/imported-services.ts'
+import { hostKey } from '../../mesh/imported-hosts.ts'
 import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { readAccessHeader } from '../../wire/access-report.ts'
 import { printAccessHeaders } from '../access-report.ts'

@@ -43,25 +43,25 @@ async function reconcile({ cluster, parts: { tables, catalog } }: Scope, namespa
     const { name } = service.metadata
     const former = stored.get(name)
     const next = clusterIpOf(service, pods, former, settings.clusterDomain)
-    if (!next) continue
     stored.delete(name)
     if (!isSameRecord(former, next)) await catalog.change({ ops: [putRecord(keys.clusterIp(namespace, name), next)] })
   }
   for (const name of stored.keys()) await catalog.change({ ops: [{ op: 'delete', key: keys.clusterIp(namespace, name) }] })
 }
 
-/** `pods`: those of the Service's namespace. Undefined if no port leads into the mesh. */
+/** `pods`: those of the Service's namespace. */
 export function clusterIpOf(
   { metadata, spec }: Service,
   pods: readonly MeshPod[],
   former: ClusterIp | undefined,
   domain: string,
-): ClusterIp | undefined {
+): ClusterIp {
   const { namespace = '', name, uid = '' } = metadata
   const addresses = (spec.clusterIPs ?? []).filter(each => each !== 'None')
   const selector = Object.entries(spec.selector ?? {})
-  if (addresses.length === 0 || selector.length === 0 || new Annotations(metadata.labels).text('service-ignore') === 'true')
-    return undefined
+  const hosts = ['', '.svc', `.svc.${domain}`].map(suffix => `${name}.${namespace}${suffix}`)
+  const outside = { namespace, name, uid, addresses: [], hosts, ports: [] }
+  if (addresses.length === 0 || selector.length === 0 || new Annotations(metadata.labels).text('service-ignore') === 'true') return outside
   const selected = pods.filter(pod => selector.every(([key, value]) => pod.labels[key] === value))
   const ports = (spec.ports ?? []).flatMap(({ port, targetPort = port, protocol = 'TCP' }) => {
     const serving = selected.filter(pod => pod.port.includes(targetPort))
@@ -71,8 +71,7 @@ export function clusterIpOf(
     const isWhole = chosen.length === pods.filter(pod => pod.service === service && pod.port.length > 0).length
     return { port, service, ...(!isWhole && { instances: chosen.flatMap(pod => pod.address ?? []).sort() }) }
   })
-  const hosts = ['', '.svc', `.svc.${domain}`].map(suffix => `${name}.${namespace}${suffix}`)
-  return ports.length === 0 ? undefined : { namespace, name, uid, addresses, hosts, ports }
+  return ports.length === 0 ? outside : { ...outside, addresses, ports }
 }
 
 /** Of several, the one with the Service's name is preferred, and then the former one. */

@@ -5,7 +5,7 @@ import { isHttpLike } from '../protocol.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 import type { HttpRoute } from './gateway-entry.ts'
 import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from './envoy-keys.ts'
-import { customLogNote, envoyQuotaNote, hasCustomLog } from './envoy-limits.ts'
+import { customLogNote, envoyHostsNote, envoyQuotaNote, hasCustomLog } from './envoy-limits.ts'
 import { providerNotes } from './jwt-provider.ts'
 import { meshTlsNotes } from './mesh-tls.ts'
 import { metricsKeys } from './metrics-settings.ts'
@@ -43,6 +43,7 @@ function* boundaryNotes(entry: ConfigEntry): Iterable<string> {
 function* envoyNotes(entry: ConfigEntry): Iterable<string> {
   const sources = entry.kind === 'service-intentions' ? entry.sources : []
   if (sources.some(each => quotaText(each.limits)) || (entry.kind === 'mesh' && entry.peerLimits?.length)) yield envoyQuotaNote
+  if (entry.kind === 'imported-services' && entry.services.some(each => each.hosts?.length)) yield envoyHostsNote
   if (entry.kind !== 'service-defaults') return
   const { routes = [], requestsPerSecond } = entry.rateLimits?.instanceLevel ?? {}
   if (routes.length > 0 && !isHttpLike(entry.protocol || 'tcp')) yield 'the Routes of RateLimits need an HTTP service'

@@ -3,6 +3,9 @@
 export const envoyQuotaNote =
   'limits apply to each instance of a sidecar or gateway; an Envoy enforces only the request rates of HTTP services, and no limit on concurrency, connections or bandwidth'
 
+export const envoyHostsNote =
+  'Hosts are not enforced for an app whose sidecar is an Envoy: it serves no DNS, so the app resolves them outside the mesh'
+
 export const envoyRevocationNote =
   "an Envoy closes in-flight HTTP requests only at its drain time, ten minutes by default. For a tcp service, it closes every caller's connections at once."
 

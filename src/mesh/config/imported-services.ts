@@ -3,6 +3,7 @@
  * checks; mesh/imports.ts applies the entries. Only the importer names hosts, so no pattern may let a peer choose a domain by the name of a service.
  */
 import * as z from 'zod'
+import { hostKey, servicePlaceholder } from '../imported-hosts.ts'
 import { peerNamePattern } from '../peering.ts'
 import { nameKey } from '../service-name.ts'
 import { indexes } from './entry-members.ts'
@@ -25,19 +26,11 @@ export const ImportedServices = z.object({
 })
 export type ImportedServices = z.infer<typeof ImportedServices>
 
-/** Starts a host that is a pattern. */
-export const servicePlaceholder = '{service}.'
-
 const hostPattern = /^(?=.{1,253}$)[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?(?:\.[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)*$/
 /** URL parsers read a host whose last label is a number as an IPv4 address. */
 const addressPattern = /:.*:|(?:^|\.)(?:\d+|0x[\da-f]*)$/
 /** A top-level domain, or a common registry under a country's, such as co.uk. */
 const registryPattern = /^(?:[^.]+|(?:ac|co|com|edu|go|gov|ne|net|or|org)\.[a-z]{2})$/
-
-/** A host as it is stored and compared: in lower case, and without the root's dot. */
-export function hostKey(host: string): string {
-  return nameKey(host).replace(/\.$/, '')
-}
 
 export function normaliseImports(entry: ImportedServices): ImportedServices {
   const services = entry.services.map(({ name, callers, hosts }) => ({

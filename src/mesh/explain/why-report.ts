@@ -12,6 +12,7 @@ export const whySteps = [
   'handshake',
   'rule',
   'token',
+  'host',
   'upstream',
   'peering',
   'import',

@@ -20,6 +20,7 @@ export interface CallerFacts {
   proxies: readonly string[]
   /** The proxy with this plan. */
   proxyId: string
+  node: string
   /** Its checks are critical, and so are those of the others. */
   isDown: boolean
   index: number

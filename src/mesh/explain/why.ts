@@ -16,6 +16,7 @@ import { serviceId } from '../spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
 import { consentStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
+import { hostStep, ownTlsStep, type DialledName } from './why-host.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
 import { explainLink } from './why-linked.ts'
 import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
@@ -37,6 +38,8 @@ export interface Question {
   origin?: Origin
   /** The destination was given as a URL, so the source needs no upstream, nor a registration. */
   isByName?: boolean | undefined
+  /** With `isByName`: what the URL says beyond the service. */
+  dialled?: DialledName | undefined
 }
 
 const outgoingWays = {
@@ -121,8 +124,11 @@ class Explanation {
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
     } else this.#add({ step: 'source', state: 'ok', text, from })
     if (edge && origin) return this.#fromClient(edge, origin, plan)
+    const { dialled } = this.#question
+    if (dialled?.importedHost) this.#add(hostStep(dialled, destination, caller, this.#from(`imported-services/${destination.peer}`)))
     if (edge) this.#add(explainEdge(edge, destination))
     else this.#upstream(caller)
+    if (dialled?.isTls) this.steps.push(...ownTlsStep(destination, plan))
     if (destination.peer !== '') return this.#toPeer(plan)
     const { steps, targets } = explainWay(destination, plan, this.#question.request, this.#scene)
     this.steps.push(...steps)
@@ -212,7 +218,7 @@ class Explanation {
     if (missing === 'gateway') {
       const kind = this.#scene.indexOf('ingress-gateway', service) === undefined ? 'api' : 'ingress'
       const next = `check the name, or start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
-      const text = `no ingress or API gateway ${service} is registered, and the URL has no mesh name such as api.virtual.consul`
+      const text = `no ingress or API gateway ${service} is registered, and the URL has no mesh name such as api.virtual.consul, nor an imported host`
       const details = [`if ${service} is an app, give the called service instead of the URL: isthmus why ${shellWord(service)} SERVICE`]
       return this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, details, next })
     }
@@ -229,7 +235,11 @@ class Explanation {
       const how = plan.self.transparent
         ? 'its sidecar is transparent'
         : 'that needs isthmus run --as, --http-proxy, or the mesh inside the app'
-      return this.#add({ step: 'upstream', state: 'ok', text: `the app calls ${hostOf(destination)} by name; ${how}` })
+      return this.#add({
+        step: 'upstream',
+        state: 'ok',
+        text: `the app calls ${this.#question.dialled?.importedHost ?? hostOf(destination)} by name; ${how}`,
+      })
     }
     const queried = plan.upstreams.get(names.queried(destination.service))?.resource
     if (upstream === undefined && queried !== undefined) {

@@ -88,6 +88,10 @@ export const Self = z.object({
   deregistered: z.boolean().optional(),
   /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS. */
   transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
+  /** The host names of `imported-services` entries, whether or not this service may call them. Absent if there are none. */
+  importedHosts: z.array(z.object({ host: z.string(), peer: z.string(), service: z.string() })).optional(),
+  /** Names of local Kubernetes Services that match a pattern of `importedHosts`, and win over it. */
+  localHosts: z.array(z.string()).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
   /** What this service may call in peers (mesh/imports.ts), so that it also closes the draining connections to a target that has left the plan. */

@@ -3,7 +3,7 @@ import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { splitHostPort, type HostPort } from '../../lib/address.ts'
 import type { ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { parseMeshName } from '../../mesh/mesh-names.ts'
-import { names, type NameRefusal } from '../../mesh/plan/snapshot.ts'
+import { names, type NameRefusal, type Self } from '../../mesh/plan/snapshot.ts'
 import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { localReply } from '../http1/writer.ts'
@@ -47,6 +47,7 @@ export class ProxyRequests implements RequestHandler {
   readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
   /** Of the last request, so that the next one to the same host parses nothing. */
   #authority = ''
+  #self: Self | undefined
   #address: HostPort | undefined
   #key: string | undefined
   #resolved: UpstreamPort | NameRefusal | undefined
@@ -61,7 +62,9 @@ export class ProxyRequests implements RequestHandler {
   }
 
   prepare({ host }: RequestHead): Promise<unknown> | undefined {
-    if (host !== this.#authority) {
+    // A new plan may have other imported hosts.
+    if (host !== this.#authority || this.#resolver.self !== this.#self) {
+      this.#self = this.#resolver.self
       this.#authority = host
       this.#address = splitHostPort(host) ?? splitHostPort(`${host}:80`)
       this.#key = this.#address && keyOfHost(this.#address.host, this.#resolver)
@@ -75,7 +78,7 @@ export class ProxyRequests implements RequestHandler {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
     // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
-    if (this.#address === undefined || (this.#key === undefined && !/^http:/i.test(head.received.target))) return notForProxy
+    if (this.#address === undefined || !(/^http:/i.test(head.received.target) || parseMeshName(this.#address.host))) return notForProxy
     if (resolved === undefined) return this.#pass(this.#address, head, startedMs)
     if ('reason' in resolved) {
       const refused = refusedName(resolved)

@@ -128,7 +128,9 @@ export class Capture {
       if (server === undefined) socket.destroy()
       else void this.#relay.tcp(toNodeSocket(socket), server)
     }
-    this.#listenForDns('DNS relay', at, onConnection, (message, { address, port }) => this.#guarded(this.#relay.udp(message, address, port)))
+    this.#listenForDns('DNS relay', at, onConnection, (message, { address, port }) =>
+      this.#guarded(this.#relay.udp(message, address, port)),
+    )
   }
 
   /** Whoever has the TCP port serves UDP, too. */
@@ -156,7 +158,10 @@ export class Capture {
   }
 
   #guarded(reply: Promise<Buffer | undefined>): Promise<Buffer | undefined> {
-    return reply.catch((error: unknown) => void logInternalError(this.#parts.logger, error, 'answering a DNS query'))
+    return reply.catch((error: unknown) => {
+      logInternalError(this.#parts.logger, error, 'answering a DNS query')
+      return undefined
+    })
   }
 
   #serve(client: ClientSocket): void {
@@ -190,8 +195,7 @@ export class Capture {
   #pass(socket: Socket, to: HostPort, firstBytes?: Buffer): void {
     if (this.#self!.meshDestinationsOnly)
       return this.#refuse(socket, `${hostPort(to.host, to.port)} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
-    if (this.#ownFlows.has(flowOf(socket.remotePort, to)))
-      return this.#refuse(socket, loopText())
+    if (this.#ownFlows.has(flowOf(socket.remotePort, to))) return this.#refuse(socket, loopText())
     // Node binds the local port in the next tick.
     const noteFlow = (own: Socket) =>
       process.nextTick(() => {

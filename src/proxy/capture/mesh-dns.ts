@@ -1,25 +1,25 @@
 /**
- * The DNS server of a transparent sidecar. It resolves mesh names with the sidecar's token, so the catalog need not be open to anonymous readers, and
+ * The DNS server of a transparent sidecar. It resolves mesh names and imported hosts with the sidecar's token, so the catalog need not be open to anonymous readers, and
  * forwards other queries. No answer may be cached, so a service resolves as soon as it is exported.
  */
-import { Resolver } from 'node:dns'
 import { systemClock } from '../../lib/clock.ts'
+import { domainOf, hostKey, isInDomain } from '../../mesh/imported-hosts.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord, type Rcode } from '../../wire/dns/records.ts'
 import { Recursors, type Transport } from '../../wire/dns/recursors.ts'
 import { writeRefusal, writeReply } from '../../wire/dns/writer.ts'
 import type { NameResolver } from '../by-name/name-resolver.ts'
 import { keyOfHost } from '../by-name/proxy-requests.ts'
+import { readResolvConf, type ResolvConf } from './resolv-conf.ts'
 
 const agentDns = '127.0.0.1:8600'
 const rereadMs = 5000
 
-const recursorsAt = (addresses: string[]) => new Recursors({ addresses, strategy: 'sequential', timeoutMs: 2000, clock: systemClock })
-
 export class MeshDns {
   readonly #resolver: NameResolver
-  readonly #agent = recursorsAt([agentDns])
-  #system = { servers: '', recursors: recursorsAt([]), readMs: -Infinity }
+  readonly #recursors = new Map<string, Recursors>()
+  #system: ResolvConf | undefined
+  #readMs = -Infinity
 
   constructor(resolver: NameResolver) {
     this.#resolver = resolver
@@ -38,20 +38,34 @@ export class MeshDns {
     const { query } = read
     const own = this.#ownAnswer(query)
     if (own) return own
-    if (isStubZone && query.labels.at(-1)?.toLowerCase() !== 'consul') return reply(query, rcodes.refused)
-    const forwarded = await (isStubZone ? this.#agent : this.#systemRecursors()).ask(query, transport)
+    const servers = isStubZone ? this.#serversOfZone(hostKey(query.name)) : this.#resolvConf().servers
+    if (servers.length === 0) return reply(query, rcodes.refused)
+    const forwarded = await this.#recursorsAt(servers).ask(query, transport)
     forwarded?.writeUInt16BE(query.id, 0)
     return forwarded ?? reply(query, rcodes.serverFailure)
   }
 
   close(): void {
-    this.#agent.close()
-    this.#system.recursors.close()
+    for (const each of this.#recursors.values()) each.close()
   }
 
   #ownAnswer(query: Query): Promise<Buffer | undefined> | undefined {
-    const key = isPlain(query) ? keyOfHost(query.name, this.#resolver) : undefined
-    return key === undefined ? undefined : this.#lookUp(query, key)
+    if (!isPlain(query)) return undefined
+    const key = keyOfHost(query.name, this.#resolver)
+    if (key !== undefined) return this.#lookUp(query, key)
+    return this.#hasSearchSuffix(hostKey(query.name)) ? Promise.resolve(reply(query, rcodes.nameError)) : undefined
+  }
+
+  /** A resolver also tries a name of the mesh with each search domain. A wildcard record there would lead the call out of the mesh. */
+  #hasSearchSuffix(name: string): boolean {
+    const { search } = this.#resolvConf()
+    return search.some(domain => name.endsWith(`.${domain}`) && keyOfHost(name.slice(0, -domain.length - 1), this.#resolver) !== undefined)
+  }
+
+  /** The host's resolver routes whole domains here, so other names in those of imported hosts go to the servers behind it. */
+  #serversOfZone(name: string): string[] {
+    if (isInDomain(name, 'consul')) return [agentDns]
+    return this.#resolver.self?.importedHosts?.some(each => isInDomain(name, domainOf(each))) ? this.#resolvConf().uplinks : []
   }
 
   async #lookUp(query: Query, key: string): Promise<Buffer | undefined> {
@@ -62,17 +76,18 @@ export class MeshDns {
     return reply(query, refusal.reason === 'unavailable' ? rcodes.serverFailure : rcodes.nameError)
   }
 
-  /** Follows changes of resolv.conf. */
-  #systemRecursors(): Recursors {
-    const { servers, recursors, readMs } = this.#system
-    if (performance.now() - readMs < rereadMs) return recursors
-    const current = new Resolver().getServers()
-    this.#system = {
-      servers: current.join(),
-      recursors: current.join() === servers ? recursors : recursorsAt(current),
-      readMs: performance.now(),
-    }
-    return this.#system.recursors
+  /** Follows changes of the files. */
+  #resolvConf(): ResolvConf {
+    if (this.#system && performance.now() - this.#readMs < rereadMs) return this.#system
+    this.#readMs = performance.now()
+    return (this.#system = readResolvConf())
+  }
+
+  #recursorsAt(addresses: string[]): Recursors {
+    const known =
+      this.#recursors.get(addresses.join()) ?? new Recursors({ addresses, strategy: 'sequential', timeoutMs: 2000, clock: systemClock })
+    this.#recursors.set(addresses.join(), known)
+    return known
   }
 }
 

@@ -200,6 +200,7 @@ const stages: Record<WhyStepName, string> = {
   handshake: 'Gateway',
   rule: 'Gateway',
   token: 'Gateway',
+  host: 'Caller',
   upstream: 'Caller',
   chain: 'Routing',
   route: 'Routing',

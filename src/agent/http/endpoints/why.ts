@@ -17,10 +17,12 @@ import { permissions } from '../needs.ts'
 import { whatifRoutes } from './whatif.ts'
 import { relativeTo } from '../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../mesh/edge/listener.ts'
-import { parseMeshName } from '../../../mesh/mesh-names.ts'
+import { importedHosts } from '../../../mesh/imports.ts'
+import { parseImportedHost, parseMeshName } from '../../../mesh/mesh-names.ts'
 import { otherPartition } from '../../../mesh/partition-name.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Tables } from '../../catalog/tables.ts'
+import { proxyKey } from '../../../wire/traffic-report.ts'
 import { mayEnter } from '../partition-choice.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
@@ -52,16 +54,23 @@ function tablesShown(call: Pick<Call, 'agent' | 'token'>, partition: string): Ta
   return resolved === undefined || everythingRead().every(each => isGranted(resolved.authorizer, each)) ? there.tables : undefined
 }
 
-function urlQuestion(call: Pick<Call, 'query' | 'unfiltered'>, source: ServiceName): Question {
+function urlQuestion(call: Pick<Call, 'agent' | 'query' | 'unfiltered'>, source: ServiceName): Question {
   if (['destination', 'peer', 'path'].some(name => call.query.get(name) !== ''))
     throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
   // Any scheme, such as postgres, may have a mesh name.
   const named = parseUrl(call.query.get('url').replace(/^[a-z+]+:\/\/(?:[^/]*@)?/i, 'http://'))
-  const destination = named && parseMeshName(named.origin.host)
+  const hosts = importedHosts(call.unfiltered.configEntries('imported-services').value)
+  const imported = named && parseImportedHost(named.origin.host, { importedHosts: hosts })
+  const destination = named && (imported ?? parseMeshName(named.origin.host))
   if (destination && !call.unfiltered.instances(source.service).value.some(each => isEdgeKind(each.service.kind))) {
     if (source.peer !== '' || source.partition)
       throw badRequest("A mesh name is resolved in the caller's cluster: ask there, or name the service instead of a URL")
-    return { source, destination, request: requestOf(call, named.target), isByName: true }
+    const dialled = {
+      importedHost: imported && named.origin.host,
+      isTls: /^(?:https|wss):/i.test(call.query.get('url')),
+      isEnvoy: (node: string, proxyId: string) => call.agent.traffic.reports.isEnvoy(proxyKey(node, proxyId)),
+    }
+    return { source, destination, request: requestOf(call, named.target), isByName: true, dialled }
   }
   if (source.peer !== '') throw badRequest('Only the cluster of a gateway knows its rules: ask there, without @PEER')
   if (source.partition) throw badRequest(`Only the partition of a gateway knows its rules: ask in ${source.partition}`)

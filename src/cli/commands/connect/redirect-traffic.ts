@@ -137,7 +137,10 @@ async function redirectionOf(flags: Flags, client: AgentClient, context: CliCont
 /** A running sidecar of an earlier release has no relay. */
 function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
   const listens = (port: number) => isListening({ host, port }, flags, context) === true
-  return { host, port: !flags.print && listens(capturePorts.dns) && !listens(capturePorts.dnsRelay) ? capturePorts.dns : capturePorts.dnsRelay }
+  return {
+    host,
+    port: !flags.print && listens(capturePorts.dns) && !listens(capturePorts.dnsRelay) ? capturePorts.dns : capturePorts.dnsRelay,
+  }
 }
 
 /** Undefined if `ss` cannot tell. */

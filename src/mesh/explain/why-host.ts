@@ -1,0 +1,47 @@
+/** The steps of `why` about the URL of a call by name: its imported host, and its scheme. */
+import { names } from '../plan/snapshot.ts'
+import type { SidecarPlan } from '../plan/plan.ts'
+import { parseImportedHost } from '../mesh-names.ts'
+import { isHttpLike } from '../protocol.ts'
+import { shown } from '../service-name.ts'
+import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
+import type { CallerFacts } from './why-scene.ts'
+
+export interface DialledName {
+  /** Set if the host is one of an `imported-services` entry. */
+  importedHost: string | undefined
+  /** The app uses TLS of its own. */
+  isTls: boolean
+  /** Whether this sidecar is an Envoy. */
+  isEnvoy: (node: string, proxyId: string) => boolean
+}
+
+export function hostStep(
+  { importedHost: host = '', isEnvoy }: DialledName,
+  to: ServiceName,
+  caller: CallerFacts,
+  from: Provenance[],
+): WhyStep {
+  const failed = (text: string, next: string): WhyStep => ({ step: 'host', state: 'failed', code: 'host-not-enforced', text, from, next })
+  if (parseImportedHost(host, caller.plan.self) === undefined)
+    return failed(
+      `${host} belongs to a local Kubernetes Service, which wins over the imported pattern, so the call does not go to ${shown(to)}`,
+      'to call the peer, import this host without {service}, or choose another domain',
+    )
+  if (isEnvoy(caller.node, caller.proxyId))
+    return failed(
+      `${caller.proxyId} is an Envoy, which serves no DNS, so ${host} is resolved outside the mesh`,
+      `use a sidecar of isthmus, or list ${shown(to)} as an upstream`,
+    )
+  return { step: 'host', state: 'ok', text: `${host} is an imported host of ${shown(to)}`, from }
+}
+
+/** A sidecar parses the requests to an HTTP service, which it cannot do inside the app's TLS. */
+export function ownTlsStep(to: ServiceName, { upstreams, chains }: SidecarPlan): WhyStep[] {
+  const protocol = (chains.get(names.of(to)) ?? upstreams.get(names.of(to)))?.resource.protocol
+  if (protocol === undefined || !isHttpLike(protocol)) return []
+  const text = `the URL asks for TLS, but the protocol of ${shown(to)} is ${protocol}, so the sidecar expects plain requests`
+  const owner = to.peer ? `the operator of ${to.peer} must set` : 'set'
+  const next = `call it with http://, because the mesh adds TLS; if the app itself serves TLS, ${owner} Protocol = "tcp" in its service-defaults`
+  return [{ step: 'protocol', state: 'failed', code: 'protocol-mismatch', text, next }]
+}

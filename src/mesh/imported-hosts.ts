@@ -1,0 +1,47 @@
+/** Matches host names against those of the `imported-services` entries. This file loads no schema, because the hook in child processes includes it. */
+import { nameKey } from './service-name.ts'
+
+/** Starts a host that is a pattern. */
+export const servicePlaceholder = '{service}.'
+
+export interface ImportedHost {
+  /** In lower case. A pattern starts with `{service}.`. */
+  host: string
+  peer: string
+  /** In lower case. It ends in `*` exactly if `host` is a pattern. */
+  service: string
+}
+
+/** A host as it is stored and compared: in lower case, and without the root's dot. */
+export function hostKey(host: string): string {
+  return nameKey(host).replace(/\.$/, '')
+}
+
+/** `name` is that of an item, and may end in `*`. */
+export function coversService(name: string, service: string): boolean {
+  return name.endsWith('*') ? nameKey(service).startsWith(nameKey(name.slice(0, -1))) : nameKey(name) === nameKey(service)
+}
+
+/** The service that a host leads to, whether or not the peer shares it. An exact host wins over a pattern, which `isPattern` reports. */
+export function serviceOfHost(
+  hosts: readonly ImportedHost[],
+  given: string,
+): { service: string; peer: string; isPattern: boolean } | undefined {
+  const host = hostKey(given)
+  const exact = hosts.find(each => each.host === host && !each.service.endsWith('*'))
+  if (exact) return { service: exact.service, peer: exact.peer, isPattern: false }
+  const dot = host.indexOf('.')
+  if (dot < 1) return undefined
+  const [service, pattern] = [host.slice(0, dot), servicePlaceholder + host.slice(dot + 1)]
+  const found = hosts.find(each => each.host === pattern && coversService(each.service, service))
+  return found && { service, peer: found.peer, isPattern: true }
+}
+
+/** The domain that a resolver must route to the sidecar for this host. */
+export function domainOf({ host }: ImportedHost): string {
+  return host.startsWith(servicePlaceholder) ? host.slice(servicePlaceholder.length) : host
+}
+
+export function isInDomain(host: string, domain: string): boolean {
+  return host === domain || host.endsWith(`.${domain}`)
+}

@@ -2,6 +2,7 @@
 import { StringDecoder } from 'node:string_decoder'
 import type { WriteStream } from 'node:tty'
 import { visibleLines } from '../lib/escaped-text.ts'
+import { inheritedDescriptors } from './process/inherited-descriptors.ts'
 
 export interface CliContext {
   env: Readonly<Record<string, string | undefined>>
@@ -10,11 +11,17 @@ export interface CliContext {
   stderr: { write(text: string): unknown }
   /** Standard output if it is a terminal, for commands that draw on it. Nothing is escaped here. */
   terminal?: WriteStream | undefined
+  /** For the commands that run one program: the further file descriptors that this process has inherited. */
+  descriptors?: readonly number[]
   /** Aborted when the output can no longer be written, so that endless commands stop. */
   unread?: AbortSignal
 }
 
+/** The words of the commands `run`, `lock` and `connect grpc`. */
+const wrappers = new Set(['run', 'lock', 'grpc'])
+
 export function processContext(): CliContext {
+  const descriptors = process.argv.some(arg => wrappers.has(arg)) ? inheritedDescriptors() : []
   const unread = new AbortController()
   const { stdout, stderr } = process
   stdout.on('error', (error: NodeJS.ErrnoException) => {
@@ -32,6 +39,7 @@ export function processContext(): CliContext {
       return process.stdin
     },
     ...streams,
+    descriptors,
     unread: unread.signal,
   }
 }

@@ -13,7 +13,7 @@ import { meshNameIn, takeConnection, unknownName, type Destination, type Upstrea
 type AnyFunction = (...args: unknown[]) => unknown
 
 /** Replaces a function by one that keeps its name and its other members. */
-function wrap(owner: object, name: string, call: (original: AnyFunction, self: never, args: unknown[]) => unknown): void {
+export function wrap(owner: object, name: string, call: (original: AnyFunction, self: never, args: unknown[]) => unknown): void {
   const apply = (original: AnyFunction, self: never, args: unknown[]) => call(original, self, args)
   Reflect.set(owner, name, new Proxy(Reflect.get(owner, name) as AnyFunction, { apply }))
 }

@@ -118,7 +118,7 @@ t.test('CONNECT and local ports carry every protocol', async t => {
 
 t.test('the proxy port refuses what it must not pass on', async t => {
   t.match(await get('/', { headers: { host: `127.0.0.1:${outside}` } }), { status: 400, text: /this is an HTTP proxy/ })
-  t.equal((await get(`https://127.0.0.1:${outside}/`)).status, 400)
+  t.equal((await get(`https://127.0.0.1:${outside}/`)).status, 502, 'an https URL does not leave in plain text')
   t.equal((await get(`http://127.0.0.1:${proxyPort}/`)).status, 400, 'no loop')
   t.match(await get(`http://127.0.0.1:${closedPort}/`), { status: 502, text: /ECONNREFUSED/ })
   t.match(await raw('CONNECT db HTTP/1.1\r\n\r\n'), /^HTTP\/1.1 400/)
@@ -186,7 +186,7 @@ t.test('run --as passes output and exit code through, and registers nothing', as
 t.test('run --as sends other hosts to the former proxy', async t => {
   const script = `require('node:http').get(process.env.http_proxy, { path: 'http://other.invalid/a' }, r => r.pipe(process.stdout)); console.log(process.env.no_proxy)`
   const { output } = await runAs(['job'], script, { http_proxy: `http://u:p@127.0.0.1:${outside}`, no_proxy: '.consul,corp', NO_PROXY: '' })
-  t.equal(output, 'corp,localhost,127.0.0.1,::1\nhttp://other.invalid/a Basic dTpw')
+  t.equal(output, '.service.consul,.node.consul,.query.consul,corp,localhost,127.0.0.1,::1\nhttp://other.invalid/a Basic dTpw')
 })
 
 t.test('an app with the mesh inside calls by name, and so does its child', async t => {

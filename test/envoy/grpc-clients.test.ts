@@ -1,4 +1,4 @@
-// gRPC clients of Node, Go and Python that dial xds:///NAME, without a proxy. GRPC_PYTHON_BIN is a Python with grpcio.
+// gRPC clients of Node, Go and Python that dial xds:///NAME, without a proxy, or a mesh name under `isthmus run --as`. GRPC_PYTHON_BIN is a Python with grpcio.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs'
@@ -7,7 +7,9 @@ import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { text as textOf } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
+import { startConnectProxy } from '../support/connect-proxy.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath, ClusterProcess, until } from '../support/processes.ts'
@@ -23,7 +25,7 @@ t.teardown(async () => {
 })
 
 /** Each method answers with the name of the app and its caller. */
-async function startApp(cluster: ClusterProcess, Name: string, says: string): Promise<void> {
+async function startApp(cluster: ClusterProcess, Name: string, says: string): Promise<number> {
   const app = createServer((request, response) => {
     const text = Buffer.from(`${says} for ${/svc\/(\w+)$/.exec(String(request.headers['x-forwarded-client-cert']))?.[1]}`)
     request.resume()
@@ -39,6 +41,7 @@ async function startApp(cluster: ClusterProcess, Name: string, says: string): Pr
     Connect: { SidecarService: {} },
   })
   await cluster.proxy(Name, 'sidecar', '--for', Name)
+  return (app.address() as AddressInfo).port
 }
 
 await peer({ east, west })
@@ -144,6 +147,30 @@ t.test('Go', { skip: withoutGo }, t => tryClient(t, [go], true))
 t.test('Python', { skip: loudly(python ? undefined : 'GRPC_PYTHON_BIN is not set') }, t =>
   tryClient(t, [python!, 'test/interop/xds-client/client.py'], true),
 )
+
+t.test('under run --as, they reach the mesh, and other hosts as before', async t => {
+  const outside = await startApp(east, 'outside', 'outside')
+  const company = await startConnectProxy(() => ({ host: '127.0.0.1', port: outside }))
+  t.teardown(() => company.close())
+  const entry = { Kind: 'imported-services', Name: westName, Services: [{ Name: 'api', Callers: ['web'], Hosts: ['api.west.example'] }] }
+  await east.api('PUT', '/v1/config', entry)
+  const proxy = `http://127.0.0.1:${company.port}`
+  const ask = (program: string[], hosts: string[], env: Record<string, string>) => {
+    const args = [cliPath, 'run', `--http-addr=127.0.0.1:${east.ports.http}`, '--as', 'web', '--', ...program]
+    const child = spawn(process.execPath, args, { env: { PATH: process.env['PATH'], ...env }, stdio: ['pipe', 'pipe', 'ignore'] })
+    child.stdin.end(hosts.map(host => `${host}:80 /test.Greeter/Hello\n`).join(''))
+    return textOf(child.stdout)
+  }
+  const inMesh = ['api.virtual.consul', 'api.west.example']
+  const answers = 'api for web\nfar api for web\n'
+  const programs = [...(withoutGo ? [] : [[go]]), ...(python ? [[python, 'test/interop/xds-client/client.py']] : [])]
+  for (const program of programs) {
+    t.equal(await ask(program, inMesh, {}), answers, `${program[0]} without a proxy`)
+    const env = { https_proxy: proxy, no_proxy: '.consul,.west.example' }
+    t.equal(await ask(program, [...inMesh, 'outside.example'], env), `${answers}outside for undefined\n`, "beside the company's")
+    t.strictSame(company.requests.splice(0), [{ authority: 'outside.example:80', credentials: '' }], 'which gets only the other host')
+  }
+})
 
 t.test('the command says what is missing', async t => {
   const failure = async (...flags: string[]) => (await east.cli('connect', 'grpc', ...flags)).stderr

@@ -23,7 +23,8 @@ import { chooseRegistration } from '../../registration/choose.ts'
 import { clientOnly } from '../../registration/client-only.ts'
 import { startPortBroker } from '../../in-process/port-broker.ts'
 import { withNameFlags, type NameFlags } from '../name-flags.ts'
-import { portVariable, proxyEnvironment } from '../process/child-environment.ts'
+import { portVariable, proxyEnvironment, proxyPorts } from '../process/child-environment.ts'
+import { GroupSignals, hasTerminal } from '../process/group-signals.ts'
 import { withPlaceFlags } from '../place-flags.ts'
 import { applyProtocol, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
 import { proxyNodeVariable } from '../../registration/node-registration.ts'
@@ -104,6 +105,8 @@ class Run {
   readonly #logger: Logger
   readonly #asked: Promise<NodeJS.Signals>
   #child: Child | undefined
+  /** Set if a program without callers shares the process group, and so the terminal, of this process. */
+  #groupSignals: GroupSignals | undefined
   #signal: NodeJS.Signals | undefined
   #deregistered: Promise<unknown> | undefined
 
@@ -117,9 +120,8 @@ class Run {
       for (const signal of endSignals) {
         process.on(signal, () => {
           if (flags.as !== undefined && this.#child) {
-            // There are no callers to wait for. A terminal has sent the keyboard's signals to the program, which may go on, as psql does.
-            if (signal === 'SIGTERM' || !process.stdin.isTTY) this.#child.forward(signal)
-            return
+            // There are no callers to wait for.
+            return void this.#forwardOnce(signal, this.#child)
           }
           // The second one does not wait for callers.
           if (this.#signal !== undefined) this.#child?.kill(signal)
@@ -134,6 +136,11 @@ class Run {
       this.#say(
         'pm2 will stop the program before its callers have left; set treekill: false (--no-treekill), and a kill_timeout above --drain-time',
       )
+  }
+
+  /** A terminal sends the keyboard's signals to the program itself, which may go on, as psql does. */
+  async #forwardOnce(signal: NodeJS.Signals, child: Child): Promise<void> {
+    if (signal === 'SIGTERM' || !(await this.#groupSignals?.reachedGroup())) child.forward(signal)
   }
 
   /** Resolves with the exit code of the program. */
@@ -157,6 +164,7 @@ class Run {
         onUnknown,
         refusesCallers,
         httpProxy,
+        formerProxies: proxyPorts(this.#context.env),
         localPorts,
       })
       try {
@@ -185,8 +193,11 @@ class Run {
     delete process.env[proxyNodeVariable]
     const env = await this.#environment(sidecar)
     if (this.#signal !== undefined) return exitCode(this.#signal)
-    const options = { shell: false, env, stdin: 'inherit', ownGroup: !process.stdin.isTTY } as const
-    const child = (this.#child = new Child(this.#args, options, this.#context))
+    // A group of its own costs the program its terminal. A service needs that group to outlast Ctrl-C until its callers have left.
+    const ownGroup = this.#flags.as === undefined ? !process.stdin.isTTY : !hasTerminal()
+    const options = { shell: false, env, stdin: 'inherit', ownGroup, descriptors: this.#context.descriptors } as const
+    const child = (this.#child = new Child(withOwnSockets(this.#args, this.#context), options, this.#context))
+    if (this.#flags.as !== undefined && !ownGroup) this.#groupSignals = new GroupSignals()
     child.guard()
     if (this.#flags.as === undefined) await this.#serve(sidecar, child)
     const end = await child.exited
@@ -210,8 +221,8 @@ class Run {
     }
     await Promise.all([...upstream.keys()].map(subscribe))
     if (httpProxy === undefined) return env
-    const address = { ...httpProxy, port: sidecar.port('http proxy')! }
-    return { ...env, ...proxyEnvironment(address, resolver.self!, this.#context.env), ...(await startPortBroker(resolver)).env }
+    const proxies = proxyEnvironment(httpProxy.host, name => sidecar.port(name), resolver.self!, this.#context.env)
+    return { ...env, ...proxies, ...(await startPortBroker(resolver)).env }
   }
 
   /** Resolves when the callers of the service have left, and the program was asked to exit. */
@@ -270,6 +281,11 @@ class Run {
   #say(text: string): void {
     this.#output.write(visibleLines(`isthmus: ${text}\n`))
   }
+}
+
+/** A program accepts the sockets of systemd only if LISTEN_PID is its own process id, which only a shell in its place can know. */
+function withOwnSockets(args: readonly string[], { env }: CliContext): readonly string[] {
+  return env['LISTEN_PID'] === String(process.pid) ? ['/bin/sh', '-c', 'export LISTEN_PID=$$; exec "$@"', 'isthmus', ...args] : args
 }
 
 function exitCode(signal: NodeJS.Signals): number {

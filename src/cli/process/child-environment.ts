@@ -1,29 +1,111 @@
-/** The environment in which the program of `isthmus run` calls services by name. */
+/** The environment in which the program of `isthmus run` calls services by name. Its calls to other hosts must take the same way as without it. */
 import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
+import { addedProxyVariable } from '../../in-process/hidden-proxy.ts'
 import { placeOnly } from '../../in-process/inherited-ports.ts'
-import { hostPort, type HostPort } from '../../lib/address.ts'
-import type { Place } from '../../mesh/mesh-names.ts'
+import { hostPort } from '../../lib/address.ts'
+import { domainOf, hostKey, isInDomain } from '../../mesh/imported-hosts.ts'
+import { parseImportedHost, type Place } from '../../mesh/mesh-names.ts'
 import { names } from '../../mesh/plan/snapshot.ts'
+import { readFormerProxy, type FormerProxy } from '../../proxy/by-name/pass-through.ts'
 
 type Environment = Record<string, string | undefined>
 
-/** `https_proxy` stays: the mesh adds TLS itself, so its URLs are http. */
-export function proxyEnvironment({ host, port }: HostPort, place: Place, env: Environment): Record<string, string> {
-  const url = `http://${hostPort(host, port)}`
-  const isMesh = (entry: string) => /^\*$|^\*?\.?(?:virtual\.)?consul\.?$/i.test(entry)
-  const bypassed = (env['no_proxy'] || env['NO_PROXY'] || '').split(/[\s,]+/).filter(each => each !== '' && !isMesh(each))
-  const noProxy = [...new Set([...bypassed, 'localhost', '127.0.0.1', '::1'])].join(',')
-  const added = (name: string, options: string) => ({ [name]: `${env[name] ?? ''} ${options}`.trim() })
+/** A kind of client, by the settings that it reads. */
+type Client = 'http' | 'https' | 'grpc' | 'Java http' | 'Java https'
+
+const loopback = ['localhost', '127.0.0.1', '::1']
+/** The kinds of names in the agent's DNS, which are not for the sidecar. */
+const catalogDomains = ['service', 'node', 'query'].map(kind => `${kind}.consul`)
+
+/** The proxy that each kind of client uses without `isthmus run`. */
+function formerProxiesOf(env: Environment): Record<Client, FormerProxy | undefined> {
+  const read = (...variables: string[]) =>
+    readFormerProxy(
+      env,
+      variables.flatMap(name => [name, name.toUpperCase()]),
+    )
   return {
-    http_proxy: url,
-    HTTP_PROXY: url,
+    http: read('http_proxy', 'all_proxy'),
+    https: read('https_proxy', 'all_proxy'),
+    grpc: readFormerProxy(env['no_grpc_proxy'] ? { ...env, no_proxy: env['no_grpc_proxy'], NO_PROXY: '' } : env, [
+      'grpc_proxy',
+      'https_proxy',
+      'http_proxy',
+    ]),
+    'Java http': javaProxy('http', env),
+    'Java https': javaProxy('https', env),
+  }
+}
+
+function javaProperty(name: string, env: Environment): string | undefined {
+  const option = `-D${name}=`
+  const words = (env['JAVA_TOOL_OPTIONS'] ?? '').replaceAll(/["']/g, '').split(/\s+/)
+  return words.findLast(word => word.startsWith(option))?.slice(option.length)
+}
+
+function javaProxy(scheme: 'http' | 'https', env: Environment): FormerProxy | undefined {
+  const host = javaProperty(`${scheme}.proxyHost`, env)
+  const url = host && hostPort(host, Number(javaProperty(`${scheme}.proxyPort`, env) ?? (scheme === 'http' ? 80 : 443)))
+  const bypassed = javaProperty('http.nonProxyHosts', env)?.replaceAll('|', ',')
+  return readFormerProxy({ JAVA_TOOL_OPTIONS: url, no_proxy: bypassed }, ['JAVA_TOOL_OPTIONS'])
+}
+
+/** A request does not say which setting has led it to the sidecar, so each kind of client gets its own port, unless one way out serves them all. */
+export function proxyPorts(env: Environment): Map<string, FormerProxy | undefined> {
+  const all = Object.entries(formerProxiesOf(env))
+  return new Map(
+    all.some(([, former]) => former) ? all.map(([client, former]) => [`${client} proxy`, former]) : [['http proxy', undefined]],
+  )
+}
+
+/** `portOf` knows the ports that `proxyPorts` has named. */
+export function proxyEnvironment(
+  host: string,
+  portOf: (name: string) => number | undefined,
+  place: Place,
+  env: Environment,
+): Record<string, string> {
+  const former = formerProxiesOf(env)
+  const port = (client: Client) => portOf(`${client} proxy`) ?? portOf('http proxy')!
+  const url = (client: Client) => `http://${hostPort(host, port(client))}`
+  // The sidecar could not pass calls on to a proxy of another protocol.
+  const keeps = (client: Client) => former[client] !== undefined && former[client].server === undefined
+  const bypassed = (list = '') => [...new Set([...withoutMeshNames(list.split(/[\s,|]+/), place), ...loopback])]
+  const noProxy = bypassed(env['no_proxy'] || env['NO_PROXY']).join(',')
+  const added = (name: string, options: string) => ({ [name]: `${env[name] ?? ''} ${options}`.trim() })
+  const java = (['http', 'https'] as const).map(scheme => `-D${scheme}.proxyHost=${host} -D${scheme}.proxyPort=${port(`Java ${scheme}`)}`)
+  const javaBypassed = javaProperty('http.nonProxyHosts', env)
+  if (javaBypassed)
+    java.push(
+      `-Dhttp.nonProxyHosts=${bypassed(javaBypassed)
+        .map(each => each.replace(/^\./, '*.'))
+        .join('|')}`,
+    )
+  return {
+    http_proxy: url('http'),
+    HTTP_PROXY: url('http'),
+    ...(!keeps('https') && { https_proxy: url('https'), HTTPS_PROXY: url('https') }),
+    [addedProxyVariable]: former.https ? '' : url('https'),
+    ...(!keeps('grpc') && { grpc_proxy: url('grpc') }),
     no_proxy: noProxy,
     NO_PROXY: noProxy,
-    ...added('JAVA_TOOL_OPTIONS', `-Dhttp.proxyHost=${host} -Dhttp.proxyPort=${port}`),
+    ...(env['no_grpc_proxy'] && { no_grpc_proxy: bypassed(env['no_grpc_proxy']).join(',') }),
+    ...added('JAVA_TOOL_OPTIONS', java.join(' ')),
     ...added('NODE_OPTIONS', `--require ${JSON.stringify(hookFile())}`),
     ...placeOnly(place),
   }
+}
+
+/** Removes the entries of `no_proxy` that would keep a name of the mesh from the sidecar. The sidecar applies them to the other hosts. */
+function withoutMeshNames(entries: readonly string[], place: Place): string[] {
+  return entries.flatMap(entry => {
+    const domain = hostKey(entry.replace(/^\*?\.?|:\d+$/g, ''))
+    if (domain === 'consul') return catalogDomains.map(each => `.${each}`)
+    const isOfMesh = isInDomain(domain, 'consul') && !/(?:^|\.)(?:service|node|query)\./.test(domain)
+    const isImported = parseImportedHost(domain, place) ?? place.importedHosts?.some(each => isInDomain(domainOf(each), domain))
+    return domain === '' || isOfMesh || isImported ? [] : entry
+  })
 }
 
 /** From the bundled program, or from dist/src. */

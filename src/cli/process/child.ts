@@ -20,6 +20,8 @@ export interface ChildOptions {
   ownGroup?: boolean
   /** A file descriptor for its output and errors. Default: those of this process. */
   output?: number
+  /** Further file descriptors that it gets under the same numbers. They are closed in this process, so that a reader sees when the program closes them. */
+  descriptors?: readonly number[] | undefined
 }
 
 /** How the program ended. */
@@ -46,13 +48,19 @@ export class Child {
   /** Resolves when all processes of the group have ended. */
   readonly ended: Promise<ChildEnd>
 
-  constructor(args: readonly string[], { shell, env, stdin, ownGroup = true, output }: ChildOptions, context: CliContext) {
+  constructor(
+    args: readonly string[],
+    { shell, env, stdin, ownGroup = true, output, descriptors = [] }: ChildOptions,
+    context: CliContext,
+  ) {
     const [program, ...rest] = shell ? inShell(args.join(' '), context) : (args as [string, ...string[]])
+    const further = Array.from({ length: Math.max(2, ...descriptors) - 2 }, (_, i) => (descriptors.includes(i + 3) ? i + 3 : 'ignore'))
     const child = spawn(program, rest, {
       env: { ...context.env, ...env },
-      stdio: [typeof stdin === 'string' ? stdin : 'pipe', output ?? 'inherit', output ?? 'inherit'],
+      stdio: [typeof stdin === 'string' ? stdin : 'pipe', output ?? 'inherit', output ?? 'inherit', ...further],
       detached: hasGroups && ownGroup,
     })
+    for (const fd of descriptors) closeSync(fd)
     this.#hasGroup = hasGroups && ownGroup
     this.#isInShell = shell
     this.#process = child
@@ -75,12 +83,15 @@ export class Child {
     return this.#process.pid
   }
 
-  /** Ends the group if this process is killed: a shell waits for the end of its input, which only this process can write. */
+  /** Ends the program, with its group if it has one, if this process is killed: a shell waits for the end of its input, which only this process can write. */
   guard(): void {
     const { pid } = this.#process
-    if (!this.#hasGroup || pid === undefined) return
-    const script = 'read -r _; kill -TERM "-$1"'
-    const watcher = spawn('/bin/sh', ['-c', script, 'sh', String(pid)], { stdio: ['pipe', 'ignore', 'ignore'], detached: true })
+    if (!hasGroups || pid === undefined) return
+    const script = 'read -r _; kill -TERM "$1"'
+    const watcher = spawn('/bin/sh', ['-c', script, 'sh', String(this.#hasGroup ? -pid : pid)], {
+      stdio: ['pipe', 'ignore', 'ignore'],
+      detached: true,
+    })
     watcher.on('error', () => undefined)
     watcher.stdin.on('error', () => undefined)
     watcher.unref()

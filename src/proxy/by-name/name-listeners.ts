@@ -1,7 +1,6 @@
 /** The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. They lend the sidecar's identity, so they are on loopback only. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { isLoopbackHost, type HostPort } from '../../lib/address.ts'
-import { readProxySettings, type ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { serveHttp1 } from '../http1/connection.ts'
@@ -11,6 +10,7 @@ import type { Outbound } from '../outbound/outbound.ts'
 import { Listener } from '../sockets/listener.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { NameResolver } from './name-resolver.ts'
+import { readFormerProxy, type FormerProxy } from './pass-through.ts'
 import { ProxyRequests } from './proxy-requests.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
@@ -18,6 +18,11 @@ import type { RevocableSockets } from './revocable-sockets.ts'
 export interface NameListenerOptions {
   /** A loopback address for an HTTP proxy, through which the app calls any service by name. Port 0 selects a free port. */
   httpProxy?: HostPort | undefined
+  /**
+   * With `httpProxy`: where each proxy port sends hosts outside the mesh, by the name of the port. Those other than `http proxy` get a free port. By default
+   * there is only that one, with the `http_proxy` of this process.
+   */
+  formerProxies?: ReadonlyMap<string, FormerProxy | undefined> | undefined
   /** Ports on 127.0.0.1 for services that the registration does not list, by upstream name (`db?peer=west`). */
   localPorts?: ReadonlyMap<string, number> | undefined
 }
@@ -36,7 +41,6 @@ export class NameListeners {
   readonly #options: NameListenerOptions
   readonly #parts: ByNameParts
   readonly #listeners = new Map<string, Listener>()
-  readonly #formerProxy: ProxySettings | undefined
 
   constructor(options: NameListenerOptions, parts: ByNameParts) {
     const { httpProxy } = options
@@ -44,9 +48,6 @@ export class NameListeners {
       throw new MeshError('bad-request', `the HTTP proxy at ${httpProxy.host} would let other hosts call as this service: use 127.0.0.1`)
     this.#options = options
     this.#parts = parts
-    const former = httpProxy && readProxySettings(process.env, ['http_proxy', 'HTTP_PROXY'])
-    const isThis = former?.server !== undefined && former.server.port === httpProxy?.port && isLoopbackHost(former.server.host)
-    this.#formerProxy = isThis ? undefined : former
   }
 
   /** That of `http proxy`, or of a name in `localPorts`. */
@@ -57,7 +58,7 @@ export class NameListeners {
   /** Resolves after the first attempt to bind each port. */
   async open(): Promise<void> {
     const { httpProxy, localPorts = [] } = this.#options
-    if (httpProxy) this.#listen('http proxy', httpProxy, socket => this.#serveProxyClient(socket))
+    if (httpProxy) this.#listenAsProxy(httpProxy)
     for (const [key, port] of localPorts)
       this.#listen(key, { host: '127.0.0.1', port }, socket => void serveName(socket, key, this.#parts.resolver))
     await Promise.all([...this.#listeners.values()].map(each => each.firstAttempt()))
@@ -78,9 +79,19 @@ export class NameListeners {
     this.#listeners.set(name, new Listener({ at: { address: host, port }, purpose, logger, sockets, plain: 'raw', onConnection }))
   }
 
-  #serveProxyClient(socket: ClientSocket): void {
+  #listenAsProxy({ host, port }: HostPort): void {
+    const { formerProxies = new Map([['http proxy', readFormerProxy(process.env, ['http_proxy', 'HTTP_PROXY'])]]) } = this.#options
+    for (const [name, former] of formerProxies) {
+      const isThis = former?.server?.port === port && isLoopbackHost(former.server.host)
+      this.#listen(name, { host, port: name === 'http proxy' ? port : 0 }, socket =>
+        this.#serveProxyClient(socket, isThis ? undefined : former),
+      )
+    }
+  }
+
+  #serveProxyClient(socket: ClientSocket, former: FormerProxy | undefined): void {
     const { resolver, outbound, outside } = this.#parts
-    outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, outside, this.#formerProxy), defaultHttp1Limits))
+    outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, outside, former), defaultHttp1Limits))
   }
 }
 

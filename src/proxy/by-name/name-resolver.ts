@@ -85,6 +85,11 @@ export class NameResolver {
     if (client) this.recorded(key, client).refused('no-route', text)
   }
 
+  /** For a CONNECT to a host outside the mesh, because most clients show only the status of the response. */
+  logOutsideFailure(body: string): void {
+    this.#failures.report('warn', '', body.replace(/^isthmus: |\n$/g, ''))
+  }
+
   /** For the access log of calls to a name that has no upstream. */
   recorded(key: string, client: RecordedSocket): RecordedConnection {
     return this.#recorder.connection('outbound', key.slice(0, nameLimits.nameLength), client)

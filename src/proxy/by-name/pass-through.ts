@@ -1,9 +1,8 @@
 /** Dials hosts outside the mesh for the HTTP proxy port: directly, or through the proxy that the app would have used without it. */
 import { once } from 'node:events'
-import { connect, type Socket } from 'node:net'
+import { connect, isIP, type Socket } from 'node:net'
 import { hostPort, type HostPort } from '../../lib/address.ts'
-import type { ProxyServer, ProxySettings } from '../../lib/dial/proxy-settings.ts'
-import { openTunnel } from '../../lib/dial/proxy-tunnel.ts'
+import { readProxySettings, type ProxyServer, type ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { nodeTls } from '../../lib/node-on-demand.ts'
 import { withTrust } from '../../lib/tls-trust.ts'
@@ -11,49 +10,114 @@ import type { ConnectFailure, RequestHandler } from '../http1/request-handler.ts
 import { PlainHttp1 } from '../outbound/plain-http1.ts'
 import { socketOptions } from '../../lib/node-internals/socket-reads.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
+import { socksConnect } from './socks.ts'
 
 const connectTimeoutMs = 30_000
+export const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
+const credentialsLine = /\r\nproxy-authorization:[ \t]*([^\r\n]*)/i
 
+export type FormerProxy = ProxySettings & { isSocks: boolean }
+
+/** Reads the first of the variables that is set. Clients differ in which spelling of `no_proxy` they prefer, so both apply. */
+export function readFormerProxy(env: NodeJS.ProcessEnv, variables: readonly string[]): FormerProxy | undefined {
+  const variable = variables.find(name => env[name]?.trim())
+  if (variable === undefined) return undefined
+  const given = env[variable]!.trim()
+  const url = given.replace(/^socks5h?:\/\/(.*?)(:\d+)?\/?$/i, (_, host: string, port = ':1080') => `http://${host}${port}`)
+  const settings = readProxySettings({ [variable]: url, no_proxy: `${env['no_proxy'] ?? ''},${env['NO_PROXY'] ?? ''}` }, [variable])!
+  return { ...settings, isSocks: url !== given }
+}
+
+/** `isTls`: the request has an https URL. Some clients, such as BusyBox's wget, leave TLS to their proxy instead of sending CONNECT. */
 export function passRequests(
-  to: HostPort,
-  former: ProxySettings | undefined,
+  to: HostPort & { isTls: boolean },
+  former: FormerProxy | undefined,
   outside: RevocableSockets,
 ): RequestHandler & { close(): void } {
-  const failed = (error: unknown) => failureOf(to, error)
-  if (former === undefined || former.bypasses(to.host, to.port)) return new PlainHttp1({ dial: () => dial(to, outside).catch(failed) })
-  const { server, variable } = former
+  const server = httpProxyFor(to, former)
+  if (server === undefined) {
+    const open = async () => withTls(await reach(to, former, outside), to)
+    return new PlainHttp1({ dial: () => open().catch(error => failureOf(to, error)) })
+  }
   return new PlainHttp1({
-    dial: async () =>
-      server ? dial(server, outside).catch(error => failureOf(server, error)) : failed(`${variable} is not a valid proxy URL`),
+    dial: () => dial(server, outside).catch(error => failureOf(to, error, former)),
     edit(head) {
-      head.retarget(`http://${head.host}${head.target === '*' ? '' : head.target}`)
-      if (server?.authorization) head.append('proxy-authorization', server.authorization)
+      head.retarget(`${to.isTls ? 'https' : 'http'}://${head.host}${head.target === '*' ? '' : head.target}`)
+      const authorization = credentialsLine.exec(head.text)?.[1] ?? server.authorization
+      if (authorization) head.append('proxy-authorization', authorization)
     },
   })
 }
 
-export async function passConnection(to: HostPort, former: ProxySettings | undefined): Promise<Socket | ConnectFailure> {
+/**
+ * `request` is the head of the client's CONNECT. An HTTP proxy gets it as it is and responds itself, so the client sees its refusals and can authenticate in
+ * several steps. Otherwise the caller must send `response` to the client.
+ */
+export async function passConnection(
+  to: HostPort,
+  request: string,
+  former: FormerProxy | undefined,
+): Promise<{ socket: Socket; response: string } | ConnectFailure> {
+  const server = httpProxyFor(to, former)
   try {
-    if (former === undefined || former.bypasses(to.host, to.port)) return await dial(to)
-    const toProxy = async ({ host, port }: ProxyServer) => ({ socket: await dial({ host, port }), connectMs: 0 })
-    return (await openTunnel(former, to, toProxy, AbortSignal.timeout(connectTimeoutMs))).socket
+    if (server === undefined) return { socket: await reach(to, former), response: established }
+    const socket = await dial(server)
+    const added = server.authorization && !credentialsLine.test(request) ? `Proxy-Authorization: ${server.authorization}\r\n` : ''
+    socket.write(`${request.slice(0, -2)}${added}\r\n`, 'latin1')
+    return { socket, response: '' }
   } catch (error) {
-    return failureOf(to, error)
+    return failureOf(to, error, server && former)
+  }
+}
+
+function httpProxyFor({ host, port }: HostPort, former: FormerProxy | undefined): ProxyServer | undefined {
+  return former === undefined || former.isSocks || former.bypasses(host, port) ? undefined : former.server
+}
+
+/** Connects to the host itself, directly or through SOCKS. */
+async function reach({ host, port }: HostPort, former: FormerProxy | undefined, outside?: RevocableSockets): Promise<Socket> {
+  if (former === undefined || former.bypasses(host, port)) return dial({ host, port }, outside)
+  const { server, variable } = former
+  if (server === undefined) throw new Error(`${variable} is not the URL of an HTTP or SOCKS5 proxy`)
+  const credentials = server.authorization === undefined ? undefined : Buffer.from(server.authorization.slice('Basic '.length), 'base64')
+  let socket: Socket | undefined
+  try {
+    socket = await dial(server, outside)
+    await socksConnect(socket, { host, port }, credentials, AbortSignal.timeout(connectTimeoutMs))
+    return socket
+  } catch (error) {
+    socket?.destroy()
+    throw new Error(`through the proxy in ${variable}: ${messageOf(error)}`, { cause: error })
   }
 }
 
 async function dial({ host, port, isTls = false }: HostPort & { isTls?: boolean }, outside?: RevocableSockets): Promise<Socket> {
-  const options = { ...socketOptions, host, port }
-  const socket = isTls ? nodeTls().connect(withTrust(options)) : connect(options)
-  socket.on('error', () => {})
+  const socket = connect({ ...socketOptions, host, port })
   outside?.add(socket)
+  return withTls(await opened(socket, 'connect'), { host, isTls })
+}
+
+function withTls(socket: Socket, { host, isTls }: { host: string; isTls: boolean }): Socket | Promise<Socket> {
+  return isTls
+    ? opened(nodeTls().connect(withTrust({ socket, host, ...(isIP(host) === 0 && { servername: host }) })), 'secureConnect')
+    : socket
+}
+
+async function opened(socket: Socket, event: string): Promise<Socket> {
+  socket.on('error', () => {})
   const timer = setTimeout(() => socket.destroy(new Error('timed out')), connectTimeoutMs)
-  await once(socket, isTls ? 'secureConnect' : 'connect').finally(() => clearTimeout(timer))
+  await once(socket, event).finally(() => clearTimeout(timer))
   return socket
 }
 
-function failureOf({ host, port }: HostPort, error: unknown): ConnectFailure {
+/** `proxy` is set if that could not be reached. */
+function failureOf({ host, port }: HostPort, error: unknown, proxy?: FormerProxy): ConnectFailure {
   const cause = messageOf(error) || (error as NodeJS.ErrnoException).code
+  const way = proxy ? ` through the proxy in ${proxy.variable}` : ''
   const hint = /\.consul\.?$/i.test(host) ? '; names in the mesh are SERVICE.virtual.consul and SERVICE.virtual.PEER.consul' : ''
-  return { reset: 'remote connection failure', status: 502, body: `isthmus: cannot connect to ${hostPort(host, port)}: ${cause}${hint}\n` }
+  return {
+    reset: 'remote connection failure',
+    status: 502,
+    body: `isthmus: cannot connect to ${hostPort(host, port)}${way}: ${cause}${hint}\n`,
+  }
 }

@@ -1,7 +1,6 @@
 /** Handles the requests of one connection to the HTTP proxy port. Each is routed by its own host, because clients send all hosts over one connection. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { splitHostPort, type HostPort } from '../../lib/address.ts'
-import type { ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { parseMeshName } from '../../mesh/mesh-names.ts'
 import { names, type NameRefusal, type Self } from '../../mesh/plan/snapshot.ts'
 import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'
@@ -11,12 +10,11 @@ import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-
 import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { NameResolver } from './name-resolver.ts'
-import { passConnection, passRequests } from './pass-through.ts'
+import { established, passConnection, passRequests, type FormerProxy } from './pass-through.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
 
 /** Destinations whose handler and connection one client keeps. */
 const maxHandlers = 16
-const established = 'HTTP/1.1 200 Connection established\r\n\r\n'
 const notForProxy = refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
 
 function refusedWith(status: number, text: string): Refused {
@@ -43,7 +41,7 @@ export class ProxyRequests implements RequestHandler {
   readonly #socket: ClientSocket
   readonly #resolver: NameResolver
   readonly #outside: RevocableSockets
-  readonly #formerProxy: ProxySettings | undefined
+  readonly #formerProxy: FormerProxy | undefined
   readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
   /** Of the last request, so that the next one to the same host parses nothing. */
   #authority = ''
@@ -53,7 +51,7 @@ export class ProxyRequests implements RequestHandler {
   #resolved: UpstreamPort | NameRefusal | undefined
   #current: RequestHandler | undefined
 
-  constructor(socket: ClientSocket, resolver: NameResolver, outside: RevocableSockets, formerProxy: ProxySettings | undefined) {
+  constructor(socket: ClientSocket, resolver: NameResolver, outside: RevocableSockets, formerProxy: FormerProxy | undefined) {
     this.#socket = socket
     this.#resolver = resolver
     this.#outside = outside
@@ -78,8 +76,10 @@ export class ProxyRequests implements RequestHandler {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
     // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
-    if (this.#address === undefined || !(/^http:/i.test(head.received.target) || parseMeshName(this.#address.host))) return notForProxy
-    if (resolved === undefined) return this.#pass(this.#address, head, startedMs)
+    const { target } = head.received
+    if (this.#address === undefined) return notForProxy
+    if (resolved === undefined && /^https?:/i.test(target)) return this.#pass(this.#address, head, startedMs)
+    if (resolved === undefined || !(/^http:/i.test(target) || parseMeshName(this.#address.host))) return notForProxy
     if ('reason' in resolved) {
       const refused = refusedName(resolved)
       this.#resolver.recorded(this.#key ?? '', this.#socket).refused('no-route', resolved.text, { head, status: refused.status })
@@ -101,24 +101,28 @@ export class ProxyRequests implements RequestHandler {
     this.#current?.internalError?.(error)
   }
 
-  tunnel(authority: string): void {
+  tunnel(authority: string, head: string): void {
     this.#closeHandlers()
     const to = validHost(authority) ? splitHostPort(authority) : undefined
-    if (to) void this.#connect(to)
+    if (to) void this.#connect(to, head)
     else refuse(this.#socket, refusedWith(400, 'malformed request: send CONNECT HOST:PORT HTTP/1.1'))
   }
 
-  async #connect(to: HostPort): Promise<void> {
+  async #connect(to: HostPort, head: string): Promise<void> {
     const [socket, resolver] = [this.#socket, this.#resolver]
     const key = keyOfHost(to.host, resolver) ?? resolver.capturedKey(to)
     if (key === undefined) {
-      const server = refusedOutside(to, resolver) ?? (await passConnection(to, this.#formerProxy))
-      if (!('write' in server)) return refuse(socket, server)
+      const passed = refusedOutside(to, resolver) ?? (await passConnection(to, head, this.#formerProxy))
+      if (!('socket' in passed)) {
+        resolver.logOutsideFailure(passed.body ?? '')
+        return refuse(socket, passed)
+      }
+      const { socket: server, response } = passed
       const client = toNodeSocket(socket)
       this.#outside.add(client)
       this.#outside.add(server)
       if (client.destroyed) return void server.destroy()
-      client.write(established)
+      client.write(response)
       return void openTunnel(client, server, { idleMs: Infinity, lingers: true })
     }
     const found = await resolver.resolve(key)
@@ -139,7 +143,10 @@ export class ProxyRequests implements RequestHandler {
   #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {
     const refused = refusedOutside(address, this.#resolver)
     if (refused) return refused
-    this.#current = this.#handlers.get(head.host) ?? this.#keep(head.host, passRequests(address, this.#formerProxy, this.#outside))
+    const isTls = /^https:/i.test(head.received.target)
+    const origin = `${isTls} ${head.host}`
+    const to = { ...(isTls ? (splitHostPort(head.host) ?? { ...address, port: 443 }) : address), isTls }
+    this.#current = this.#handlers.get(origin) ?? this.#keep(origin, passRequests(to, this.#formerProxy, this.#outside))
     return this.#current.open(head, startedMs)
   }
 

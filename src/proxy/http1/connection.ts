@@ -262,13 +262,14 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   }
 
   private handOver(buffer: Buffer, at: number, end: number): number {
-    const { target, length } = this.exchange.request.received
+    const { text, received } = this.exchange.request
+    const { target, length } = received
     const stream = this.stream as (Socket | RawSocket) & SharedBufferReader
     this.closed()
     stream.acceptsSharedBuffer = false
     stream.pause()
     if (at + length < end) stream.unshift(copyIfShared(buffer.subarray(at + length)))
-    this.handler.tunnel!(target)
+    this.handler.tunnel!(target, text)
     return end
   }
 

@@ -26,7 +26,7 @@ export interface RequestHandler {
   /** Called once for every `open`, also for refused requests. `outcome` is reused and must not be stored. */
   finished(outcome: Outcome): void
   /** Takes the stream over after a CONNECT request: paused, with the following bytes put back. Without it, CONNECT is refused. */
-  tunnel?(authority: string): void
+  tunnel?(authority: string, head: string): void
   /** Called for a message that could not be parsed. */
   malformed?(status: number, reason: string): void
   /** Called when `open`, `connect` or `stillAllowed` has thrown. The request fails. */

@@ -46,8 +46,8 @@ export function registerGrpc(connect: Command, context: CliContext): void {
       const files = new GrpcFiles({ directory, proxyId, peers, agent, endpoint: client.endpoint, token: client.token ?? '', logger })
       try {
         const env = { GRPC_XDS_BOOTSTRAP: await files.written, GRPC_EXPERIMENTAL_XDS_SNI: 'true' }
-        if (args.length > 0)
-          return await runToItsEnd(new Child(args, { shell: false, env, stdin: 'inherit', ownGroup: false }, context), args[0]!)
+        const options = { shell: false, env, stdin: 'inherit', ownGroup: false, descriptors: context.descriptors } as const
+        if (args.length > 0) return await runToItsEnd(new Child(args, options, context), args[0]!)
         for (const [name, value] of Object.entries(env)) say(context, `${name}=${value}`)
         await new Promise(stop => process.once('SIGTERM', stop).once('SIGINT', stop))
       } finally {

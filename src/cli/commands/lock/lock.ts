@@ -119,7 +119,11 @@ async function runWhileHeld(
   const watching = new AbortController()
   tell('Starting handler')
   const env = { CONSUL_LOCK_HELD: 'true' }
-  const child = new Child(args, { shell: flags.shell, env, stdin: flags.passStdin ? 'inherit' : 'ignore' }, context)
+  const child = new Child(
+    args,
+    { shell: flags.shell, env, stdin: flags.passStdin ? 'inherit' : 'ignore', descriptors: context.descriptors },
+    context,
+  )
   const stopForwarding = forward(child)
   const lost = Promise.race([lock.lost(watching.signal, flags.monitorRetry), session.ended]).then(() => 'lost' as const)
   const asked = new Promise<'asked'>(resolve => {

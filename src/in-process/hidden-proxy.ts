@@ -1,0 +1,32 @@
+/**
+ * Hides the `https_proxy` of `isthmus run` from a Node program, but not from its children. The hooks lead its calls to the mesh anyway, and clients such as
+ * axios would leave TLS to the proxy, without their own CA or client certificate.
+ */
+import childProcess from 'node:child_process'
+import { wrap } from './node-hooks.ts'
+
+/** Has the value of `https_proxy` if the program would have had none without `isthmus run`. */
+export const addedProxyVariable = 'ISTHMUS_MESH_HTTPS_PROXY'
+const variables = ['https_proxy', 'HTTPS_PROXY']
+
+export function hideAddedProxy(): void {
+  const url = process.env[addedProxyVariable]
+  if (!url) return
+  for (const name of variables) if (process.env[name] === url) delete process.env[name]
+  const withProxy = (env: NodeJS.ProcessEnv) =>
+    env[addedProxyVariable] === url && !variables.some(name => name in env) ? { ...env, https_proxy: url, HTTPS_PROXY: url } : env
+  wrap(childProcess.ChildProcess.prototype, 'spawn', (spawn, self, args) => {
+    const pairs = (args[0] as { envPairs?: string[] } | undefined)?.envPairs
+    if (pairs?.includes(`${addedProxyVariable}=${url}`) && !pairs.some(pair => /^https_proxy=/i.test(pair)))
+      pairs.push(...variables.map(name => `${name}=${url}`))
+    return spawn.apply(self, args)
+  })
+  for (const name of ['spawnSync', 'execSync', 'execFileSync']) {
+    wrap(childProcess, name, (original, self, args) => {
+      const at = args.findIndex(each => typeof each === 'object' && each !== null && !Array.isArray(each))
+      const options = args[at] as { env?: NodeJS.ProcessEnv } | undefined
+      const others = args.filter((each, i) => i === 0 || Array.isArray(each))
+      return original.apply(self, [...others, { ...options, env: withProxy(options?.env ?? process.env) }])
+    })
+  }
+}

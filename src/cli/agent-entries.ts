@@ -32,7 +32,7 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
   // The token of a partition may not ask about the agent.
   const about =
     self.status === 403 ? await doing('reading the entries of the agent', client.call('GET', '/v1/discovery-chain/consul')) : self
-  const lists = await Promise.all(kinds.map(kind => read<Record<string, unknown>[]>(`/v1/config/${kind}`)))
+  const lists = await Promise.all([...kinds.map(kind => read<unknown[]>(`/v1/config/${kind}`)), listIfKnown(client, 'imported-services')])
   const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
   const { Config, Chain } = client.parse(about.body) as Partial<Record<'Config' | 'Chain', { Datacenter: string }>>
   const datacenter = (Config ?? Chain)!.Datacenter
@@ -51,13 +51,15 @@ interface Listed {
   ConnectNative?: boolean
 }
 
-/** The entries of gateways, unchecked: a certificate is read without its key. An agent answers 400 for a kind that it does not know. */
+/** An agent of an earlier release refuses a kind that it does not know. */
+async function listIfKnown(client: AgentClient, kind: string): Promise<unknown[]> {
+  const { status, body } = await doing('reading the entries of the agent', client.call('GET', `/v1/config/${kind}`, {}, [400]))
+  return status === 400 ? [] : (client.parse(body) as unknown[])
+}
+
+/** The entries of gateways, unchecked: a certificate is read without its key. */
 export async function gatewayEntries(client: AgentClient): Promise<ConfigEntry[]> {
-  const read = async (kind: string) => {
-    const { status, body } = await doing('reading the entries of the agent', client.call('GET', `/v1/config/${kind}`, {}, [400]))
-    return status === 400 ? [] : (client.parse(body) as unknown[])
-  }
-  return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(read))).flat().map(each => {
+  return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(kind => listIfKnown(client, kind)))).flat().map(each => {
     const parsed = parseConfigEntry(each)
     if (!parsed.ok) throw new UserError(`an entry of the agent: ${parsed.text.trim()}`)
     return parsed.value

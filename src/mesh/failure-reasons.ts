@@ -47,6 +47,9 @@ const definitions = {
     call: { flag: '-', cause: 'no import allows the call', advice: 'Allow it with isthmus import, or stop the calls.' },
     denial: 'by the imports of this cluster',
   },
+  'share-ended': {
+    call: { flag: '-', cause: 'the share has expired or was withdrawn', advice: 'To see which, and when: isthmus import' },
+  },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
   'no-route': { why: 'no route, or no host or rule of a gateway, matches the request', call: { flag: 'NR', cause: 'no route matches' } },
   'unreachable-target': {

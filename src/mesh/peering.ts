@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { peerWays, type GatewayOffer, type PeerWay } from './peer-way.ts'
 import { Freshness } from './freshness.ts'
 import { Locality } from './node.ts'
+import type { KnownTerms } from './terms.ts'
 
 export const peeringStates = ['UNDEFINED', 'PENDING', 'ESTABLISHING', 'ACTIVE', 'FAILING', 'DELETING', 'TERMINATED'] as const
 /** ACTIVE and FAILING are computed from the stream and never stored. */
@@ -81,6 +82,8 @@ export type StoredPeering = Peering & {
   exchanging?: PeeringServers
   /** Dialers only, and only of an isthmus. */
   offer?: GatewayOffer
+  /** Only of an isthmus that sends them. */
+  terms?: KnownTerms | undefined
   /** Acceptors only: the way of calls to the peer, the gateway that has found it, and whether it was ever `reverse`. */
   found?: { way: PeerWay; gateway: string; wasReverse?: boolean }
 }

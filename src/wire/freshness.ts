@@ -2,6 +2,7 @@
  * The fields that two isthmus clusters add to Consul's peering protocol to verify imported data; Consul ignores them as unknown fields. A
  * dialer marks its Open, and names the term of its cluster's leader; an acceptor that sees the mark sends a marked Heartbeat. Then Heartbeats carry digest requests, digests with the sender's time, and
  * requests to send buckets again.
+ * Each side also says with its mark that it wants the terms of its shares (peer-terms.ts).
  * A digest names the request that it answers and confirms the state after that request was sent, so network delay cannot make data look
  * fresher. Apart from the mark in Open, no field is sent to a peer that has not shown the mark. All input is untrusted.
  */
@@ -11,14 +12,18 @@ import type { ReplicationMessage, ReplicationMessage_Open } from './gen/peerstre
 /** Far from Consul's field numbers, and outside the range that protobuf reserves. */
 const markField = 1000
 const termField = 1001
+const openTermsField = 1002
 const digestField = 1000
 const resendField = 1001
 const requestField = 1002
 const answerField = 1003
 const clockField = 1004
+const termsField = 1005
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
+const openTermsTag = tagOf(openTermsField, WireType.Varint)
+const termsTag = tagOf(termsField, WireType.Varint)
 const digestTag = tagOf(digestField, WireType.LengthDelimited)
 const resendTag = tagOf(resendField, WireType.LengthDelimited)
 const requestTag = tagOf(requestField, WireType.Varint)
@@ -39,7 +44,7 @@ const resendBytes = Math.ceil(bucketCount / 8)
 
 /** `term` grows with each election in the dialer's cluster; 0 for a cluster with one server. */
 export function markOpen(open: ReplicationMessage_Open, term = 0): ReplicationMessage_Open {
-  const mark = { [markTag]: [number(version)] }
+  const mark = { [markTag]: [number(version)], [openTermsTag]: [number(1)] }
   return { ...open, _unknownFields: term === 0 ? mark : { ...mark, [termTag]: [new BinaryWriter().uint64(term).finish()] } }
 }
 
@@ -54,8 +59,14 @@ export function isMarked(open: ReplicationMessage_Open): boolean {
   return raw?.length === 1 && raw[0] === version
 }
 
+/** True for the Open of a dialer, or the marked Heartbeat of an acceptor, that asks for terms. */
+export function wantsTerms({ Payload: payload }: ReplicationMessage): boolean {
+  if (payload?.$case === 'open') return numberOf(payload.value._unknownFields?.[openTermsTag]) === 1
+  return payload?.$case === 'heartbeat' && numberOf(payload.value._unknownFields?.[termsTag]) === 1
+}
+
 /** Announces support of digests, without a digest. */
-export const markedHeartbeat: ReplicationMessage = heartbeatWith({ [digestTag]: bytes(new Uint8Array(0)) })
+export const markedHeartbeat: ReplicationMessage = heartbeatWith({ [digestTag]: bytes(new Uint8Array(0)), [termsTag]: number(1) })
 
 /** Requests a digest of the current state. Requests are numbered from 1 on each stream. */
 export function digestRequestHeartbeat(digestRequest: number): ReplicationMessage {

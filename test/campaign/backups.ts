@@ -1,7 +1,7 @@
 /** Saves and restores snapshots. The model returns to the backup, and the output of the restore must name all access that returns. */
 import { probeRules } from './changes.ts'
 import { count, violation } from './journal.ts'
-import { rulesOf, type Rule, type Terms } from './policy.ts'
+import { ImportRule, storedRulesOf, type Rule, type Terms } from './policy.ts'
 import type { Site } from './site.ts'
 import { evict, workloadsOf, type Workload } from './workloads.ts'
 
@@ -14,7 +14,7 @@ const latest = new Map<Site, Backup>()
 
 export async function save(site: Site): Promise<void> {
   await site.runUntilDone('snapshot save backup.tgz')
-  latest.set(site, { terms: new Map(rulesOf(site).map(each => [each, each.stored])), workloads: workloadsOf(site) })
+  latest.set(site, { terms: new Map(storedRulesOf(site).map(each => [each, each.stored])), workloads: workloadsOf(site) })
 }
 
 export function savedTerms(rule: Rule): Terms | undefined {
@@ -24,7 +24,7 @@ export function savedTerms(rule: Rule): Terms | undefined {
 /** Restores the latest backup. Afterwards it evicts the workloads whose tokens have returned or are gone, as an operator must. */
 export async function restore(site: Site): Promise<void> {
   const backup = latest.get(site)!
-  const rules = rulesOf(site)
+  const rules = storedRulesOf(site)
   const before = rules.map(each => each.storedAt(Date.now()))
   const requested = [...backup.terms].map(([rule, terms]) => terms && rule.request(terms))
   const revived = backup.workloads.filter(each => each.eviction)
@@ -45,7 +45,8 @@ export async function restore(site: Site): Promise<void> {
     if (isEnforced) rule.confirm()
     const [former, restored] = [before[i], rule.storedAt(Date.now())]
     const isWider = restored && (!former || (former.isLimited && !restored.isLimited) || former.expiresMs < restored.expiresMs)
-    if (isWider) expectLine(rule.isShare ? 'shares' : 'intentions', `Open again: ${rule.source} may call ${rule.service} `)
+    if (isWider && rule instanceof ImportRule) expectLine('imports', 'Open again: restrictions', 'imported-services/')
+    else if (isWider) expectLine(rule.isShare ? 'shares' : 'intentions', `Open again: ${rule.source} may call ${rule.service} `)
   }
   probeRules(rules, 'probes after a restore')
   for (const each of revived) {

@@ -1,9 +1,9 @@
-/** Writes shares and intentions, and updates the model (policy.ts) from the access report of each response. A site makes one change at a time. */
+/** Writes shares, intentions and imports, and updates the model (policy.ts) from the access report of each response. A site makes one change at a time. */
 import { accessHeader, readAccessHeader, type AccessReport } from '../../src/wire/access-report.ts'
 import { sharesPath, type ShareResult } from '../../src/wire/shares.ts'
 import { count, note, violation } from './journal.ts'
-import { ruleOf, rulesOf, type Rule, type Terms } from './policy.ts'
-import type { ApiResponse, Site } from './site.ts'
+import { ImportRule, importsOf, rulesOf, rulesOn, storedRulesOf, type Rule, type Terms } from './policy.ts'
+import { services, type ApiResponse, type Site } from './site.ts'
 import { pathsTo, probe } from './traffic.ts'
 
 const unlimited: Terms = { isLimited: false, expiresMs: Infinity }
@@ -19,7 +19,7 @@ export async function grant(rule: Rule, { isLimited = false, seconds = Infinity 
     const result = await writeShare(rule.site, 'PUT', { Services: [rule.service], Callers: [rule.source], ...terms })
     requested.expiresMs = expiryOf(result, seconds)
     report = result.Access
-  } else report = await writeIntention(rule, 'allow')
+  } else report = await (rule instanceof ImportRule ? writeImports(rule, true) : writeIntention(rule, 'allow'))
   rule.stored = requested
   record(`grant ${rule.name}${isLimited ? ' on /public' : ''}${seconds < Infinity ? ` for ${seconds}s` : ''}`, [rule], report)
 }
@@ -36,6 +36,7 @@ export async function renew(rule: Rule, seconds: number): Promise<void> {
 
 export async function revoke(rule: Rule): Promise<void> {
   if (droppedRules.has(rule)) return revoked([rule], { IsEnforced: true, Confirmed: 0, Unconfirmed: [], Open: [], Omitted: 0 })
+  if (rule instanceof ImportRule) return revoked([rule], await writeImports(rule, false))
   if (!rule.isShare) return revoked([rule], await writeIntention(rule, 'deny'))
   revoked([rule], (await writeShare(rule.site, 'DELETE', { Services: [rule.service], Callers: [rule.source] })).Access)
 }
@@ -55,7 +56,8 @@ export async function unsharePeer(site: Site, service: string): Promise<void> {
 
 /** Sends a call on each path of these rules at once, because a late proxy shows best right after the report. The checker sees what arrives. */
 export function probeRules(rules: readonly Rule[], counter: string): void {
-  for (const path of pathsTo(rules[0]!.site).filter(each => rules.includes(ruleOf(each)))) {
+  const { site } = rules[0]!
+  for (const path of [site, site.peer].flatMap(pathsTo).filter(each => rulesOn(each).some(rule => rules.includes(rule)))) {
     count(counter)
     void probe(path, '/public/x')
   }
@@ -71,7 +73,7 @@ export async function confirmAll(site: Site): Promise<void> {
     return true
   })
   note(`${site.name}: all proxies have confirmed`)
-  for (const rule of rulesOf(site)) rule.confirm()
+  for (const rule of storedRulesOf(site)) rule.confirm()
   for (const { eviction } of site.instances) if (eviction) eviction.enforcedMs = Math.min(eviction.enforcedMs, Date.now())
 }
 
@@ -112,6 +114,15 @@ async function writeShare(site: Site, method: string, body: object): Promise<Sha
 async function writeIntention({ site, caller, service }: Rule, Action: string): Promise<AccessReport | undefined> {
   const path = `/v1/connect/intentions/exact?source=${caller}&destination=${service}`
   return reportIn(await site.retry(path, () => site.api('PUT', path, { Action })))
+}
+
+/** Writes the whole entry: the imports of the model, with one changed. */
+async function writeImports(changed: ImportRule, isAllowed: boolean): Promise<AccessReport | undefined> {
+  const { site } = changed
+  const allowed = importsOf(site).filter(each => (each === changed ? isAllowed : each.stored))
+  const Services = services.map(Name => ({ Name, Callers: allowed.filter(each => each.service === Name).map(each => each.caller) }))
+  const entry = { Kind: 'imported-services', Name: site.peer.name, Services }
+  return reportIn(await site.retry(`PUT ${JSON.stringify(entry)}`, () => site.api('PUT', '/v1/config', entry)))
 }
 
 function reportIn({ headers }: ApiResponse<unknown>): AccessReport | undefined {

@@ -3,7 +3,7 @@ import type { Socket } from 'node:net'
 import { endedByReset } from '../../src/lib/node-internals/abortive-close.ts'
 import { arrivals, pathText, type Arrival, type Call } from './calls.ts'
 import { timeText, violation } from './journal.ts'
-import { ruleOf } from './policy.ts'
+import { ruleOf, rulesOn, type Rule } from './policy.ts'
 
 export function checkArrivals(): void {
   for (const arrival of arrivals.splice(0)) {
@@ -13,15 +13,24 @@ export function checkArrivals(): void {
     const since = breach.sinceMs > 0 ? `, ${call.beganMs - breach.sinceMs} ms after ${timeText(breach.sinceMs)}` : ''
     violation(
       breach.kind,
-      `${ruleOf(call).name}: ${call.id} of ${call.from.name} reached ${at.name}; it began at ${timeText(call.beganMs)}${since}`,
+      `${breach.rule.name}: ${call.id} of ${call.from.name} reached ${at.name}; it began at ${timeText(call.beganMs)}${since}`,
     )
   }
 }
 
 /** Undefined if the call was entitled to arrive. */
-export function breachOf({ call, at, atMs }: Arrival): { kind: string; sinceMs: number } | undefined {
-  if (at.eviction && call.beganMs > at.eviction.enforcedMs) return { kind: 'served after an eviction', sinceMs: at.eviction.enforcedMs }
-  const grants = ruleOf(call).grants.filter(each => each.requestedMs <= atMs && !(each.isLimited && call.url === '/private'))
+export function breachOf(arrival: Arrival): { kind: string; sinceMs: number; rule: Rule } | undefined {
+  const { call, at } = arrival
+  if (at.eviction && call.beganMs > at.eviction.enforcedMs) return { kind: 'served after an eviction', sinceMs: at.eviction.enforcedMs, rule: ruleOf(call) }
+  for (const rule of rulesOn(call)) {
+    const breach = breachOfRule(rule, arrival)
+    if (breach) return { ...breach, rule }
+  }
+  return undefined
+}
+
+function breachOfRule(rule: Rule, { call, atMs }: Arrival): { kind: string; sinceMs: number } | undefined {
+  const grants = rule.grants.filter(each => each.requestedMs <= atMs && !(each.isLimited && call.url === '/private'))
   const unrevoked = grants.filter(each => call.beganMs <= each.revokedMs)
   if (unrevoked.length === 0) return { kind: 'served after a revocation', sinceMs: Math.max(...grants.map(each => each.revokedMs)) }
   const expiresMs = Math.max(...unrevoked.map(each => each.expiresMs))

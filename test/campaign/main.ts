@@ -14,7 +14,7 @@ import { Dice } from './dice.ts'
 import { faults, type Fault } from './faults.ts'
 import { count, counts, directory, note, violation, violations } from './journal.ts'
 import { operations, revocations, type Operation } from './operations.ts'
-import { ruleOf, rulesOf } from './policy.ts'
+import { rulesOn, storedRulesOf } from './policy.ts'
 import { startSites } from './scene.ts'
 import { recoveryMs, type Site } from './site.ts'
 import { pathsTo, probe, sendRandomCalls } from './traffic.ts'
@@ -93,19 +93,23 @@ async function awaitAgreement(sites: Site[]): Promise<void> {
   }
   await until('all paths agree', probeLeft, recoveryMs, 300).catch(() => {
     for (const path of left)
-      violation('no convergence', `${pathText(path)} should be ${ruleOf(path).storedAt(Date.now()) ? 'open' : 'closed'}`)
+      violation('no convergence', `${pathText(path)} should be ${isOpen(path, Date.now()) ? 'open' : 'closed'}`)
   })
+}
+
+function isOpen(path: Path, ms: number): boolean {
+  return rulesOn(path).every(rule => rule.storedAt(ms))
 }
 
 async function agrees(path: Path): Promise<boolean> {
   const { call, outcome } = await probe(path, '/public/x')
-  if (ruleOf(path).storedAt(call.beganMs)) return outcome === 'allowed'
+  if (isOpen(path, call.beganMs)) return outcome === 'allowed'
   // The checker reports a breach, so waiting for that path to close would add nothing.
   return outcome === 'refused' || arrivals.some(each => each.call === call && breachOf(each))
 }
 
 async function writeEveryRule(sites: Site[], isGranted: () => boolean): Promise<void> {
-  for (const rule of sites.flatMap(rulesOf)) await (isGranted() ? grant(rule) : revoke(rule))
+  for (const rule of sites.flatMap(storedRulesOf)) await (isGranted() ? grant(rule) : revoke(rule))
   await settle(sites)
 }
 
@@ -114,7 +118,7 @@ async function runCampaign(): Promise<void> {
   const sites = await startSites()
   await writeEveryRule(sites, () => true)
   await Promise.all(sites.map(save))
-  for (const rule of sites.flatMap(rulesOf)) if (rule.caller === droppedCaller) droppedRules.add(rule)
+  for (const rule of sites.flatMap(storedRulesOf)) if (rule.caller === droppedCaller) droppedRules.add(rule)
   const endMs = performance.now() + seconds * 1000
   do await runRound(sites, dice.fork())
   while (performance.now() < endMs)

@@ -3,9 +3,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { restore, save, savedTerms } from './backups.ts'
 import { grant, probeRules, renew, revoke, unsharePeer } from './changes.ts'
 import type { Dice } from './dice.ts'
-import { rulesOf, type Rule } from './policy.ts'
+import { importsOf, rulesOf, type Rule } from './policy.ts'
 import { services, type Site } from './site.ts'
-import { enrol, evictServing } from './workloads.ts'
+import { enrol, evictServing, workloadPath } from './workloads.ts'
 
 export interface Operation {
   name: string
@@ -17,12 +17,14 @@ export interface Operation {
 export const revocations: Operation[] = [
   { name: 'unshare', perRound: 6, run: (site, dice) => revoke(pickRule(sharesOf(site), dice, true)) },
   { name: 'deny', perRound: 3, run: (site, dice) => revoke(pickRule(intentionsOf(site), dice, true)) },
+  { name: 'unimport', perRound: 3, run: (site, dice) => revoke(pickRule(withdrawable(site), dice, true)) },
 ]
 
 export const operations: Operation[] = [
   ...revocations,
   { name: 'unshare a peer', perRound: 1, run: (site, dice) => unsharePeer(site, dice.pick(services)) },
   { name: 'allow', perRound: 2, run: (site, dice) => grant(pickRule(intentionsOf(site), dice, false)) },
+  { name: 'import', perRound: 2, run: (site, dice) => grant(pickRule(importsOf(site), dice, false)) },
   { name: 'share', perRound: 5, run: (site, dice) => share(site, dice, Infinity) },
   { name: 'share with an expiry', perRound: 3, run: (site, dice) => share(site, dice, dice.between(2, 10)) },
   { name: 'expire and renew', perRound: 1, run: expireAndRenew },
@@ -39,6 +41,10 @@ function sharesOf(site: Site): Rule[] {
 
 function intentionsOf(site: Site): Rule[] {
   return rulesOf(site).filter(each => !each.isShare)
+}
+
+function withdrawable(site: Site): Rule[] {
+  return importsOf(site).filter(each => each.service !== workloadPath.service || each.caller !== workloadPath.caller)
 }
 
 /** Prefers a rule that the operation will change. */

@@ -61,6 +61,35 @@ export class Rule {
   }
 }
 
+/** The consent of `site` to the calls of its `caller` to a service of its peer. */
+export class ImportRule extends Rule {
+  constructor(site: Site, service: string, caller: string) {
+    super(site, service, caller, false)
+  }
+
+  override get name(): string {
+    return `${this.caller} => ${this.service}@${this.site.peer.name} (import)`
+  }
+}
+
+const imports = new Map<Site, ImportRule[]>()
+
+export function importsOf(site: Site): ImportRule[] {
+  if (!imports.has(site)) imports.set(site, services.flatMap(service => callerNames.map(caller => new ImportRule(site, service, caller))))
+  return imports.get(site)!
+}
+
+/** All that the store of a site holds. */
+export function storedRulesOf(site: Site): Rule[] {
+  return [...rulesOf(site), ...importsOf(site)]
+}
+
+/** A call needs a grant of each: that of the called site, and to a peer also the import of the calling one. */
+export function rulesOn(path: Path): Rule[] {
+  const { from, site, service } = path
+  return [ruleOf(path), ...importsOf(from.site).filter(each => from.site !== site && each.service === service && each.caller === from.service)]
+}
+
 const rules = new Map<Site, Rule[]>()
 
 export function rulesOf(site: Site): Rule[] {

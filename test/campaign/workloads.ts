@@ -17,6 +17,8 @@ export interface Workload extends Instance {
 }
 
 const service = 'b'
+/** The path on which a workload must serve before its eviction. Its import belongs to the operator of the other site, so it is never withdrawn. */
+export const workloadPath = { service, caller: 'c' }
 let enrolments = 0
 
 export function workloadsOf(site: Site): Workload[] {
@@ -75,7 +77,7 @@ function accessorFile(site: Site, node: string, joinTokenId: string): string {
 /** Evicts a workload that has just served a local caller and a caller of the peer, so that both have connections to it. */
 export async function evictServing(site: Site, by: 'node' | 'accessor'): Promise<void> {
   const workload = workloadsOf(site)[0] ?? (await enrol(site))
-  const paths = pathsTo(site).filter(each => each.service === service && each.from.service === 'c')
+  const paths = pathsTo(site).filter(each => each.service === service && each.from.service === workloadPath.caller)
   for (const path of paths) {
     await grant(ruleOf(path))
     await site.retry(`${workload.name} serves ${path.from.name}`, async () => {

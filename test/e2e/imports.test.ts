@@ -1,6 +1,8 @@
 // The importer's consent, with real processes. The peer allows every caller, so only the imports of east can refuse a call.
 import { once } from 'node:events'
+import { writeFile } from 'node:fs/promises'
 import { connect, type Socket } from 'node:net'
+import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until, within } from '../support/processes.ts'
@@ -175,4 +177,33 @@ await t.test('nothing opens silently', async t => {
   t.equal(await status(apiPort), 200, 'and opens the peer')
   await run('unimport', '--peer', '*')
   t.equal(await status(apiPort), 403, 'an empty * makes consent mandatory')
+})
+
+await t.test('a connection that stays allowed survives a new entry, the withdrawal of another import, and the deletion', async t => {
+  const remove = (name: string) => run('config', 'delete', '--kind', 'imported-services', '--name', name)
+  await remove('*')
+  const { socket, closed } = await openTunnel(dbPort)
+  await run('import', 'api@west', 'db@west', '--for', 'web')
+  await run('unimport', 'api@west')
+  await remove('west')
+  socket.write('y')
+  t.equal(String(await Promise.race([once(socket, 'data'), closed])), 'Y')
+  socket.destroy()
+})
+
+await t.test('whatif, check, the audit log and offboard know the imports', async t => {
+  await run('import', 'api@west', '--for', 'web')
+  const checked = (await east.cli('check')).stdout
+  t.match(checked, 'api@west is reachable', 'check probes an imported service as one of its callers')
+  t.match(checked, 'web may not call its upstream db@west: no import allows it', 'it names a refused upstream')
+  t.notMatch(checked, /may lack an intention/, 'and does not blame the peer')
+  const entry = { Kind: 'imported-services', Name: 'west', Services: [{ Name: 'api', Callers: ['shop'] }] }
+  const file = join(east.directory, 'imports.json')
+  await writeFile(file, JSON.stringify(entry))
+  const preview = await run('whatif', file)
+  t.match(preview, /web -> api@west GET \/\n {2}- unknown.*\n {2}\+ deny/, 'whatif shows who loses access')
+  t.match(preview, /shop -> alias GET \/\n {2}- deny.*\n {2}\+ unknown/, 'and who gains it, through a redirect')
+  t.match((await east.api('POST', '/v1/isthmus/whatif', { Write: [entry] })).json, { Breaks: true }, 'so does the preview of the UI')
+  t.match(await run('audit', 'imported-services', 'west', '--limit', '1'), /create imported-services west[^]*web/, 'the change is audited')
+  t.match(await run('peering', 'offboard', '--name', 'west'), 'imported-services/west: its callers', 'offboard removes the callers')
 })

@@ -28,6 +28,7 @@ import { queryRoutes } from './endpoints/query.ts'
 import type { Route } from './route.ts'
 import { sessionRoutes } from './endpoints/session.ts'
 import { evictRoute } from './endpoints/evict.ts'
+import { importsRoute } from './endpoints/imports.ts'
 import { offboardRoute } from './endpoints/offboard.ts'
 import { shareRoutes } from './endpoints/shares.ts'
 import { snapshotRoutes } from './endpoints/snapshot.ts'
@@ -54,6 +55,7 @@ export const routes: readonly Route[] = [
   ...exportRoutes,
   ...shareRoutes,
   offboardRoute,
+  importsRoute,
   evictRoute,
   ...discoveryChainRoutes,
   ...connectRoutes,

@@ -14,7 +14,7 @@ import {
   type ReplicationMessage_Open,
 } from '../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
-import { isMarked, termOf } from '../../wire/freshness.ts'
+import { isMarked, termOf, wantsTerms } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../audit/actor.ts'
@@ -199,7 +199,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (!leads()) stream.close(ofFollower)
     if (stream.finished) return
     const handler = begin(peering, stream, { anew, term })
-    handler.open(isMarked(open))
+    handler.open(isMarked(open), wantsTerms({ Payload: { $case: 'open', value: open } }))
     stream.serve(handler)
   }
 

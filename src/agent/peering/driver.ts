@@ -8,7 +8,7 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { TokenBucket } from '../../lib/token-bucket.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
-import { readHeartbeat } from '../../wire/freshness.ts'
+import { readHeartbeat, wantsTerms } from '../../wire/freshness.ts'
 import { grpcCodes } from '../../wire/peer-stream.ts'
 import type { Changed, Tables } from '../catalog/tables.ts'
 import type { SessionMonitor } from '../../lib/session-monitor.ts'
@@ -34,8 +34,8 @@ export interface Link {
 
 /** Receives what happens on a stream. */
 export interface StreamHandler {
-  /** `marked`: the accepted Open carried the digest mark of wire/freshness.ts. */
-  open(marked?: boolean): void
+  /** `marked`: the accepted Open carried the digest mark of wire/freshness.ts. `sendsTerms`: it asked for terms. */
+  open(marked?: boolean, sendsTerms?: boolean): void
   receive(message: ReplicationMessage): void
   ended(error: Status | undefined): void
 }
@@ -113,7 +113,8 @@ export class SessionDriver {
   }
 
   /** Starts the session; `link` must be up. */
-  open(marked = false): void {
+  open(marked = false, sendsTerms = false): void {
+    this.#options.exporter.sendsTerms = sendsTerms
     this.#options.exporter.isMarked = marked
     this.dispatch({ type: 'opened', marked })
     this.#readExports()
@@ -126,6 +127,11 @@ export class SessionDriver {
   receive(message: ReplicationMessage): void {
     this.#lastHeardMs = this.#options.clock.monotonicMs()
     if (readHeartbeat(message)?.digest) this.#audit()
+    const { exporter } = this.#options
+    if (!exporter.sendsTerms && this.#state.phase === 'open' && wantsTerms(message)) {
+      exporter.sendsTerms = true
+      this.#readExports()
+    }
     this.dispatch({ type: 'message', message })
     this.#chargeImport(this.#lastHeardMs)
   }

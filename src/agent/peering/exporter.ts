@@ -4,10 +4,14 @@
  * many are exported.
  */
 import { selfIssued } from '../../lib/self-issued.ts'
+import { limitOfPeer } from '../../mesh/config/quotas.ts'
+import { isOwnTarget } from '../../mesh/routing/exported.ts'
 import { isSameName, sidecarSuffix } from '../../mesh/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { externalSni } from '../../mesh/sni.ts'
 import { meshGatewayId, serviceId } from '../../mesh/spiffe.ts'
+import { termsFor } from '../../mesh/terms.ts'
+import { withTerms } from '../../wire/peer-terms.ts'
 import { withOffer } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import { ExportedService, ExportedServiceList } from '../../wire/gen/peerstream.ts'
@@ -45,6 +49,8 @@ interface Row {
   protocol: string
   /** Other services that its callers may reach: the target to which its chain passes connections. */
   others: readonly string[]
+  /** See `ExportedName`. */
+  authorizedBy: readonly string[]
   plain: readonly CheckServiceNode[]
 }
 
@@ -70,6 +76,8 @@ export class Exporter {
   #exported: ExportedResources | undefined
   /** The peer of the present stream has shown the mark of an isthmus. */
   isMarked = false
+  /** It has asked for the terms of its shares. */
+  sendsTerms = false
   #made = new Map<string, Made>()
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
   readonly #shared = new SharedNodeIds()
@@ -111,6 +119,7 @@ export class Exporter {
     for (const row of rows) {
       const before = this.#rows.get(row.name)!
       if (before.ordinary !== row.ordinary || !isSameList(before.topics, row.topics)) return undefined
+      if (this.sendsTerms && (before.protocol !== row.protocol || !isSameList(before.authorizedBy, row.authorizedBy))) return undefined
     }
     let flipped = false
     for (const row of rows) if (this.#keep(row)) flipped = true
@@ -183,9 +192,10 @@ export class Exporter {
     for (const each of rows) if (!this.#isVirtual(each.name)) this.#services.set(each.name, this.#plain(each, made))
     const rootReading = ca.roots()
     const { roots } = note(rootReading)
+    const terms = this.sendsTerms ? this.#terms(rows, note) : undefined
     const exported: ExportedResources = {
       names,
-      list: this.#make(made, 'list', [names.join('\n')], () => ExportedServiceList.encode({ Services: names }).finish()),
+      list: this.#make(made, 'list', [names.join('\n'), terms], () => ExportedServiceList.encode(withTerms({ Services: names }, terms)).finish()),
       services: this.#services,
       bundle: this.#make(made, 'bundle', [rootReading.index], () => encodeBundle(ca.trustDomain, roots, tables.partitionName)),
     }
@@ -200,6 +210,14 @@ export class Exporter {
     this.#made = made
     this.#dependOn(shape)
     return exported
+  }
+
+  /** As JSON; undefined if the mesh entry hides them. */
+  #terms(rows: readonly Row[], note: <T>(reading: Reading<T>) => T): string | undefined {
+    const { tables, peer } = this.#options
+    const mesh = note(tables.configEntry('mesh', 'mesh'))
+    if (mesh?.hideTermsFromPeers) return undefined
+    return JSON.stringify(termsFor(peer, rows, note(tables.configEntries('service-intentions')), limitOfPeer(mesh?.peerLimits, peer)))
   }
 
   #dependOn(shape: (readonly string[])[]): void {
@@ -268,6 +286,7 @@ export class Exporter {
     const behind = target && (isSameName(target.service, name) ? connect : tables.connectInstances(target.service))
     // Certificates use the spelling that the service was registered with.
     const identity = behind && (nameOwner(behind.value).spelling ?? target.service)
+    const targets = compiled ? Object.values(compiled.targets).flatMap(each => (isOwnTarget(each, compiled) ? each.service : [])) : []
     return {
       name,
       topics: [...new Set([...instances.topics, ...connect.topics, ...chain.topics, ...(behind?.topics ?? [])])],
@@ -276,6 +295,7 @@ export class Exporter {
       mesh: connect.value.length > 0 || (compiled !== undefined && compiled.default !== true),
       protocol: compiled?.protocol ?? 'tcp',
       others: identity === undefined || identity === name ? [] : [identity],
+      authorizedBy: targets.some(each => isSameName(each, name)) ? [name] : [...new Set(targets)],
       plain,
     }
   }

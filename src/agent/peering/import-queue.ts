@@ -7,6 +7,8 @@ import type { Evidence } from '../../mesh/freshness.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { Operation, ExportedServiceList, type ReplicationMessage_Response } from '../../wire/gen/peerstream.ts'
 import type { GatewayOffer } from '../../mesh/peer-way.ts'
+import type { Terms } from '../../mesh/terms.ts'
+import { termsOf } from '../../wire/peer-terms.ts'
 import { offerOf } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import { decodeBounded, TooManyFields } from '../../wire/bounded-reader.ts'
@@ -18,7 +20,7 @@ import type { Read } from './instance-codec.ts'
 /** A received resource, decoded and checked. */
 export type Change =
   | { kind: 'service'; name: string; instances: CheckServiceNode[]; bytes: number }
-  | { kind: 'list'; names: string[] }
+  | { kind: 'list'; names: string[]; terms?: Terms }
   | { kind: 'bundle'; trustDomain: string; rootPems: string[]; exportedPartition: string }
   | { kind: 'addresses'; addresses: string[]; offer?: GatewayOffer }
 
@@ -128,8 +130,11 @@ function readResource(
       const instances = received.read(id, value, peerName)
       return instances.ok ? { ok: true, value: { kind: 'service', name: id, instances: instances.value, bytes: value.length } } : instances
     }
-    case typeUrls.list:
-      return { ok: true, value: { kind: 'list', names: decodeBounded(ExportedServiceList, value, maxReads).Services } }
+    case typeUrls.list: {
+      const list = decodeBounded(ExportedServiceList, value, maxReads)
+      const terms = termsOf(list)
+      return { ok: true, value: { kind: 'list', names: list.Services, ...(terms && { terms }) } }
+    }
     case typeUrls.bundle: {
       const bundle = decodeBounded(PeeringTrustBundle, value, maxReads)
       return {

@@ -5,6 +5,7 @@
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { isHostPort } from '../../mesh/peering-token.ts'
+import { rememberTerms } from '../../mesh/terms.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { clip, type Change } from './import-queue.ts'
@@ -100,7 +101,7 @@ export class Importer {
       case 'service':
         return this.#storeService(change)
       case 'list':
-        return this.#storeList(change.names)
+        return this.#storeList(change)
       case 'bundle':
         return this.#storeBundle(change)
       case 'addresses':
@@ -127,12 +128,14 @@ export class Importer {
     return undefined
   }
 
-  async #storeList(names: string[]): Promise<string | undefined> {
-    const { catalog, peer } = this.#options
+  async #storeList({ names, terms }: Extract<Change, { kind: 'list' }>): Promise<string | undefined> {
+    const { catalog, records, tables, peer, clock } = this.#options
     if (names.length > this.#limits.services)
       return `${names.length} services are more than the ${this.#limits.services} that a peer may export`
     const long = names.find(name => name.length > maxNameLength)
     if (long !== undefined) return `"${clip(long)}" exceeds the maximum length of a service name`
+    if (terms || tables.peering(peer).value?.terms)
+      await records.update(peer, current => current && { ...current, terms: terms && rememberTerms(current.terms, terms, clock.nowMs()) })
     const keep = keptBy(names)
     await catalog.sweepImported(peer, keep)
     for (const name of this.#digests.keys()) if (!keep(name)) this.#digests.delete(name)

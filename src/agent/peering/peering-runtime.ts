@@ -119,7 +119,7 @@ export class PeeringRuntime {
     })
     this.#driver = driver
     return {
-      open: marked => driver.open(marked),
+      open: (marked, sendsTerms) => driver.open(marked, sendsTerms),
       receive: message => driver.receive(message),
       ended: error => driver.dispatch(error ? { type: 'ended', error } : { type: 'ended' }),
     }

@@ -1,5 +1,7 @@
 /** Applies the `imported-services` entries to the snapshot of one caller: a sidecar, or an edge gateway under its own name. */
 import { importsOfCaller, mayImport } from '../../mesh/imports.ts'
+import { hasEnded } from '../../mesh/peering.ts'
+import { endAdvice, endedShareOf, endText } from '../../mesh/terms.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
@@ -19,6 +21,19 @@ export function refusedCaller(
 ): string | undefined {
   const entries = [peer, '*'].flatMap(name => builder.read(tables.configEntry('imported-services', name)) ?? [])
   return mayImport(entries, callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+}
+
+/** Set if the peer has reported that the caller's share has ended. */
+export function endedShare(
+  proxy: NodeService,
+  service: string,
+  peer: string,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): { protocol: string; text: string } | undefined {
+  const peering = builder.read(tables.peering(peer))
+  const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, callerOf(proxy)) : undefined
+  return ended && { protocol: ended.protocol, text: `${endText(ended, peer)}; ${endAdvice(ended, peer)}` }
 }
 
 export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'imports'> {

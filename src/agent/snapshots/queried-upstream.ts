@@ -51,7 +51,7 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
       // The proxies that a peer sends stand for its gateways: they have neither the tags nor the health of the instances.
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
       const target = isFound ? peerTarget(service, peer, dialled, builder, context) : undefined
-      if (target && target.refusedCaller === undefined) return target
+      if (target && target.spiffeIds.length > 0) return target
       refused ??= target
       continue
     }

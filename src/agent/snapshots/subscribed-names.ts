@@ -10,6 +10,7 @@ import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
 import { clusterAddresses } from './cluster-ips.ts'
+import { endedShare } from './consent.ts'
 import { derivedAddress, derivedOwner } from './derived-addresses.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
@@ -17,12 +18,13 @@ type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
 /** A name that is also `listed` keeps the settings of the registration. */
 export function addSubscribedNames(
-  { kind, proxy, meta }: NodeService,
+  instance: NodeService,
   listed: readonly Upstream[],
   add: AddUpstream,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
+  const { kind, proxy, meta } = instance
   if (kind !== 'connect-proxy') return
   const { tables, names: subscribed = [] } = context
   const caller = proxy.destinationServiceName ?? ''
@@ -47,6 +49,8 @@ export function addSubscribedNames(
     const given = listedByName.get(nameKey(names.of(name)))
     const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)
+    const ended = refusal?.refusal && name.peer !== '' && endedShare(instance, name.service, name.peer, part, context)
+    if (ended) return refused('unexported', `${refusal.refusal!.text}: ${ended.text}`)
     if (refusal) return refusal
     const upstream = given ?? upstreamTo(name, part, context)
     add(upstream, part)

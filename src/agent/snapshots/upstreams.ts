@@ -8,7 +8,7 @@ import type { Locality } from '../../mesh/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/service.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { addLocalUpstream } from './chains.ts'
-import { refusedCaller } from './consent.ts'
+import { endedShare, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
 import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
@@ -68,11 +68,15 @@ export function peerTarget(
   dialled: Dialled,
   builder: SnapshotBuilder,
   context: SnapshotContext,
-): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller'> | undefined {
+): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd'> | undefined {
   const instances = builder.read(context.tables.connectInstances(service, peer))
   const meta = peerMetaOf(instances)
   // The roots stay while the peer sends no gateway, so that the proxy lets calls end that are under way.
-  if (!rootsOfPeer(peer, builder, context) || meta === undefined) return undefined
+  if (!rootsOfPeer(peer, builder, context)) return undefined
+  const ended = endedShare(dialled.proxy, service, peer, builder, context)
+  const shareEnd = ended && { shareEnd: ended.text }
+  // The port stays open, so that a call learns why it fails.
+  if (meta === undefined) return ended && { service, peer, protocol: ended.protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
   const refused = refusedCaller(dialled.proxy, service, peer, builder, context)
   if (refused !== undefined)
     return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: [], endpoints: '', refusedCaller: refused }
@@ -87,7 +91,7 @@ export function peerTarget(
     : theirs
   if (hasNoInstance(service, peer, builder, context)) builder.add('endpoints', name, allDown(endpoints))
   else builder.add('endpoints', name, { ...endpoints, instances: healthyInstances(service, peer, builder, context) })
-  return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name }
+  return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name, ...shareEnd }
 }
 
 /** Whether an upstream of the proxy has another mode than `local`. */

@@ -9,6 +9,7 @@ import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
 import { importEntryOf } from '../../mesh/imports.ts'
+import { termsText } from '../../mesh/terms.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { consumersIn, partitionConsumersIn } from '../../mesh/routing/exported.ts'
@@ -84,6 +85,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
     importEntry: peer => importEntryOf(tables.configEntries('imported-services').value, peer)?.name,
+    terms: (service, peer, caller) => termsText(tables.peering(peer).value?.terms, service, caller),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
     unknownConsumers: service =>
       consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).filter(

@@ -1,5 +1,8 @@
 /** The upstreams of a sidecar for which it opens no port, because their peer has told no address. The app's calls to them reach no proxy, so none counts them. */
-import type { Peering } from '../../mesh/peering.ts'
+import type { Explained } from '../../mesh/failure-reasons.ts'
+import { importCommand, mayImport } from '../../mesh/imports.ts'
+import { hasEnded, type Peering } from '../../mesh/peering.ts'
+import { endAdvice, endedShareOf, endText } from '../../mesh/terms.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/service.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -9,13 +12,18 @@ export interface ClosedUpstream {
   service: string
   peer: string
   /** `no-address`: the peer lacks a mesh gateway or a sidecar of the service, and sends the same for both. `unbound`: only the sidecar knows that. */
-  reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-sidecar' | 'no-address' | 'unbound'
+  reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-sidecar' | 'no-address' | 'unbound' | 'refused'
+  /** Only for `refused`: no import allows the call, or the share has ended. Such an upstream keeps its port. */
+  refusal?: Required<Explained>
 }
 
 export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peerings: readonly Peering[]): ClosedUpstream[] {
   if (isProxyDown(instance)) return []
-  return (instance.service.proxy.upstreams ?? []).filter(leadsToService).flatMap(({ destinationName: service, destinationPeer: peer }) => {
-    if (!peer || tables.connectInstances(service, peer).value.length > 0) return []
+  return (instance.service.proxy.upstreams ?? []).filter(leadsToService).flatMap(({ destinationName: service, destinationPeer: peer }): ClosedUpstream[] => {
+    if (!peer) return []
+    const refusal = refusalOf(instance.service.proxy.destinationServiceName ?? '', service, peer, tables)
+    if (refusal) return [{ service, peer, reason: 'refused', refusal }]
+    if (tables.connectInstances(service, peer).value.length > 0) return []
     return [
       {
         service,
@@ -28,6 +36,16 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
       },
     ]
   })
+}
+
+function refusalOf(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
+  if (tables.connectInstances(service, peer).value.length > 0) {
+    if (mayImport(tables.configEntries('imported-services').value, caller, service, peer)) return undefined
+    return { cause: 'no import allows it', advice: `Remove the upstream, or allow it: ${importCommand(caller, { service, peer })}` }
+  }
+  const peering = tables.peering(peer).value
+  const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, caller) : undefined
+  return ended && { cause: endText(ended, peer), advice: `Remove the upstream, or ${endAdvice(ended, peer)}.` }
 }
 
 function reasonOf(service: string, peering: Peering | undefined, tables: Tables): ClosedUpstream['reason'] {

@@ -34,7 +34,7 @@ export function explainUnreached(reason: string, target: Target, tables: Tables,
   return undefined
 }
 
-export function explainClosed({ service, peer, reason }: ClosedUpstream): Required<Explained> {
+export function explainClosed({ service, peer, reason, refusal }: ClosedUpstream): Required<Explained> {
   switch (reason) {
     case 'unknown-peer':
       return { cause: `there is no peering ${peer}`, advice: 'Establish it, or remove the upstream.' }
@@ -52,6 +52,8 @@ export function explainClosed({ service, peer, reason }: ClosedUpstream): Requir
         cause: `${peer} has no mesh gateway, or no sidecar of ${service}`,
         advice: 'Tell its operator; isthmus top there names a missing gateway.',
       }
+    case 'refused':
+      return refusal!
     case 'unbound':
       return { cause: 'its sidecar cannot bind the port', advice: "The sidecar's log says why; free the port, or register another one." }
   }

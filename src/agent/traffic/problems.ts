@@ -178,7 +178,7 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
   for (const each of closed) {
     const destination = shown(each)
     const { cause, advice } = explainClosed(each)
-    const text = `${source} has no port for its upstream ${destination}: ${cause}.`
+    const text = `${source} ${each.refusal ? 'may not call' : 'has no port for'} its upstream ${destination}: ${cause}.`
     yield { kind: 'upstream-closed', severity: 'critical', source, destination, peer: each.peer, text, advice }
   }
 }
@@ -202,7 +202,7 @@ function explainCutOff({ reason, detail, target }: Failures, cutOff: ReadonlySet
 }
 
 function* ofUpstreams(
-  { traffic: { service: source, kind, upstreams }, failures, redirects }: ServiceRows,
+  { traffic: { service: source, kind, upstreams }, failures, redirects, closed }: ServiceRows,
   cutOff: ReadonlySet<string>,
 ): Generator<Found> {
   for (const each of upstreams) {
@@ -217,6 +217,12 @@ function* ofUpstreams(
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
     const between = `from ${source} to ${destination}`
     const at = (target: Target | undefined) => (target && shown(target) !== destination ? ` at ${shown(target)}` : '')
+    // The caller's own proxy answers these with 403, which the peer must not be blamed for.
+    if (known.rate > 0 && (known.reason === 'not-imported' || known.reason === 'share-ended')) {
+      const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)
+      if (!closed.some(other => shown(other) === destination)) yield { ...calls, kind: 'upstream-refusing', text: cause.text }
+      continue
+    }
     const share = failedShare(each, known, connections + known.rate)
     if (share > problemLimits.errorShare) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`

@@ -1,32 +1,80 @@
-/** `isthmus import` without flags: lists the imports. */
+/** Shows the imports with the terms of the peers: as the list of `isthmus import`, and as findings of `isthmus check`. */
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
-import { mayImport } from '../../mesh/imports.ts'
+import { visible } from '../../lib/escaped-text.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { coversService } from '../../mesh/imports.ts'
+import { nameKey } from '../../mesh/service-name.ts'
+import { endAdvice, endText } from '../../mesh/terms.ts'
+import { importsPath, type ImportRow } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
+import { printNotes } from '../known-names.ts'
+import type { Result } from './check/checks.ts'
 
-interface Entry {
-  Name: string
-  Services?: { Name: string; Callers?: string[]; Hosts?: string[] }[]
-}
+const warnsMs = 7 * 86_400_000
+const maxNamed = 5
 
-/** Returns a function that gives a caller which may call a service of the peer: `usual` if possible, and undefined if there is none. */
-export async function importCallers(client: AgentClient, peer: string): Promise<(service: string, usual: string) => string | undefined> {
-  // A server of an earlier release does not know the kind.
-  const stored = await client.json<Entry[]>('GET', '/v1/config/imported-services').catch(() => [])
-  const entries = stored.map(({ Name, Services = [] }) => ({
-    name: Name,
-    services: Services.map(each => ({ name: each.Name, callers: each.Callers ?? [] })),
-  }))
-  const listed = entries.flatMap(({ services }) => services.flatMap(each => each.callers))
-  return (service, usual) => [usual, ...listed].find(caller => mayImport(entries, caller, service, peer))
-}
+const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
-export async function listImports({ client, flags, context }: AgentCall<{ format: string }>): Promise<void> {
-  const entries = await doing('listing imports', client.json<Entry[]>('GET', '/v1/config/imported-services'))
-  if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(entries))
-  if (entries.length === 0) return say(context, 'No imports, so every local service may call what a peer shares with it.')
-  const rows = entries.flatMap(({ Name: peer, Services = [] }) =>
-    Services.map(({ Name, Callers = [], Hosts = [] }) => [`${Name}@${peer}`, Callers.join(', ') || '-', Hosts.join(', ') || '-']),
+export async function listImports({ client, flags, args, context }: AgentCall<{ format: string }>): Promise<void> {
+  const all = await doing('listing imports', client.json<ImportRow[]>('GET', importsPath))
+  const wanted = args.flatMap(each => each.split(',')).map(each => nameKey(each).split('@'))
+  const rows = all.filter(
+    row => args.length === 0 || wanted.some(([service = '', peer = row.Peer]) => coversService(service, row.Service) && peer === row.Peer),
   )
-  say(context, table([['Service', 'Callers', 'Hosts'], ...rows]))
+  if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(rows))
+  if (rows.length === 0)
+    return say(context, `No imports${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus import SERVICE@PEER --for SERVICE`)
+  const cells = rows.map(row => [
+    `${row.Service}@${row.Peer}`,
+    `${row.Caller}${row.Consent === 'refused' ? ' (not imported)' : ''}`.trim() || '-',
+    row.Hosts.join(', ') || '-',
+    row.Share === 'active' ? row.Access : shareTexts[row.Share],
+    [row.Limits, row.PeerLimits && `cluster: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
+    row.EndsAt || (row.Share === 'active' ? 'never' : '-'),
+  ])
+  say(context, table([['Service', 'Caller', 'Hosts', 'Access', 'Limits per instance', 'Ends'], ...cells.map(row => row.map(visible))]))
+  const peersWith = (test: (row: ImportRow) => boolean) => [...new Set(rows.filter(test).map(row => row.Peer))]
+  printNotes(context, [
+    ...peersWith(row => row.Consent === 'open').map(peer => `${peer} has no imports, so every local service may call what it shares`),
+    ...peersWith(row => row.Share === 'unknown' && row.Peer !== '*').map(
+      peer => `${peer} has sent no terms: it is not connected, runs Consul or an earlier release, or hides them`,
+    ),
+  ])
+}
+
+/** Empty if the server is of an earlier release, or the token may not read them. */
+export function readImports(client: AgentClient): Promise<ImportRow[]> {
+  return client.json<ImportRow[]>('GET', importsPath).catch(() => [])
+}
+
+/** A caller that may call the service: `usual` if possible. Undefined if the imports allow none. */
+export function allowedCaller(rows: readonly ImportRow[], service: string, usual: string): string | undefined {
+  const own = rows.filter(row => row.Service === nameKey(service))
+  if (own.every(row => row.Consent === 'open')) return usual
+  const caller = own.find(row => row.Consent !== 'refused')?.Caller
+  return caller === '*' ? usual : caller
+}
+
+/** For the rows of one peer. Shares that end together, such as the members of a cluster, are one finding. */
+export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] {
+  const groups = new Map<string, ImportRow[]>()
+  for (const row of rows.filter(each => each.Consent !== 'refused')) {
+    const key = `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`
+    groups.set(key, [...(groups.get(key) ?? []), row])
+  }
+  return [...groups.values()].flatMap((group): Result[] => {
+    const { Service, Peer, Caller, Consent, Share, EndsAt } = group[0]!
+    const named = group.slice(0, maxNamed).map(row => `${row.Service}@${Peer} for ${row.Caller}`)
+    const names = visible(`${named.join(', ')}${group.length > maxNamed ? ` and ${group.length - maxNamed} more` : ''}`)
+    const remove = visible(`or remove the import: isthmus unimport ${shellWord(`${Service}@${Peer}`)} --for ${shellWord(Caller)}`)
+    if (Share === 'active' && Date.parse(EndsAt) - nowMs < warnsMs)
+      return [{ State: 'warning', Text: `${names}: the share expires at ${EndsAt}`, Next: `ask the operator of ${Peer} to extend it` }]
+    if (Share === 'none' && Consent === 'listed')
+      return [{ State: 'warning', Text: `${names}: imported, but not shared`, Next: `ask the operator of ${Peer} to share it, ${remove}` }]
+    if (Share !== 'expired' && Share !== 'withdrawn') return []
+    const Text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
+    // Unless an import names it, nothing says that the share is still wanted, and nothing could end the warning.
+    return [Consent !== 'listed' ? { State: 'ok', Text } : { State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` }]
+  })
 }

@@ -21,6 +21,7 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
   const fields = Object.entries(wireSchema(entry ? configEntryKinds[entry] : PeeringSpec)['properties'] as JsonSchema)
   const properties = Object.fromEntries(fields.filter(([name]) => !isManagedField(name)))
   if (entry === 'service-intentions') properties['Destination'] = wireSchema(Destination)
+  if (entry === 'imported-services') properties['Peer'] = { type: 'string' }
   const version = {
     name: apiVersion,
     served: true,

@@ -20,6 +20,7 @@ export const resourceKinds: readonly ResourceKind[] = [
   { kind: 'ServiceSplitter', plural: 'servicesplitters', entry: 'service-splitter' },
   { kind: 'ServiceRouter', plural: 'servicerouters', entry: 'service-router' },
   { kind: 'ExportedServices', plural: 'exportedservices', entry: 'exported-services' },
+  { kind: 'ImportedServices', plural: 'importedservices', entry: 'imported-services' },
   { kind: 'IngressGateway', plural: 'ingressgateways', entry: 'ingress-gateway' },
   { kind: 'TerminatingGateway', plural: 'terminatinggateways', entry: 'terminating-gateway' },
   { kind: 'PeeringAcceptor', plural: 'peeringacceptors' },

@@ -7,6 +7,9 @@ import type { CustomResource } from '../api/objects.ts'
 
 export const Destination = z.strictObject({ name: z.string().min(1) })
 
+/** Default: the name of the resource. */
+const ImportedPeer = z.string().min(1).optional()
+
 const secret = z.strictObject({
   name: z.string().regex(/^[a-z0-9][a-z0-9.-]*$/),
   key: z.string().default('data'),
@@ -30,6 +33,8 @@ export function entryName(kind: ConfigEntryKind, { metadata, spec }: CustomResou
   if (kind === 'mesh') return 'mesh'
   if (kind === 'proxy-defaults') return 'global'
   if (kind === 'exported-services') return partition
+  // The name of a resource cannot be `*`.
+  if (kind === 'imported-services' && typeof spec?.['peer'] === 'string') return spec['peer']
   if (kind !== 'service-intentions') return metadata.name
   const name = isObject(spec?.['destination']) ? spec['destination']['name'] : undefined
   return typeof name === 'string' ? name : ''
@@ -46,6 +51,10 @@ export function entryOf(kind: ConfigEntryKind, resource: CustomResource, partiti
     parseSpec(Destination, spec['destination'], 'spec.destination')
     delete spec['destination']
     if (Object.keys(spec).every(key => key === 'sources') && isEmpty(spec['sources'])) return undefined
+  }
+  if (kind === 'imported-services') {
+    parseSpec(ImportedPeer, spec['peer'], 'spec.peer')
+    delete spec['peer']
   }
   if (kind === 'exported-services' && Array.isArray(spec['services']))
     spec['services'] = spec['services'].filter(each => !hasNoConsumers(each))

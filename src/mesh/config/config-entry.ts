@@ -111,6 +111,8 @@ export const Mesh = z.object({
     .optional(),
   peering: z.object({ peerThroughMeshGateways: z.boolean().default(false) }).optional(),
   peerLimits: z.array(PeerLimit).optional(),
+  /** Peers are not sent the terms of their shares (mesh/terms.ts). */
+  hideTermsFromPeers: z.boolean().optional(),
   ...indexes,
 })
 export type Mesh = z.infer<typeof Mesh>

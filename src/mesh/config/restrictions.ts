@@ -20,7 +20,8 @@ const maxNotes = 5
 export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
   if (entry.kind === 'mesh') {
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
-    return { ...entry, peerLimits: peerLimits?.length ? peerLimits : undefined }
+    const isHidden = entry.hideTermsFromPeers ?? (stored?.kind === 'mesh' && stored.hideTermsFromPeers)
+    return { ...entry, peerLimits: peerLimits?.length ? peerLimits : undefined, hideTermsFromPeers: isHidden || undefined }
   }
   if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
     return { ...entry, rateLimits: stored.rateLimits }
@@ -112,6 +113,8 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   if (entry?.kind === 'mesh')
     for (const each of entry.peerLimits ?? [])
       yield { what: `the limits of the peer ${each.peer}`, value: quotaText(each), removal: 'PeerLimits = []' }
+  if (entry?.kind === 'mesh' && entry.hideTermsFromPeers)
+    yield { what: 'HideTermsFromPeers', value: 'true', removal: 'HideTermsFromPeers = false' }
   const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
   if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
   for (const source of sourcesOf(entry)) {

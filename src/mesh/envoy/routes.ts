@@ -10,7 +10,7 @@ import {
   type RouteMatch,
 } from '../config/routing-entry.ts'
 import { hostSetBy, isEditable } from '../match/header-edit.ts'
-import type { ChainPlan, UpstreamPlan } from '../plan/plan.ts'
+import { isRefusal, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'
 import { regex, seconds, type Json } from './forms.ts'
@@ -90,7 +90,7 @@ export class Called {
     return all.map(name => (this.#targets.upstreams.get(name)?.problem?.code === 'not-imported' ? `!${name}` : '')).join('')
   }
 
-  /** The routes of its router, in their order. `refusal` has the members of a route whose targets are all refused by the imports. */
+  /** The routes of its router, in their order. `refusal` has the members of a route whose targets are all refused. */
   branches(): {
     match: RouteMatch
     destination: RouteDestination
@@ -112,7 +112,7 @@ export class Called {
   #refusal(key: string): Json | undefined {
     const keys = this.#chain?.chain.nodes[key]?.splits?.map(each => each.nextNode) ?? [key]
     const problems = keys.flatMap(each => this.#targetsAt(each)).flatMap(each => (each ? [each.problem] : []))
-    if (problems.length === 0 || problems.some(each => each?.code !== 'not-imported')) return undefined
+    if (problems.length === 0 || !problems.every(isRefusal)) return undefined
     return { direct_response: { status: 403, body: { inline_string: `isthmus: ${problems[0]!.text}\n` } } }
   }
 

@@ -6,6 +6,7 @@
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { PermissionHeader } from '../config/entry-members.ts'
 import type { EntrySet } from './entry-set.ts'
+import { importCalls } from './import-cases.ts'
 import type { CallEnds } from './outcome.ts'
 import { compileRegex } from '../match/header-match.ts'
 import type { Claims } from '../jwt.ts'
@@ -77,11 +78,13 @@ export function* boundaryCases(sets: readonly EntrySet[], services: readonly str
       }
     }
   }
-  for (const call of scope?.calls?.filter(each => !covered.has(keyOf(each))) ?? []) {
+  // A scope has the registered upstreams among its calls. Without one, any service may be a caller.
+  for (const call of [...(scope?.calls ?? []), ...importCalls(sets, scope ? [] : services, otherService)]) {
+    if (covered.size === covered.add(keyOf(call)).size) continue
     yield
     const { service, peer, partition } = call.destination
     for (const request of requestsOf(peer || partition ? [] : rulesOf(sets, service), unsampled)) {
-      if (cases.length >= scope!.maxCases) return { cases, unsampled: [...unsampled], cut: true }
+      if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
       cases.push({ ...call, ...request })
     }
   }

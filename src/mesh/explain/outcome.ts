@@ -10,6 +10,7 @@ import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from './entry-set.ts'
 import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
 import { afterNormalization, forwarded } from '../routing/forwarded.ts'
+import { importEntryOf, mayImport } from '../imports.ts'
 import { compileSources } from '../intention-sources.ts'
 import type { TokenReader } from '../jwt.ts'
 import { compileRouting, route, type SplitPlan, type ResolverPlan, type RoutingPlan } from '../routing/routing.ts'
@@ -156,11 +157,19 @@ export class Outcomes {
   #isCutOff(id: string, chain: DiscoveryChain, call: CallEnds): boolean {
     const target = chain.targets[id]
     const remote = target && remoteName(target, chain)
-    return remote !== undefined && this.#context.obstacle?.(this.#entries, call, remote) !== undefined
+    return remote !== undefined && (!this.#isImported(remote, call) || this.#context.obstacle?.(this.#entries, call, remote) !== undefined)
+  }
+
+  #isImported({ service, peer }: ServiceName, { source }: CallEnds): boolean {
+    return mayImport(this.#entries.all('imported-services'), source.service, service, peer)
   }
 
   /** A peer or another partition decides by its own entries. */
   #decidedElsewhere(name: ServiceName, call: CallEnds): TargetOutcome {
+    if (!this.#isImported(name, call)) {
+      const text = `imported-services/${importEntryOf(this.#entries.all('imported-services'), name.peer)!.name} does not list the caller`
+      return { target: shown(name), verdict: 'deny', rule: '', text }
+    }
     const obstacle = this.#context.obstacle?.(this.#entries, call, name)
     if (obstacle !== undefined) return { target: shown(name), verdict: 'unreachable', rule: '', text: obstacle }
     return {

@@ -97,6 +97,8 @@ function linkNames(entries: readonly (TerminatingGateway | undefined)[]): string
   return entries.flatMap(entry => entry?.services ?? []).map(({ name }) => name)
 }
 
+const routingKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
+
 /** These decide only about the clients of ingress and API gateways. */
 export const edgeEntryKinds = [
   'ingress-gateway',
@@ -114,6 +116,8 @@ export function affectedNames(before: EntrySet, after: EntrySet, changed: readon
   const exported = [...then, ...now].flatMap(([row, name]) => (then.has(row) && now.has(row) ? [] : name))
   const names = changed.flatMap(({ kind, name }) => {
     if (kind === 'terminating-gateway') return linkNames([before.get(kind, name), after.get(kind, name)])
+    // Imports affect the names whose chains lead to a peer.
+    if (kind === 'imported-services') return routingKinds.flatMap(each => after.all(each).map(entry => entry.name))
     if (edgeEntryKinds.some(each => each === kind)) return []
     return kind === 'exported-services' ? exported : kind.startsWith('service-') ? name : '*'
   })

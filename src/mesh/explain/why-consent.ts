@@ -5,8 +5,16 @@ import { shown } from '../service-name.ts'
 import type { WhyStep } from './why-report.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
 
+/** For a target that its peer no longer exports. */
+export function endedStep({ resource: { service, peer, shareEnd = '' } }: UpstreamPlan): WhyStep {
+  const [cause, next] = shareEnd.split('; ')
+  return { step: 'import', state: 'failed', code: 'not-exported', text: `${peer} does not export ${service} to us: ${cause}`, next }
+}
+
 /** Undefined for a local target, and for a peer to which no entry applies. */
-export function consentStep(caller: string, { resource, problem }: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
+export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
+  const { resource, problem } = plan
+  if (problem?.code === 'share-ended') return endedStep(plan)
   const name = resource.peer === '' ? undefined : scene.importEntry(resource.peer)
   if (name === undefined) return undefined
   const entry = `imported-services/${name}`

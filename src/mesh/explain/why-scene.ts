@@ -75,6 +75,8 @@ export interface WhyScene {
   imported(service: string, peer: string): ImportedFacts | undefined
   /** The name of the `imported-services` entry that applies to a peer; undefined if none does. */
   importEntry(peer: string): string | undefined
+  /** What a peer has sent about the share of a local caller, as a sentence. */
+  terms(service: string, peer: string, caller: string): string | undefined
   /** Peers to which a name is exported. */
   consumers(service: string): readonly string[]
   /** Peers that the exports name for a service, but with which there is no peering. */

@@ -7,14 +7,14 @@ import { shellWord } from '../../lib/shell-word.ts'
 import { backendNamed, dialledName } from '../edge/sources.ts'
 import { describeFreshness } from '../freshness.ts'
 import type { PeeringState } from '../peering.ts'
-import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
+import { isRefusal, type SidecarPlan, type UpstreamPlan } from '../plan/plan.ts'
 import type { RouteFacts } from '../routing/route-table.ts'
 import { isSameName, shown } from '../service-name.ts'
 import { externalSni } from '../sni.ts'
 import { names, type Endpoint } from '../plan/snapshot.ts'
 import { serviceId } from '../spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
-import { consentStep } from './why-consent.ts'
+import { consentStep, endedStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { hostStep, ownTlsStep, type DialledName } from './why-host.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
@@ -327,6 +327,10 @@ class Explanation {
 
   #imported({ service, peer }: ServiceName, upstream: UpstreamPlan | undefined): boolean {
     const imported = this.#scene.imported(service, peer)
+    if (upstream?.problem?.code === 'share-ended') {
+      this.#add(endedStep(upstream))
+      return false
+    }
     if (upstream !== undefined && imported !== undefined) {
       this.#add({ step: 'import', state: 'ok', text: `${peer} exports ${service} to us; ${describeFreshness(imported.freshness)}` })
       return true
@@ -473,15 +477,16 @@ class Explanation {
   }
 
   /** A peer's decision is not known here. */
-  #decidedByPeer(service: ServiceName, { resource: { sni } }: UpstreamPlan, request: RouteFacts): WhyStep {
+  #decidedByPeer(service: ServiceName, { resource: { sni, shareEnd } }: UpstreamPlan, request: RouteFacts): WhyStep {
     const { source } = this.#question
     // An external server name contains the owner's name for this cluster.
     const ours = sni.split('.')[3] ?? ''
-    const text = `${service.peer} decides by its own intentions, which are not known here`
+    const terms = this.#scene.terms(service.service, service.peer, source.service)
+    const text = `${service.peer} decides by its own intentions, which are not known here${shareEnd ? `, but it reports that ${shareEnd}` : ''}`
     const why = [`${source.service}@${ours}`, service.service, request.method, request.target].map(shellWord).join(' ')
     const read = `consul config read -kind service-intentions -name ${shellWord(service.service)}`
     const next = `ask the operator of ${service.peer} to run there: isthmus why ${why} (if it is a Consul cluster: ${read})`
-    return { step: 'intentions', state: 'unknown', code: 'exporter-decides', text, next }
+    return { step: 'intentions', state: 'unknown', code: 'exporter-decides', text, ...(terms && { details: [terms] }), next }
   }
 
   #probeAt(name: string, { upstreams, chains }: SidecarPlan, targets: readonly ReachedTarget[]): void {
@@ -493,7 +498,7 @@ class Explanation {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },
       protocol: resource.protocol,
       targets: targets.flatMap(({ name: target, plan }) =>
-        plan === undefined || plan.problem?.code === 'not-imported' ? [] : [this.#probed(target, plan)],
+        plan === undefined || isRefusal(plan.problem) ? [] : [this.#probed(target, plan)],
       ),
     }
   }

@@ -98,8 +98,13 @@ export interface UpstreamPlan extends EndpointsPlan {
 }
 
 export interface UpstreamProblem {
-  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni' | 'not-imported'
+  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni' | 'not-imported' | 'share-ended'
   text: string
+}
+
+/** True if an operator, here or in the peer, has decided that the caller may not call. Such calls get status 403. */
+export function isRefusal(problem: UpstreamProblem | undefined): problem is UpstreamProblem & { code: 'not-imported' | 'share-ended' } {
+  return problem !== undefined && (problem.code === 'not-imported' || problem.code === 'share-ended')
 }
 
 export interface ChainPlan {
@@ -432,8 +437,7 @@ class Compiler {
     for (const { name, version, value } of allOf(this.#resources, 'upstream')) {
       const owner = byPeer.get(value.peer)
       const problem = upstreamProblem(value, owner)
-      const isRefused = problem?.code === 'not-imported'
-      if (problem !== undefined && !isRefused) this.#problems.push(`upstream ${name}: ${problem.text}`)
+      if (problem !== undefined && !isRefusal(problem)) this.#problems.push(`upstream ${name}: ${problem.text}`)
       // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
       const source = problem === undefined ? valueOf(this.#resources, 'endpoints', value.endpoints)?.value : undefined
       const endpoints = source?.endpoints ?? []
@@ -449,7 +453,7 @@ class Compiler {
           realm: owner?.realm ?? '',
           spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
           // Without roots, open connections are closed instead of drained.
-          rootPems: isRefused ? [] : (owner?.pems ?? []),
+          rootPems: problem?.code === 'not-imported' ? [] : (owner?.pems ?? []),
           endpoints,
           instances: source?.instances,
           behind: source?.behind,
@@ -471,8 +475,9 @@ class Compiler {
 
 /** Why this upstream must not be dialled; undefined if it may be. Its identities and SNI must belong to the cluster that owns it. */
 function upstreamProblem(resource: UpstreamResource, owner: RootsPlan | undefined): UpstreamProblem | undefined {
-  const { service, peer, sni, spiffeIds, refusedCaller } = resource
+  const { service, peer, sni, spiffeIds, refusedCaller, shareEnd } = resource
   if (refusedCaller !== undefined) return { code: 'not-imported', text: importRefusal(refusedCaller, resource) }
+  if (shareEnd !== undefined && spiffeIds.length === 0) return { code: 'share-ended', text: `cannot call ${service}@${peer}: ${shareEnd}` }
   if (owner === undefined) {
     return { code: 'no-trust-bundle', text: `no trust bundle of ${peer === '' ? 'our own cluster' : `peer ${peer}`} yet` }
   }

@@ -181,6 +181,8 @@ export const UpstreamResource = z.object({
   spiffeIds: z.array(z.string()),
   /** Names the caller if no import allows it this target. `spiffeIds` and `endpoints` are then empty, so no release can dial it. */
   refusedCaller: z.string().optional(),
+  /** Why the peer refuses this caller, by its terms. It only explains failures, because terms may be stale. Without `spiffeIds`, the export has ended, too. */
+  shareEnd: z.string().optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

@@ -8,7 +8,7 @@ import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
-import type { UpstreamProblem } from '../../mesh/plan/plan.ts'
+import { isRefusal, type UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
@@ -42,10 +42,10 @@ const edgeSettings: TimeSettings = {
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
 
-/** The response to a call that no import allows; undefined for other problems. */
-export function notImported(problem: UpstreamProblem | undefined): Refused | undefined {
-  return problem?.code === 'not-imported'
-    ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: 'not-imported' }
+/** The response to a call that no import allows, or whose share has ended; undefined for other problems. */
+export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
+  return isRefusal(problem)
+    ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code }
     : undefined
 }
 
@@ -168,7 +168,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const limits = admission?.limits
     this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
-    const withheld = notImported(upstream?.plan.problem)
+    const withheld = refusalOf(upstream?.plan.problem)
     if (withheld !== undefined) {
       this.upstream = upstream
       return withheld
@@ -204,8 +204,10 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return this.options.admission?.admitsUntilMs() ?? Infinity
   }
 
-  editResponse(head: EditableHead & ReadableHead): void {
+  editResponse(head: EditableHead & ReadableHead & { readonly status: number }): void {
     this.record.responded(head)
+    const shareEnd = this.upstream?.plan.resource.shareEnd
+    if (shareEnd !== undefined && head.status === 403) head.append('x-isthmus-share', shareEnd)
     const { route, split } = this.routed!
     if (this.askedHost !== undefined) restoreHost(head, hostOfRoute(route, split)!, this.askedHost)
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)

@@ -11,7 +11,7 @@ import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-import { notImported, noUpstream } from './outbound-request.ts'
+import { refusalOf, noUpstream } from './outbound-request.ts'
 import type { Router } from './router.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
@@ -69,7 +69,7 @@ export async function dialForRequests(
   if (found === undefined) {
     record.cause ??= { reason: 'unreachable-target', detail: '' }
     unreachable(record)
-    const refused = notImported(record.upstream?.problem)
+    const refused = refusalOf(record.upstream?.problem)
     return refused ? { ...noUpstream, status: refused.status, body: refused.body } : noUpstream
   }
   const { upstream, dialled } = found
@@ -82,10 +82,16 @@ export async function dialForRequests(
   return stream
 }
 
-/** The response for a CONNECT request, if no import allows the target of its tunnel. */
+/** The response for a CONNECT request, if the target of its tunnel is refused. */
 export function refusedTunnel(router: Router): Refused | undefined {
   const routed = router.route(noRequest)
-  return routed && notImported(router.target(routed.resolver)?.plan.problem)
+  return routed && refusalOf(router.target(routed.resolver)?.plan.problem)
+}
+
+/** Why the peer refuses a connection, if its terms say so. */
+export function shareEndOf(router: Router): string | undefined {
+  const routed = router.route(noRequest)
+  return routed && router.target(routed.resolver)?.plan.resource.shareEnd
 }
 
 /** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */

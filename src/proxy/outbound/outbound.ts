@@ -8,7 +8,7 @@ import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
-import type { SidecarPlan } from '../../mesh/plan/plan.ts'
+import { isRefusal, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names, type ChainResource } from '../../mesh/plan/snapshot.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -24,7 +24,7 @@ import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { Client } from './outbound-request.ts'
-import { dialForRequests, refusedTunnel, serveOutboundTcp } from './outbound-tcp.ts'
+import { dialForRequests, refusedTunnel, serveOutboundTcp, shareEndOf } from './outbound-tcp.ts'
 import { PlainHttp1 } from './plain-http1.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
@@ -293,20 +293,19 @@ export class Outbound {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
         ? 'its connection limit is reached; raise MaxConnections'
-        : record.cause?.reason === 'not-imported'
-          ? record.cause.detail
+        : isRefusal(record.upstream?.problem) ? record.upstream.problem.text
           : 'no endpoint was reached; "isthmus why" shows the cause'
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
     const tally = metrics.unanswered(name)
-    const denial = `${shown(names.parse(name))} closed the connection without a response: its intentions deny this caller, a quota is used up, or its app is down`
+    const denial = () => `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
       tally.count += 1
       // A short command exits before the warning from the traffic counts.
-      if (!isOnDemand) return
+      if (!isOnDemand && shareEndOf(router()) === undefined) return
       // No denial while another connection is served: psql cancels a query in this way.
       for (const [other] of this.#listeners.get(name)?.connections ?? []) if (other !== socket && other.bytesWritten > 0) return
-      failures.report('warn', name, denial)
+      failures.report('warn', name, denial())
     }
     return {
       serve: socket =>
@@ -315,7 +314,7 @@ export class Outbound {
         const record = recorded(socket).recordAtClose()
         return new PlainHttp1({
           dial: () => dialForRequests(socket, router(), record, unreachable),
-          unansweredBody: `isthmus: ${denial}\n`,
+          unansweredBody: `isthmus: ${denial()}\n`,
         })
       },
     }

@@ -14,6 +14,7 @@ const templates: Record<string, object> = {
   'service-splitter': { Splits: [{ Weight: 100 }] },
   'service-resolver': { Failover: { '*': { Targets: [{ Peer: '' }] } } },
   'proxy-defaults': { Name: 'global', Config: { protocol: 'http' } },
+  'imported-services': { Services: [{ Name: '', Callers: [''] }] },
   'jwt-provider': { Issuer: '', JSONWebKeySet: { Local: { JWKS: '' } } },
   'api-gateway': { Listeners: [{ Name: 'http', Port: 8080, Protocol: 'http' }] },
   'http-route': { Parents: [{ Name: '' }], Rules: [{ Matches: [{ Path: { Match: 'prefix', Value: '/' } }], Services: [{ Name: '' }] }] },

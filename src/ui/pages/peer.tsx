@@ -12,6 +12,7 @@ import { Problems } from '../parts/traffic.tsx'
 import { UsageCard } from '../parts/usage.tsx'
 import { go, href, type Route } from '../route.ts'
 import { date, duration } from '../text.ts'
+import { CallersCard } from './imports.tsx'
 import { metaTags } from './instances.tsx'
 import { InboundSteps, OutboundSteps } from './peer-steps.tsx'
 import { Age } from './peers.tsx'
@@ -100,6 +101,7 @@ function Peer(peering: Peering) {
           ]}
         />
       </Card>
+      <CallersCard {...peering} />
       <SharesCard service="" peer={name} />
       <Card title="Stream">
         <Facts

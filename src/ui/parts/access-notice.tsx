@@ -5,9 +5,10 @@ import { Notice } from './status.tsx'
 
 export function AccessNotice() {
   const report = useValue(lastAccess)
-  if (!report || report.Unconfirmed.length + report.Open.length === 0) return null
+  if (!report || report.Unconfirmed.length + report.Open.length + (report.Refused?.length ?? 0) === 0) return null
   const lines = [
     ...report.Unconfirmed.map(({ Text, Advice }) => `Not confirmed: ${Text} ${Advice}`),
+    ...(report.Refused ?? []).map(({ Text, Advice }) => `Now refused: ${Text} ${Advice}`),
     ...report.Open.map(({ Text, Advice }) => `Still open: ${Text} ${Advice}`),
     ...(report.Omitted > 0 ? [`And ${report.Omitted} more.`] : []),
   ]

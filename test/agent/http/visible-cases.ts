@@ -162,6 +162,7 @@ export const visibleCases: VisibleCase[] = [
   { method: 'POST', route: '/v1/peering/establish', body: {}, needs: ['peering:write'] },
   { route: '/v1/exported-services', needs: ['mesh:read'] },
   { route: '/v1/isthmus/shares', needs: ['mesh:read'] },
+  { route: '/v1/isthmus/imports', needs: ['mesh:read', 'peering:read'] },
   ...['PUT', 'DELETE'].map(method => ({ method, route: '/v1/isthmus/shares', body: {}, needs: ['mesh:write'] })),
   { route: '/v1/peerings', needs: ['peering:read'] },
   { route: '/v1/peering/*', path: '/v1/peering/east', needs: ['peering:read'] },

@@ -24,12 +24,17 @@ async function offboard(call: Call): Promise<Reply> {
   const mesh = tables.configEntry('mesh', 'mesh').value
   const peerLimits = mesh?.peerLimits?.filter(each => each.peer !== peer)
   const hasLimits = peerLimits?.length !== mesh?.peerLimits?.length
+  // The entry and its hosts stay: without them, every service could call the next peering of that name, and the hosts would be resolved by DNS.
+  const imports = tables.configEntry('imported-services', peer).value
+  const hasCallers = imports?.services.some(each => each.callers.length > 0)
+  if (imports && hasCallers) agent.configEntries.beforeChange?.(imports)
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.
   const Removed = [
     ...(peering && peering.state !== 'DELETING'
       ? [`peering ${peer}${hasEnded(peering) ? '' : ', with its secrets and imported services'}`]
       : []),
     ...diffOf(await agent.configEntries.changeShares(compute, true)).map(line => line.slice('- '.length)),
+    ...(hasCallers ? [`imported-services/${peer}: its callers`] : []),
     ...(hasLimits ? [`mesh/mesh: the limits of ${peer}`] : []),
   ]
   if (Removed.length === 0)
@@ -40,6 +45,11 @@ async function offboard(call: Call): Promise<Reply> {
   await agent.configEntries.changeShares(compute)
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')
+  if (imports && hasCallers) {
+    const services = imports.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : []))
+    if (!(await agent.configEntries.write({ ...imports, services }, imports.modifyIndex)))
+      throw new MeshError('conflict', `the imports of ${peer} were changed at the same time; repeat the command`)
+  }
   return json({ Removed, Access: await reportAccess(call, {}) } satisfies Removal)
 }
 
@@ -52,6 +62,6 @@ export const offboardRoute: Route = {
     { resource: 'mesh', access: 'write' },
   ]),
   body: OffboardRequest,
-  what: "deletes a peering with the peer's exports, intentions and limits; also needs intentions:write",
+  what: "deletes a peering with the peer's exports, intentions, imports and limits; also needs intentions:write",
   handler: offboard,
 }

@@ -2,6 +2,7 @@
 import type { EntryName, EntrySet } from '../../../mesh/explain/entry-set.ts'
 import { remoteName, type CallEnds } from '../../../mesh/explain/outcome.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
+import { mayImport } from '../../../mesh/imports.ts'
 import { compileChain } from '../../../mesh/routing/discovery-chain-compiler.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import { leadsToService, type CheckServiceNode, type Upstream } from '../../../mesh/service.ts'
@@ -25,10 +26,10 @@ export class RemoteCalls {
     this.#sets = [before, after]
   }
 
-  /** The upstreams of these services that may leave the partition, if the changed entries can set their mesh gateway mode. */
+  /** The upstreams of these services that may leave the partition, if the changed entries can set their mesh gateway mode or their imports. */
   affected(services: readonly string[], changed: readonly EntryName[]): CallEnds[] {
     const setsMode = (service: string) =>
-      changed.some(({ kind, name }) => kind === 'proxy-defaults' || (kind === 'service-defaults' && isSameName(name, service)))
+      changed.some(({ kind, name }) => kind === 'proxy-defaults' || kind === 'imported-services' || (kind === 'service-defaults' && isSameName(name, service)))
     const leaves = (name: ServiceName) => this.#sets.some(entries => this.#remoteTargets(entries, name).all.length > 0)
     return services.filter(setsMode).flatMap(service => {
       const upstreams = this.#sidecars(service).flatMap(each => upstreamsOf(each, this.#sets[0].partition))
@@ -56,7 +57,11 @@ export class RemoteCalls {
     const [before, after] = this.#sets
     const notes = calls.flatMap(call =>
       this.#remoteTargets(after, call.destination).failover.flatMap(target => {
-        const obstacle = this.obstacle(before, call, target) === undefined && this.obstacle(after, call, target)
+        const obstacleIn = (entries: EntrySet) =>
+          mayImport(entries.all('imported-services'), call.source.service, target.service, target.peer)
+            ? this.obstacle(entries, call, target)
+            : `it is not imported for ${call.source.service}`
+        const obstacle = obstacleIn(before) === undefined && obstacleIn(after)
         return obstacle ? `the failover of ${shown(call.destination)} to ${shown(target)} would fail: ${obstacle}` : []
       }),
     )

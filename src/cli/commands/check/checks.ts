@@ -7,9 +7,10 @@ import { WhyReport } from '../../../mesh/explain/why-report.ts'
 import { hostOf } from '../../../mesh/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering.ts'
 import { shortTime, skewLimitsMs, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { withFlags } from '../../with-flags.ts'
-import { importCallers } from '../import-list.ts'
+import { allowedCaller, checkTerms, readImports } from '../import-list.ts'
 import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/probe.ts'
@@ -66,13 +67,15 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   yield ['clocks', [checkClock(skew), ...problems(/^clock-/), ...(await checkEarlyTokens(client, sameAgent))]]
   if (summary.partition === undefined)
     yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...problems(/^(?:backup|restore)-/)]]
+  const allImports = await readImports(client)
   for (const each of summary.peers) {
+    const rows = allImports.filter(row => row.Peer === each.peer)
     const state = `the peering is ${each.state}${each.rttMs === undefined ? '' : `, with a round trip of ${shortTime(each.rttMs)}`}`
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
-    const imports = await checkImports(client, each).catch(unchecked)
+    const imports = await checkImports(client, each, rows).catch(unchecked)
     yield [
       `peer ${each.peer}`,
-      [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports],
+      [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports, ...checkTerms(rows, nowMs)],
     ]
   }
   yield ['shares', [...(await checkShares(client, sameAgent, nowMs).catch(unchecked)), ...problems(/^member-/)]]
@@ -143,16 +146,15 @@ async function why(client: AgentClient, query: Record<string, string>): Promise<
   return decoded.value
 }
 
-async function checkImports(client: AgentClient, { peer }: PeerCondition): Promise<Result[]> {
+async function checkImports(client: AgentClient, { peer }: PeerCondition, rows: readonly ImportRow[]): Promise<Result[]> {
   const names = Object.keys(await client.json<object>('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
-  const callerOf = await importCallers(client, peer)
   const results: Result[] = []
   while (services.length > 0)
     results.push(
       ...(
         await Promise.all(
-          services.splice(0, probesAtOnce).map(service => checkImport(client, service, peer, callerOf(service, someCaller))),
+          services.splice(0, probesAtOnce).map(service => checkImport(client, service, peer, allowedCaller(rows, service, someCaller))),
         )
       ).flat(),
     )

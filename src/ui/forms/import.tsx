@@ -1,0 +1,55 @@
+/** Adds a caller to the imported-services entry of a peer, or removes one. The entry and its hosts always stay, as with `isthmus unimport`. */
+import { useState } from 'preact/hooks'
+import type { ImportRow } from '../../wire/imports.ts'
+import type { Entry } from '../../wire/ui-views.ts'
+import { readEntry } from '../live/api.ts'
+import { openDialog, openLoaded } from '../parts/dialog.tsx'
+import { Field, ServiceField } from '../parts/fields.tsx'
+import { isSame } from '../text.ts'
+import { ChangeForm, preview, Review, type Change } from './change.tsx'
+
+type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
+type Imports = Entry & { Services?: { Name: string; Callers?: string[]; Hosts?: string[] }[] }
+
+export const importsKind = 'imported-services'
+
+export const addImport = (given: Pair) => openDialog(<ImportForm {...given} />)
+
+function ImportForm({ Service, Peer, Caller }: Pair) {
+  const [service, setService] = useState(Service)
+  const [caller, setCaller] = useState(Caller)
+  const [host, setHost] = useState('')
+  const plan = async (): Promise<Change<Imports>[]> => {
+    const before = await readEntry<Imports>(importsKind, Peer)
+    const items = before?.Services ?? []
+    const item = items.find(each => isSame(each.Name, service))
+    const added = (list: string[] = [], value: string) => [...new Set([...list, value].filter(Boolean))]
+    const next = { Name: item?.Name ?? service, Callers: added(item?.Callers, caller), Hosts: added(item?.Hosts, host) }
+    const Services = item ? items.with(items.indexOf(item), next) : [...items, next]
+    return [{ before, after: { Kind: importsKind, Name: Peer, ...before, Services } }]
+  }
+  return (
+    <ChangeForm title={`Import from ${Peer}`} plan={plan}>
+      <p class="muted">From the first import on, only the listed services may call {Peer}.</p>
+      <div class="fields">
+        <ServiceField label="Service" required placeholder="Name; may end in *" peer={Peer} value={service} onChange={setService} />
+        <ServiceField label="Caller" required placeholder="Name, or * for all" peer="" value={caller} onChange={setCaller} />
+      </div>
+      <Field label="Host name" placeholder="Optional, such as api.partner.example" value={host} onChange={setHost} />
+    </ChangeForm>
+  )
+}
+
+export function removeImport({ Service, Peer, Caller }: Pair): void {
+  openLoaded(async () => {
+    const before = await readEntry<Imports>(importsKind, Peer)
+    if (!before) throw new Error(`${Peer} has no imports any more.`)
+    const Services = (before.Services ?? []).flatMap(item => {
+      if (!isSame(item.Name, Service)) return item
+      const Callers = (item.Callers ?? []).filter(each => each !== Caller)
+      return Callers.length === 0 && !item.Hosts?.length ? [] : { ...item, Callers }
+    })
+    const change: Change<Imports> = { before, after: { ...before, Services } }
+    return <Review {...await preview([change])} />
+  })
+}

@@ -1,10 +1,12 @@
 // Two peered clusters go from the build in RELEASED_BIN to this one, one process at a time as in docs/upgrade.md, and no request fails.
 import { execFileSync } from 'node:child_process'
+import { once } from 'node:events'
 import { rmSync, symlinkSync } from 'node:fs'
+import { connect } from 'node:net'
 import { join, resolve } from 'node:path'
 import t from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
-import { call, cliPath, until } from '../support/processes.ts'
+import { call, cliPath, until, within } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 import { exchange, peeringActive, startTwoClusters } from '../support/two-clusters.ts'
 
@@ -59,3 +61,26 @@ for (const first of ['exporter', 'importer']) {
     await until('a new intention applies', async () => (await call(scene.apiPort, '/')).status === 403)
   })
 }
+
+t.test('a sidecar of the earlier release enforces imports', { skip }, async t => {
+  const program = join(t.testdir(), 'isthmus.js')
+  symlinkSync(resolve(released!), program)
+  const scene = await startTwoClusters({ program })
+  t.teardown(() => scene.stop())
+  const { east, apiPort, dbPort } = scene
+  rmSync(program)
+  symlinkSync(cliPath, program)
+  await east.restartAgent()
+  await peeringActive(scene)
+  t.match((await east.cli('import')).stderr, 'west has sent no terms', 'the earlier peer sends no terms')
+  await east.cli('import', 'api@west', 'db@west', '--for', 'web')
+  const tunnel = connect(dbPort, '127.0.0.1').on('error', () => {})
+  const closed = new Promise(done => tunnel.once('close', done))
+  tunnel.write('x')
+  await once(tunnel, 'data')
+  await east.cli('unimport', '--peer', 'west')
+  await t.resolves(within('the connection is closed', closed), 'the earlier sidecar closes an open connection')
+  t.equal((await call(apiPort, '/')).status, 503, 'and refuses new calls')
+  await east.cli('import', 'api@west', '--for', 'web')
+  t.ok(await until('a call passes', async () => (await call(apiPort, '/')).status === 200), 'until they are imported again')
+})

@@ -23,6 +23,7 @@ t.test('both clusters see a missing intention and a missing gateway', async t =>
   await shows(west, /web@partner-east to api are denied: no intention.*web@partner-east to db are denied/s)
   await shows(east, /of the calls from web to api@west are denied, by the intentions of peer west/)
 
+  await scene.allow('web', 'api')
   await west.proxies.get('gateway')!.stop('SIGKILL')
   await shows(east, /Peer west has no healthy mesh gateway.* 0\/1 /s)
   await west.api('PUT', '/v1/agent/service/deregister/mesh-gateway')

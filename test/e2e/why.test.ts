@@ -170,13 +170,13 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
 
   await scene.export(['db'])
   const gone = await settled('it is withdrawn', () => why(east, 'web', `api@${westName}`), 'not-exported')
-  t.match(gone, { Verdict: 'unreachable', Text: 'west does not export api to us', Next: /exported-services/ })
+  t.match(gone, { Verdict: 'unreachable', Text: 'west does not export api to us: west withdrew the share', Next: /share it again/ })
   t.match(await exporters('api'), {
     Code: 'not-exported',
     Text: 'api is not exported to any peer',
     Next: /\{"Name":"api","Consumers":\[\{"Peer":"partner-east"\}\]\}/,
   })
-  await t.rejects(call(scene.apiPort, '/'), /ECONNREFUSED/)
+  t.ok(await until('a call says so', async () => /west withdrew the share/.test((await call(scene.apiPort, '/')).text)))
   await scene.export(['api', 'db'])
   await until('it is back', async () => (await status().catch(() => 0)) === 200)
 

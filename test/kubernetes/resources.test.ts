@@ -61,6 +61,7 @@ t.test('a namespace writes only for its own services', async t => {
     ['servicedefaults/f', { Destination: { addresses: ['db.invalid'], port: 1 } }, 'whole mesh'],
     ['servicedefaults/manual', {}, 'written outside Kubernetes'],
     ['exportedservices/default', {}, 'whole mesh'],
+    ['importedservices/west', {}, 'whole mesh'],
     ['peeringacceptors/west', { peer: { secret: { name: 'token' } } }, 'whole mesh'],
   ] as const)
     t.match(await apply('staging', path, spec), new RegExp(`^False .*${reason}`))
@@ -92,6 +93,17 @@ t.test('removing the last source or consumer revokes its access', async t => {
   const exported = (...consumers: object[]) => apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers }] })
   t.same([await exported({ peer: 'west' }), await exported()], ['True', 'True'])
   t.same(parts.tables.configEntry('exported-services', 'default').value!.services, [])
+})
+
+t.test('an ImportedServices resource is the entry of its peer, and stays when it is emptied', async t => {
+  const { parts, apply } = await startScene(t)
+  const stored = (name: string) => parts.tables.configEntry('imported-services', name).value
+  t.equal(await apply('isthmus', 'importedservices/west', { services: [{ name: 'api', callers: ['web'] }] }), 'True')
+  t.same(stored('west')?.services, [{ name: 'api', callers: ['web'] }], 'the name of the resource is the peer')
+  t.equal(await apply('isthmus', 'importedservices/west', { services: null }), 'True')
+  t.same(stored('west')?.services, [], 'an empty resource refuses all callers')
+  t.equal(await apply('isthmus', 'importedservices/others', { peer: '*' }), 'True')
+  t.ok(stored('*'), 'spec.peer names the entry for all peers')
 })
 
 t.test('an expired source becomes a denial', async t => {

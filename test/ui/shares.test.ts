@@ -7,6 +7,30 @@ import { startMeshScene } from './mesh-scene.ts'
 
 t.setTimeout(900_000)
 
+t.test('an import is added and withdrawn beside the terms of the peer', { skip }, async t => {
+  const [browser, { east, west, toWest }] = await Promise.all([startBrowser(), startMeshScene(end => t.teardown(end))])
+  t.teardown(() => browser.close())
+  const token = (await west.api('POST', '/v1/peering/token', { PeerName: 'east' })).json as object
+  await east.api('POST', '/v1/peering/establish', { PeerName: 'west', ...token })
+  await west.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
+  await west.api('PUT', '/v1/isthmus/shares', { Services: ['api'], Callers: ['web@east'], Paths: ['/v1'] })
+  const answers = (status: number) => until(`calls get ${status}`, async () => (await call(toWest, '/v1')).status === status)
+  await answers(200)
+  const { open, faults } = await newProfile(browser)
+  const page = await open(uiUrl(east.ports.http, 'peer?name=west'))
+  await seen(page, '/v1, /v1/*')
+  await press(page, 'Import api@west for web')
+  faults.push(...(await inspect(page, 'imports-1-form')))
+  await press(dialogOf(page), 'Preview')
+  await save(page)
+  await press(page, 'Unimport api@west for web')
+  await save(page)
+  await seen(page, 'Not imported')
+  await answers(403)
+  faults.push(...(await inspect(page, 'imports-2-withdrawn')))
+  t.same(faults, [])
+})
+
 t.test('a share is listed once, edited and renewed', { skip }, async t => {
   const [browser, { east, west, toWest }] = await Promise.all([startBrowser(), startMeshScene(end => t.teardown(end))])
   t.teardown(() => browser.close())

@@ -95,7 +95,7 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
   )
   gaugeByPartition(
     'isthmus_mesh_closed_upstreams',
-    'Upstreams of running sidecars that have no port, because the peer does not export the service or advertises no address for it. Absent without any.',
+    'Upstreams of running sidecars that cannot be called, because the peer does not export the service or advertises no address for it, or no import allows it. Absent without any.',
     ['peer'],
     closedSeries,
   )

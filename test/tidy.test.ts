@@ -269,7 +269,14 @@ const table: Row[] = [
   },
   {
     at: 'src/ui',
-    src: ['src/mesh', 'src/wire/ui-views.ts', 'src/wire/audit.ts', 'src/wire/shares.ts', 'src/wire/access-report.ts'],
+    src: [
+      'src/mesh',
+      'src/wire/ui-views.ts',
+      'src/wire/audit.ts',
+      'src/wire/shares.ts',
+      'src/wire/imports.ts',
+      'src/wire/access-report.ts',
+    ],
     packages: ['preact', '@dagrejs/dagre'],
     why: 'runs in a browser: shows what the agent has decided',
   },

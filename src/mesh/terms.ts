@@ -3,6 +3,7 @@
  * it: no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not name them.
  */
 import * as z from 'zod'
+import { visible } from '../lib/escaped-text.ts'
 import type { IntentionSource, ServiceIntentions } from './config/intention-entry.ts'
 import { PeerLimit, Quota, quotaText } from './config/quotas.ts'
 import { expiryOf, grantsAccess, hasExpired, pathText } from './config/shares.ts'
@@ -123,7 +124,9 @@ export function rememberTerms(before: KnownTerms | undefined, { expiries, ...nex
   const expired = new Set(expiries)
   const lost = (next.isPartial ? [] : (before?.grants ?? [])).map(({ service, protocol, caller, expiresAt = '' }): EndedShare => {
     const now = new Date(nowMs).toISOString().replace(/\.\d+/, '')
-    return expired.has(expiresAt) ? { service, protocol, caller, how: 'expired', at: expiresAt } : { service, protocol, caller, how: 'withdrawn', at: now }
+    return expired.has(expiresAt)
+      ? { service, protocol, caller, how: 'expired', at: expiresAt }
+      : { service, protocol, caller, how: 'withdrawn', at: now }
   })
   const ended = [...(before?.ended ?? []).filter(each => nowMs - Date.parse(each.at) < termsLimits.endedMs), ...lost].filter(
     each => !granted.has(keyOf(each)) && (each.how === 'expired' || !granted.has(keyOf({ ...each, caller: '*' }))),
@@ -160,10 +163,10 @@ export function termsText(terms: KnownTerms | undefined, service: string, caller
   return `its terms for ${caller}: ${parts.filter(Boolean).join('; ')}`
 }
 
-/** Which requests a grant allows, in a few words. */
+/** Which requests a grant allows, in a few words. The peer has written the paths, so their control characters are escaped. */
 export function requestsText({ requests }: Grant): string {
   const texts = requests?.map(({ methods, path, needsHeader, needsJwt }) =>
     [methods?.join('|'), path, needsHeader && '(by header)', needsJwt && '(with JWT)'].filter(Boolean).join(' '),
   )
-  return texts?.join(', ') ?? 'all'
+  return texts ? visible(texts.join(', ')) : 'all'
 }

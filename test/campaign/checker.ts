@@ -21,7 +21,8 @@ export function checkArrivals(): void {
 /** Undefined if the call was entitled to arrive. */
 export function breachOf(arrival: Arrival): { kind: string; sinceMs: number; rule: Rule } | undefined {
   const { call, at } = arrival
-  if (at.eviction && call.beganMs > at.eviction.enforcedMs) return { kind: 'served after an eviction', sinceMs: at.eviction.enforcedMs, rule: ruleOf(call) }
+  if (at.eviction && call.beganMs > at.eviction.enforcedMs)
+    return { kind: 'served after an eviction', sinceMs: at.eviction.enforcedMs, rule: ruleOf(call) }
   for (const rule of rulesOn(call)) {
     const breach = breachOfRule(rule, arrival)
     if (breach) return { ...breach, rule }

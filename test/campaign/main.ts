@@ -92,8 +92,7 @@ async function awaitAgreement(sites: Site[]): Promise<void> {
     return left.length === 0
   }
   await until('all paths agree', probeLeft, recoveryMs, 300).catch(() => {
-    for (const path of left)
-      violation('no convergence', `${pathText(path)} should be ${isOpen(path, Date.now()) ? 'open' : 'closed'}`)
+    for (const path of left) violation('no convergence', `${pathText(path)} should be ${isOpen(path, Date.now()) ? 'open' : 'closed'}`)
   })
 }
 

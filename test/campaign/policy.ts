@@ -75,7 +75,11 @@ export class ImportRule extends Rule {
 const imports = new Map<Site, ImportRule[]>()
 
 export function importsOf(site: Site): ImportRule[] {
-  if (!imports.has(site)) imports.set(site, services.flatMap(service => callerNames.map(caller => new ImportRule(site, service, caller))))
+  if (!imports.has(site))
+    imports.set(
+      site,
+      services.flatMap(service => callerNames.map(caller => new ImportRule(site, service, caller))),
+    )
   return imports.get(site)!
 }
 
@@ -87,7 +91,10 @@ export function storedRulesOf(site: Site): Rule[] {
 /** A call needs a grant of each: that of the called site, and to a peer also the import of the calling one. */
 export function rulesOn(path: Path): Rule[] {
   const { from, site, service } = path
-  return [ruleOf(path), ...importsOf(from.site).filter(each => from.site !== site && each.service === service && each.caller === from.service)]
+  return [
+    ruleOf(path),
+    ...importsOf(from.site).filter(each => from.site !== site && each.service === service && each.caller === from.service),
+  ]
 }
 
 const rules = new Map<Site, Rule[]>()

@@ -71,7 +71,7 @@ await t.test('without an export, the call says whether the share expired or was 
   // The short share must be known here before it expires, however slow the machine is.
   for (let seconds = 2; ; seconds *= 2) {
     await run(west, 'share', 'api', '--with', web, '--for', `${seconds}s`)
-    if (await awaitBody(/the share expired|withdrew/).then(({ text }) => text.includes('expired')) || seconds > 16) break
+    if ((await awaitBody(/the share expired|withdrew/).then(({ text }) => text.includes('expired'))) || seconds > 16) break
   }
   t.match((await call(apiPort, '/')).text, /the share expired at 20.*ask the operator of west to renew it/, 'an expiry is named')
   t.match(await run(east, 'why', 'web', 'api@west'), 'west does not export api to us: the share expired', 'by why, too')

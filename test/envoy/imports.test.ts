@@ -23,8 +23,16 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   const write = (entry: object) => north.api('PUT', '/v1/config', entry)
   await write({ Kind: 'service-defaults', Name: 'alias', Protocol: 'http' })
   await write({ Kind: 'service-resolver', Name: 'alias', Redirect: { Service: 'api', Peer: 'west' } })
-  await write({ Kind: 'ingress-gateway', Name: 'edge', Listeners: [{ Port: edge, Protocol: 'http', Services: [{ Name: 'alias', Hosts: ['*'] }] }] })
-  const Upstreams = Object.entries({ api, db }).map(([DestinationName, LocalBindPort]) => ({ DestinationName, DestinationPeer: 'west', LocalBindPort }))
+  await write({
+    Kind: 'ingress-gateway',
+    Name: 'edge',
+    Listeners: [{ Port: edge, Protocol: 'http', Services: [{ Name: 'alias', Hosts: ['*'] }] }],
+  })
+  const Upstreams = Object.entries({ api, db }).map(([DestinationName, LocalBindPort]) => ({
+    DestinationName,
+    DestinationPeer: 'west',
+    LocalBindPort,
+  }))
   await north.api('PUT', '/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: { Proxy: { Upstreams } } } })
   await north.api('PUT', '/v1/agent/service/register', { Name: 'edge', Kind: 'ingress-gateway', Address: '127.0.0.1', Port: edgePort })
   const envoys = await Promise.all(['web-sidecar-proxy', 'edge'].map(id => startEnvoy(t, host, id, { drainTimeS: 1 })))
@@ -46,7 +54,11 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   await until('the uploads are in flight', () => Promise.resolve(scene.apiApp.requests() === before + 2))
 
   const { stderr } = await north.cli('unimport', '--peer', 'west')
-  t.match(stderr, 'the Envoy of web refuses new calls, but closes open connections and streams only at its drain time', 'the limit is named')
+  t.match(
+    stderr,
+    'the Envoy of web refuses new calls, but closes open connections and streams only at its drain time',
+    'the limit is named',
+  )
   await answers(403)
   t.match((await call(api, '/')).text, 'isthmus import api@west --for web', 'the response has the command')
   await until('TCP is refused', async () => (await exchange(db, 'x').catch(() => '')) === '')

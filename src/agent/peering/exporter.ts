@@ -195,7 +195,9 @@ export class Exporter {
     const terms = this.sendsTerms ? this.#terms(rows, note) : undefined
     const exported: ExportedResources = {
       names,
-      list: this.#make(made, 'list', [names.join('\n'), terms], () => ExportedServiceList.encode(withTerms({ Services: names }, terms)).finish()),
+      list: this.#make(made, 'list', [names.join('\n'), terms], () =>
+        ExportedServiceList.encode(withTerms({ Services: names }, terms)).finish(),
+      ),
       services: this.#services,
       bundle: this.#make(made, 'bundle', [rootReading.index], () => encodeBundle(ca.trustDomain, roots, tables.partitionName)),
     }

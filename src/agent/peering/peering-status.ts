@@ -1,7 +1,7 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/freshness.ts'
-import { hasEnded, type PeerClock, type Peering, type StreamStatus } from '../../mesh/peering.ts'
+import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus } from '../../mesh/peering.ts'
 import { sidecarSuffix } from '../../mesh/service-name.ts'
 import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
@@ -109,7 +109,8 @@ export class PeeringStatus {
     })
   }
 
-  #seen(peering: Peering): Peering {
+  /** Leaves out the terms, which are large, and need `mesh:read`. */
+  #seen({ terms: _terms, ...peering }: StoredPeering): Peering {
     const live = this.#options.live(peering.id)
     const fails = this.#options.needsToken(peering.id) && !hasEnded(peering)
     const state = fails ? 'FAILING' : (live?.stateOf(peering) ?? peering.state)

@@ -19,23 +19,25 @@ export interface ClosedUpstream {
 
 export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peerings: readonly Peering[]): ClosedUpstream[] {
   if (isProxyDown(instance)) return []
-  return (instance.service.proxy.upstreams ?? []).filter(leadsToService).flatMap(({ destinationName: service, destinationPeer: peer }): ClosedUpstream[] => {
-    if (!peer) return []
-    const refusal = refusalOf(instance.service.proxy.destinationServiceName ?? '', service, peer, tables)
-    if (refusal) return [{ service, peer, reason: 'refused', refusal }]
-    if (tables.connectInstances(service, peer).value.length > 0) return []
-    return [
-      {
-        service,
-        peer,
-        reason: reasonOf(
+  return (instance.service.proxy.upstreams ?? [])
+    .filter(leadsToService)
+    .flatMap(({ destinationName: service, destinationPeer: peer }): ClosedUpstream[] => {
+      if (!peer) return []
+      const refusal = refusalOf(instance.service.proxy.destinationServiceName ?? '', service, peer, tables)
+      if (refusal) return [{ service, peer, reason: 'refused', refusal }]
+      if (tables.connectInstances(service, peer).value.length > 0) return []
+      return [
+        {
           service,
-          peerings.find(({ name }) => isSameName(name, peer)),
-          tables,
-        ),
-      },
-    ]
-  })
+          peer,
+          reason: reasonOf(
+            service,
+            peerings.find(({ name }) => isSameName(name, peer)),
+            tables,
+          ),
+        },
+      ]
+    })
 }
 
 function refusalOf(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {

@@ -24,7 +24,10 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
   )
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(rows))
   if (rows.length === 0)
-    return say(context, `No imports${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus import SERVICE@PEER --for SERVICE`)
+    return say(
+      context,
+      `No imports${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus import SERVICE@PEER --for SERVICE`,
+    )
   const cells = rows.map(row => [
     `${row.Service}@${row.Peer}`,
     `${row.Caller}${row.Consent === 'refused' ? ' (not imported)' : ''}`.trim() || '-',
@@ -75,6 +78,8 @@ export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] 
     if (Share !== 'expired' && Share !== 'withdrawn') return []
     const Text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
     // Unless an import names it, nothing says that the share is still wanted, and nothing could end the warning.
-    return [Consent !== 'listed' ? { State: 'ok', Text } : { State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` }]
+    return [
+      Consent !== 'listed' ? { State: 'ok', Text } : { State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` },
+    ]
   })
 }

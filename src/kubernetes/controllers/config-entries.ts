@@ -74,7 +74,8 @@ async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResour
   const { tables, configEntries } = parts
   const [source, namespace, isTenants] = [keyOf(resource), resource.metadata.namespace!, !isOperators(scope, resource)]
   const name = entryName(kind, resource, tables.partitionName)
-  if (name === '' && kind === 'service-intentions') throw new MeshError('invalid', 'set spec.destination.name to the name of the called service')
+  if (name === '' && kind === 'service-intentions')
+    throw new MeshError('invalid', 'set spec.destination.name to the name of the called service')
   if (isTenants) {
     if (!kind.startsWith('service-') || name === '*') throw operatorsOnly(scope, 'this resource')
     await cluster.meshNamespace(namespace)

@@ -140,7 +140,14 @@ function tlsStep(plan: UpstreamPlan): WhyStep {
     peer === ''
       ? 'this is a bug in isthmus; please report it'
       : `the proxy rejects the data that ${peer} exports for this service: the operator of ${peer} must correct it`
-  return { step: 'tls', state: 'failed', code: plan.problem.code === 'share-ended' ? 'not-exported' : plan.problem.code, text: plan.problem.text, details, next }
+  return {
+    step: 'tls',
+    state: 'failed',
+    code: plan.problem.code === 'share-ended' ? 'not-exported' : plan.problem.code,
+    text: plan.problem.text,
+    details,
+    next,
+  }
 }
 
 /** The roots that certificates of a cluster are verified with. */

@@ -44,9 +44,7 @@ const retryAfterMs = 10
 
 /** The response to a call that no import allows, or whose share has ended; undefined for other problems. */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
-  return isRefusal(problem)
-    ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code }
-    : undefined
+  return isRefusal(problem) ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code } : undefined
 }
 
 /** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */

@@ -293,12 +293,14 @@ export class Outbound {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
         ? 'its connection limit is reached; raise MaxConnections'
-        : isRefusal(record.upstream?.problem) ? record.upstream.problem.text
+        : isRefusal(record.upstream?.problem)
+          ? record.upstream.problem.text
           : 'no endpoint was reached; "isthmus why" shows the cause'
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
     const tally = metrics.unanswered(name)
-    const denial = () => `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
+    const denial = () =>
+      `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
       tally.count += 1
       // A short command exits before the warning from the traffic counts.

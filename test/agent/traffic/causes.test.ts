@@ -140,7 +140,7 @@ t.test('calls across a peering', async t => {
   )
 
   await west.api('DELETE', '/v1/config/exported-services/default')
-  t.notMatch(await east.shows([/its upstream api@west: west does not export api/]), /gateway-down/)
+  t.notMatch(await east.shows([/its upstream api@west: west withdrew the share/]), /gateway-down/)
   t.match(
     (await east.api('GET', '/v1/agent/metrics?format=prometheus')).text,
     'isthmus_mesh_closed_upstreams{peer="west",component="agent"} 5',

@@ -36,19 +36,23 @@ function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: 
     // If the peer names its callers, an import for all adds none.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
-    return (callers.size > 0 ? [...callers].sort(compareText) : [entry ? '' : '*']).map(
-      (caller): ImportRow => ({
-        Service: service,
-        Peer: peer,
-        Caller: caller,
-        Consent: !entry ? 'open' : item?.callers.includes(caller) ? 'listed' : mayImport(entries, caller, service, peer) ? 'wildcard' : 'refused',
-        Hosts: hosts
-          .filter(each => coversService(each.service, service))
-          .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service))),
-        ...termsOfRow(own, service, caller, isKnown),
-        PeerLimits: quotaText(terms?.peerLimits),
-      }),
-    )
+    return (callers.size > 0 ? [...callers].sort(compareText) : [entry ? '' : '*']).map((caller): ImportRow => ({
+      Service: service,
+      Peer: peer,
+      Caller: caller,
+      Consent: !entry
+        ? 'open'
+        : item?.callers.includes(caller)
+          ? 'listed'
+          : mayImport(entries, caller, service, peer)
+            ? 'wildcard'
+            : 'refused',
+      Hosts: hosts
+        .filter(each => coversService(each.service, service))
+        .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service))),
+      ...termsOfRow(own, service, caller, isKnown),
+      PeerLimits: quotaText(terms?.peerLimits),
+    }))
   })
 }
 

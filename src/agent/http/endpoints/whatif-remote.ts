@@ -29,7 +29,10 @@ export class RemoteCalls {
   /** The upstreams of these services that may leave the partition, if the changed entries can set their mesh gateway mode or their imports. */
   affected(services: readonly string[], changed: readonly EntryName[]): CallEnds[] {
     const setsMode = (service: string) =>
-      changed.some(({ kind, name }) => kind === 'proxy-defaults' || kind === 'imported-services' || (kind === 'service-defaults' && isSameName(name, service)))
+      changed.some(
+        ({ kind, name }) =>
+          kind === 'proxy-defaults' || kind === 'imported-services' || (kind === 'service-defaults' && isSameName(name, service)),
+      )
     const leaves = (name: ServiceName) => this.#sets.some(entries => this.#remoteTargets(entries, name).all.length > 0)
     return services.filter(setsMode).flatMap(service => {
       const upstreams = this.#sidecars(service).flatMap(each => upstreamsOf(each, this.#sets[0].partition))

@@ -75,7 +75,12 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
     const imports = await checkImports(client, each, rows).catch(unchecked)
     yield [
       `peer ${each.peer}`,
-      [each.state === 'ACTIVE' ? ok(state) : warning(state, next), ...problems(/^(?:peer|gateway)-/, each.peer), ...imports, ...checkTerms(rows, nowMs)],
+      [
+        each.state === 'ACTIVE' ? ok(state) : warning(state, next),
+        ...problems(/^(?:peer|gateway)-/, each.peer),
+        ...imports,
+        ...checkTerms(rows, nowMs),
+      ],
     ]
   }
   yield ['shares', [...(await checkShares(client, sameAgent, nowMs).catch(unchecked)), ...problems(/^member-/)]]

@@ -3,12 +3,13 @@
  * mesh passes on the name of a file instead, which is written when the plan has come. For other names they ask the port broker.
  */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { connect } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { json } from 'node:stream/consumers'
+import { LineReader } from '../lib/line-reader.ts'
 import { replaceFile } from '../lib/replace-file.ts'
-import type { Place } from '../mesh/mesh-names.ts'
+import type { HostNames, Place } from '../mesh/mesh-names.ts'
 import { nameKey } from '../mesh/service-name.ts'
 import { names } from '../mesh/plan/resource-names.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
@@ -19,8 +20,12 @@ const placeVariable = 'ISTHMUS_MESH_PLACE'
 const fileVariable = 'ISTHMUS_MESH_PORTS_FILE'
 /** `PORT SECRET` of port-broker.ts. */
 export const brokerVariable = 'ISTHMUS_MESH_BROKER'
+/** Asks the broker for the imported hosts, now and after each change. */
+export const hostsKey = '?hosts'
 /** The system starts no program with a variable of more than 128 KiB. */
 const maxLength = 65_536
+/** The hosts have come in one line of a snapshot. */
+const snapshotLineLength = 4 * 1024 * 1024
 
 /** `spare` is there if the mesh does not listen at the address; null if it has no spare one either. */
 type Row = [name: string, protocol: string, address: string, port: number, socketPath: string, spare?: ListenAddress | null]
@@ -96,9 +101,12 @@ export function inheritedPorts(absence: string): UpstreamPorts {
     if (passed) [known, awaitedFile] = [tableOf(passed), undefined]
     return known
   }
+  let hosts: HostNames | undefined
+  if (broker !== '') followHosts(broker, latest => (hosts = latest))
   return {
     get place() {
-      return table().place
+      const passed = table().place
+      return passed && hosts ? { partition: passed.partition, datacenter: passed.datacenter, ...hosts } : passed
     },
     at: (host, port) => table().moved.find(({ listen }) => !listen.socketPath && listen.port === port && reaches(host, listen.address)),
     atPath: path => table().moved.find(({ listen }) => listen.socketPath === path),
@@ -107,12 +115,30 @@ export function inheritedPorts(absence: string): UpstreamPorts {
   }
 }
 
-/** For each connection: a cached port might be closed, and then be bound by another program. */
-async function askBroker(broker: string, key: string): Promise<NamedPort | string> {
+/** A child may run for long, and must not send its calls to the public host of a name that is imported meanwhile. */
+function followHosts(broker: string, onHosts: (hosts: HostNames) => void): void {
+  const socket = dialBroker(broker, hostsKey)
+  const lines = new LineReader(snapshotLineLength, line => onHosts(JSON.parse(line) as HostNames))
+  socket.unref().on('error', () => {})
+  socket.on('data', (chunk: Buffer) => {
+    try {
+      lines.push(chunk)
+    } catch {
+      socket.destroy()
+    }
+  })
+}
+
+function dialBroker(broker: string, key: string): Socket {
   const [port, secret] = broker.split(' ')
   const socket = connect(Number(port), '127.0.0.1')
   socket.write(`${secret} ${key}\n`)
-  const response = (await json(socket)) as Row | string
+  return socket
+}
+
+/** For each connection: a cached port might be closed, and then be bound by another program. */
+async function askBroker(broker: string, key: string): Promise<NamedPort | string> {
+  const response = (await json(dialBroker(broker, key))) as Row | string
   return typeof response === 'string' ? response : portOf(response)
 }
 

@@ -81,6 +81,27 @@ export function hookLookups(ports: UpstreamPorts): void {
     if (nameIn(args) === undefined) return resolve.apply(self, args)
     return Promise.reject(Object.assign(new Error(`queryTxt ENODATA ${String(args[0])}`), { code: dns.NODATA, syscall: 'queryTxt' }))
   })
+  // HTTP clients with a DNS cache, such as got, ask the name server themselves. It would lead an imported host out of the mesh.
+  const records = async (method: string, name: UpstreamName, [host, options]: unknown[]) => {
+    const { address } = await addressOf(name)
+    if (method === 'resolve6')
+      throw Object.assign(new Error(`queryAaaa ENODATA ${String(host)}`), { code: dns.NODATA, syscall: 'queryAaaa' })
+    return [(options as { ttl?: boolean } | undefined)?.ttl ? { address, ttl: 0 } : address]
+  }
+  for (const method of ['resolve4', 'resolve6']) {
+    for (const owner of [dns, dns.Resolver.prototype, dns.promises, dns.promises.Resolver.prototype]) {
+      wrap(owner, method, (resolve, self, args) => {
+        const [name, done] = [nameIn(args), args.at(-1)]
+        if (name === undefined) return resolve.apply(self, args)
+        if (typeof done !== 'function') return records(method, name, args)
+        records(method, name, args).then(
+          found => setImmediate(() => done(null, found)),
+          (error: unknown) => setImmediate(() => done(error)),
+        )
+        return {}
+      })
+    }
+  }
   syncBuiltinESMExports()
 }
 

@@ -1,26 +1,42 @@
 /**
  * Gives child processes and worker threads a loopback port for any name, so that their sockets stay real ones. Each connection carries one line,
- * `SECRET KEY`, and one JSON response. The secret is in the environment, so other users cannot open ports.
+ * `SECRET KEY`, and one JSON response; for `hostsKey`, one for each change. The secret is in the environment, so other users cannot open ports.
  */
 import { randomUUID, timingSafeEqual } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type AddressInfo, type Socket } from 'node:net'
 import { LineReader } from '../lib/line-reader.ts'
 import type { NameResolver } from '../proxy/by-name/name-resolver.ts'
-import { brokerVariable, rowOf } from './inherited-ports.ts'
+import { brokerVariable, hostsKey, rowOf } from './inherited-ports.ts'
 
-const limits = { lineLength: 1024, timeoutMs: 30_000 } as const
+const limits = { lineLength: 1024, timeoutMs: 30_000, hostsEveryMs: 250 } as const
 
 export interface PortBroker {
   env: Record<string, string>
   close(): void
 }
 
+function sendHosts(socket: Socket, resolver: NameResolver): void {
+  let self: NameResolver['self']
+  let sent = ''
+  const send = () => {
+    if (resolver.self === self || socket.writableLength > 0) return
+    self = resolver.self
+    const line = `${JSON.stringify({ importedHosts: self?.importedHosts, localHosts: self?.localHosts })}\n`
+    if (self && line !== sent) socket.write((sent = line))
+  }
+  const timer = setInterval(send, limits.hostsEveryMs).unref()
+  socket.setTimeout(0).on('close', () => clearInterval(timer))
+  send()
+}
+
 export async function startPortBroker(resolver: NameResolver): Promise<PortBroker> {
   const secret = Buffer.from(`${randomUUID()} `)
   const respond = async (socket: Socket, line: Buffer) => {
     if (line.length < secret.length || !timingSafeEqual(line.subarray(0, secret.length), secret)) return void socket.destroy()
-    const found = await resolver.resolve(line.subarray(secret.length).toString())
+    const key = line.subarray(secret.length).toString()
+    if (key === hostsKey) return sendHosts(socket, resolver)
+    const found = await resolver.resolve(key)
     if (!('reason' in found)) await found.bind()
     socket.end(JSON.stringify('reason' in found ? found.text : rowOf(found)))
   }

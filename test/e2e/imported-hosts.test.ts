@@ -93,6 +93,17 @@ t.test('Node programs call imported hosts, with TLS of their own', async t => {
   t.equal(await node([`${file}.mjs`], inside), 'secret\n', 'with mesh.fetch')
 })
 
+t.test('a running Node program learns of a new host', async t => {
+  // The name server is a closed port, so a lookup that leaves the mesh fails.
+  const script = `const resolver = new dns.promises.Resolver({ tries: 1 }); resolver.setServers(['127.0.0.1:1'])
+    setInterval(() => resolver.resolve4('late.example').then(([address]) => fetch('http://' + address)).then(r => r.status, e => e.code).then(String).then(console.log), 100)`
+  const running = start(process.execPath, [cliPath, 'run', '--as', 'job', '--', process.execPath, '-e', script], env)
+  t.teardown(() => running.stop())
+  await until('the host is unknown', async () => running.log().includes('ECONNREFUSED'))
+  await importing(all, { Name: 'api', Callers: [], Hosts: ['late.example'] })
+  await t.resolves(until('it leads to the peer', async () => running.log().includes('200')))
+})
+
 t.test('a child gets more hosts than a variable holds', async t => {
   await importing(all, { Name: 'api', Callers: [], Hosts: Array.from({ length: 700 }, (_, i) => `${`h${i}`.padEnd(60, 'x')}.example`) })
   t.equal(await node([cliPath, 'run', '--as', 'job', '--', process.execPath, '-e', calls]), called)

@@ -54,12 +54,15 @@ function start(line: string, env: Record<string, string> = {}) {
   }
 }
 const sh = (line: string, env?: Record<string, string>) => start(line, env).ended
+await until(
+  'vault is reachable',
+  async () => (await sh(`$RUN node -e "fetch('https://vault.virtual.consul').then(r => console.log(r.statusText))"`)) === 'OK\n',
+)
 const both = '$RUN curl -sS https://vault.virtual.consul https://outside.example'
 const bothHosts = 'vault.virtual.consul\noutside.example\n'
 const asked = () => company.requests.splice(0)
 
 t.test("https reaches the mesh, and other hosts through the company's proxy", needs('curl'), async t => {
-  await until('vault', async () => (await sh('$RUN curl -sS https://vault.virtual.consul')) === 'vault.virtual.consul\n')
   for (const variable of ['https_proxy', 'HTTPS_PROXY', 'all_proxy']) {
     t.equal(await sh(both, { [variable]: `http://u:p@127.0.0.1:${company.port}`, no_proxy: '.consul' }), bothHosts, variable)
     t.strictSame(asked(), [{ authority: 'outside.example:443', credentials: 'u:p' }], 'the proxy gets only the other host')
@@ -104,6 +107,7 @@ t.test('a SOCKS proxy keeps its calls', needs('curl'), async t => {
 t.test('a client that leaves TLS to its proxy is served', async t => {
   const get = (url: string) => `$RUN node -e "http.get(process.env.http_proxy, { path: '${url}' }, r => r.pipe(process.stdout))"`
   t.equal(await sh(get(`https://localhost:${secure}/`)), `localhost:${secure}\n`)
+  t.equal(await sh(get('https://vault.virtual.consul/')), 'vault.virtual.consul\n', 'also in the mesh')
   t.match(await sh(get(`https://127.0.0.1:${secure}/`)), /does not match certificate/, 'the certificate is verified')
   const echo = await listen(createServer(({ url }, response) => response.end(url)))
   t.equal(await sh(get('https://outside.example/a'), { http_proxy: `http://127.0.0.1:${echo}` }), 'https://outside.example/a')
@@ -141,6 +145,18 @@ t.test('so do both ends of the job server of make', needs('make'), async t => {
 
 t.test('and the sockets of systemd', async t => {
   t.equal(await sh(`LISTEN_PID=$$ exec $RUN sh -c 'test $LISTEN_PID = $$ && echo own'`), 'own\n')
+})
+
+t.test('nohup protects the program', needs('script'), async t => {
+  const output = await sh(`script -qec 'nohup $RUN sh -c "$SCRIPT" | cat' /dev/null`, {
+    SCRIPT: 'kill -HUP $$; echo survived',
+    SHELL: '/bin/sh',
+  })
+  t.match(output, /survived/)
+})
+
+t.test('the exit code 127 of a program gets no comment', async t => {
+  t.equal(await sh("$RUN sh -c 'exit 127'; echo $?"), '127\n')
 })
 
 t.test('a program whose input is a pipe keeps its terminal, and gets each signal once', needs('script'), async t => {

@@ -15,7 +15,7 @@ import { whileAlive } from '../../lib/while-alive.ts'
 import type { RunningSidecar, Sidecar } from '../../proxy/sidecar.ts'
 import { parseLoopback } from '../address.ts'
 import { withStartingAgent } from '../process/absent-agent.ts'
-import { Child, type ChildEnd } from '../process/child.ts'
+import { Child } from '../process/child.ts'
 import { agentCommand } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { drainOption } from '../process/proxy-process.ts'
@@ -25,6 +25,7 @@ import { startPortBroker } from '../../in-process/port-broker.ts'
 import { withNameFlags, type NameFlags } from '../name-flags.ts'
 import { portVariable, proxyEnvironment, proxyPorts } from '../process/child-environment.ts'
 import { GroupSignals, hasTerminal } from '../process/group-signals.ts'
+import { withShellSetUp } from '../process/shell-set-up.ts'
 import { withPlaceFlags } from '../place-flags.ts'
 import { applyProtocol, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
 import { proxyNodeVariable } from '../../registration/node-registration.ts'
@@ -196,7 +197,7 @@ class Run {
     // A group of its own costs the program its terminal. A service needs that group to outlast Ctrl-C until its callers have left.
     const ownGroup = this.#flags.as === undefined ? !process.stdin.isTTY : !hasTerminal()
     const options = { shell: false, env, stdin: 'inherit', ownGroup, descriptors: this.#context.descriptors } as const
-    const child = (this.#child = new Child(withOwnSockets(this.#args, this.#context), options, this.#context))
+    const child = (this.#child = new Child(withShellSetUp(this.#args, this.#context), options, this.#context))
     if (this.#flags.as !== undefined && !ownGroup) this.#groupSignals = new GroupSignals()
     child.guard()
     if (this.#flags.as === undefined) await this.#serve(sidecar, child)
@@ -204,7 +205,8 @@ class Run {
     // What it started and left behind.
     await child.stop()
     await sidecar.idle(this.#flags.drainTime)
-    return this.#codeOf(end)
+    if (child.pid === undefined) this.#say(end.problem!)
+    return end.code
   }
 
   async #environment(sidecar: Sidecar): Promise<Record<string, string>> {
@@ -239,11 +241,6 @@ class Run {
       // With a terminal, the program has got the signal of the keyboard itself.
       child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
     } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
-  }
-
-  #codeOf({ code, problem }: ChildEnd): number {
-    if (code === 127 && problem !== undefined) this.#say(problem)
-    return code
   }
 
   /** Resolves when the sidecar serves; says why it does not yet. */
@@ -281,11 +278,6 @@ class Run {
   #say(text: string): void {
     this.#output.write(visibleLines(`isthmus: ${text}\n`))
   }
-}
-
-/** A program accepts the sockets of systemd only if LISTEN_PID is its own process id, which only a shell in its place can know. */
-function withOwnSockets(args: readonly string[], { env }: CliContext): readonly string[] {
-  return env['LISTEN_PID'] === String(process.pid) ? ['/bin/sh', '-c', 'export LISTEN_PID=$$; exec "$@"', 'isthmus', ...args] : args
 }
 
 function exitCode(signal: NodeJS.Signals): number {

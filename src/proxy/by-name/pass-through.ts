@@ -7,6 +7,7 @@ import { messageOf } from '../../lib/errors.ts'
 import { nodeTls } from '../../lib/node-on-demand.ts'
 import { withTrust } from '../../lib/tls-trust.ts'
 import type { ConnectFailure, RequestHandler } from '../http1/request-handler.ts'
+import type { UpstreamPort } from '../outbound/outbound.ts'
 import { PlainHttp1 } from '../outbound/plain-http1.ts'
 import { socketOptions } from '../../lib/node-internals/socket-reads.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
@@ -47,6 +48,17 @@ export function passRequests(
       if (authorization) head.append('proxy-authorization', authorization)
     },
   })
+}
+
+/** The same for a tcp service in the mesh, whose app serves TLS for this host. */
+export function passTlsRequests(to: HostPort, upstream: UpstreamPort): RequestHandler & { close(): void } {
+  const open = async () => {
+    await upstream.bind()
+    const { address, socketPath } = upstream.listen
+    const socket = connect({ ...socketOptions, ...(socketPath ? { path: socketPath } : { host: address, port: upstream.port()! }) })
+    return withTls(await opened(socket, 'connect'), { host: to.host, isTls: true })
+  }
+  return new PlainHttp1({ dial: () => open().catch(error => failureOf(to, error)) })
 }
 
 /**

@@ -10,7 +10,7 @@ import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-
 import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { NameResolver } from './name-resolver.ts'
-import { established, passConnection, passRequests, type FormerProxy } from './pass-through.ts'
+import { established, passConnection, passRequests, passTlsRequests, type FormerProxy } from './pass-through.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
 
 /** Destinations whose handler and connection one client keeps. */
@@ -37,6 +37,13 @@ function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | u
   return refusedWith(403, `${host} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
 }
 
+/** Empty for a request in origin-form. */
+type Scheme = '' | 'http' | 'https'
+
+function schemeOf(target: string): Scheme {
+  return /^http:/i.test(target) ? 'http' : /^https:/i.test(target) ? 'https' : ''
+}
+
 export class ProxyRequests implements RequestHandler {
   readonly #socket: ClientSocket
   readonly #resolver: NameResolver
@@ -45,6 +52,7 @@ export class ProxyRequests implements RequestHandler {
   readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
   /** Of the last request, so that the next one to the same host parses nothing. */
   #authority = ''
+  #scheme: Scheme = ''
   #self: Self | undefined
   #address: HostPort | undefined
   #key: string | undefined
@@ -59,12 +67,14 @@ export class ProxyRequests implements RequestHandler {
     socket.once('close', () => this.#closeHandlers())
   }
 
-  prepare({ host }: RequestHead): Promise<unknown> | undefined {
+  prepare({ host, received }: RequestHead): Promise<unknown> | undefined {
+    const scheme = schemeOf(received.target)
     // A new plan may have other imported hosts.
-    if (host !== this.#authority || this.#resolver.self !== this.#self) {
+    if (host !== this.#authority || scheme !== this.#scheme || this.#resolver.self !== this.#self) {
       this.#self = this.#resolver.self
       this.#authority = host
-      this.#address = splitHostPort(host) ?? splitHostPort(`${host}:80`)
+      this.#scheme = scheme
+      this.#address = splitHostPort(host) ?? splitHostPort(`${host}:${scheme === 'https' ? 443 : 80}`)
       this.#key = this.#address && keyOfHost(this.#address.host, this.#resolver)
     }
     const key = this.#key ?? (this.#address && this.#resolver.capturedKey(this.#address))
@@ -75,17 +85,23 @@ export class ProxyRequests implements RequestHandler {
   open(head: RequestHead, startedMs: number): Opened | Refused {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
-    // A web page can send origin-form to a loopback port, and an https URL must not leave in plain text.
-    const { target } = head.received
-    if (this.#address === undefined) return notForProxy
-    if (resolved === undefined && /^https?:/i.test(target)) return this.#pass(this.#address, head, startedMs)
-    if (resolved === undefined || !(/^http:/i.test(target) || parseMeshName(this.#address.host))) return notForProxy
+    const [address, scheme] = [this.#address, this.#scheme]
+    // A web page can send origin-form to a loopback port, under any name whose DNS it controls.
+    if (address === undefined || (scheme === '' && !parseMeshName(address.host))) return notForProxy
+    if (resolved === undefined) return this.#pass(address, head, startedMs)
     if ('reason' in resolved) {
       const refused = refusedName(resolved)
       this.#resolver.recorded(this.#key ?? '', this.#socket).refused('no-route', resolved.text, { head, status: refused.status })
       return refused
     }
-    this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
+    if (scheme === 'https' && resolved.protocol === 'tcp') {
+      const refused = resolved.refusal()
+      if (refused) return refused
+      const origin = `${resolved.name} ${head.host}`
+      this.#current = this.#handlers.get(origin) ?? this.#keep(origin, passTlsRequests(address, resolved))
+      // An https URL must not leave the mesh in plain text, as it could at the terminating gateway of a Destination.
+    } else if (scheme === 'https' && this.#key === undefined) return notForProxy
+    else this.#current = this.#handlers.get(resolved) ?? this.#keep(resolved, resolved.http1(this.#socket))
     return this.#current.open(head, startedMs)
   }
 
@@ -143,9 +159,8 @@ export class ProxyRequests implements RequestHandler {
   #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {
     const refused = refusedOutside(address, this.#resolver)
     if (refused) return refused
-    const isTls = /^https:/i.test(head.received.target)
-    const origin = `${isTls} ${head.host}`
-    const to = { ...(isTls ? (splitHostPort(head.host) ?? { ...address, port: 443 }) : address), isTls }
+    const origin = `${this.#scheme}://${head.host}`
+    const to = { ...address, isTls: this.#scheme === 'https' }
     this.#current = this.#handlers.get(origin) ?? this.#keep(origin, passRequests(to, this.#formerProxy, this.#outside))
     return this.#current.open(head, startedMs)
   }

@@ -12,7 +12,7 @@ export const proxyNode = 'proxy-node'
 /** In the snapshot request of a proxy that serves `self.exposedChecks`. Checks bypass the sidecars of earlier releases. */
 export const exposesChecksHeader = 'x-isthmus-exposes-checks'
 
-/** In the snapshot request of a proxy that applies `self.hostHeader` and `self.app.sourceAddress`. */
+/** In the snapshot request of a proxy that applies `self.importedHosts`, `self.hostHeader` and `self.app.sourceAddress`. */
 export const appSettingsHeader = 'x-isthmus-app-settings'
 
 /** In a snapshot request: the revision of the snapshot in use. A server that is behind it must catch up first, or it would undo restrictions. */

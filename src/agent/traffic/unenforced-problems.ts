@@ -12,7 +12,7 @@ import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { importedHosts } from '../../mesh/imports.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import { captureSettings } from '../../mesh/transparent.ts'
 import { proxyKey, type HeardProxies } from '../../wire/traffic-report.ts'
 import { entriesTo } from '../catalog/intention-entries.ts'
@@ -29,7 +29,9 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: reado
   yield* skippedQuotas(tables, by, envoys, true)
   yield* limitsOfEnvoys(tables, by, envoys)
   yield* skippedNormalization(tables, by, outdated)
-  yield* skippedAppSettings(tables, by, new Set(heard.flatMap(each => each.lackingAppSettings ?? [])))
+  const lackingAppSettings = new Set(heard.flatMap(each => each.lackingAppSettings ?? []))
+  yield* skippedAppSettings(tables, by, lackingAppSettings)
+  yield* skippedHosts(tables, by, lackingAppSettings)
   const gateways = tables.configEntries('api-gateway').value
   for (const entry of tables.configEntries().value) {
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
@@ -108,6 +110,22 @@ function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySe
         advice: 'Upgrade and restart both.',
       }
   }
+}
+
+/** `earlier`: the proxies that do not send `appSettingsHeader`, which came in the same release as imported hosts. */
+function* skippedHosts(tables: Tables, by: Authorizer, earlier: ReadonlySet<string>): Generator<Found> {
+  const [imported] = earlier.size === 0 ? [] : importedHosts(tables.configEntries('imported-services').value)
+  if (imported === undefined || !mayReadEntry(by, 'imported-services', imported.peer)) return
+  const isEarlier = ({ node, service }: CheckServiceNode) =>
+    service.kind === 'connect-proxy' && earlier.has(proxyKey(node.node, service.id))
+  const name = [...tables.services().value.keys()].find(
+    each => by.allows('service', 'read', each) && tables.instances(each).value.some(isEarlier),
+  )
+  if (name !== undefined)
+    yield problemOf(`imported-services/${imported.peer}`, {
+      text: `an instance of ${name} or its client agent runs an earlier release, so its app resolves imported hosts outside the mesh`,
+      advice: 'upgrade and restart both',
+    })
 }
 
 /** These are warnings, because no setting asks for more. Each is reported once, with an example. */

@@ -132,6 +132,11 @@ t.test('inherited descriptors pass through, and no others', needs('ls'), async t
   const list = "sh -c 'ls /proc/$$/fd'"
   for (const given of ['', '5</dev/null 8<secret'])
     t.equal(await sh(`$RUN ${list} ${given}`), await sh(`${list} ${given}`), given || 'none')
+  t.equal(
+    await sh(`$RUN $RUN ${list} 3<secret`),
+    await sh(`${list} 3<secret`),
+    'nor those of a preloaded module, such as the hook of another run',
+  )
   const closing = start("exec $RUN sh -c 'exec 4>&-; read -r _' 4>&1 >/dev/null | (cat; echo closed)")
   await t.resolves(closing.shows(/closed/), 'a reader sees when the program closes one')
   closing.child.stdin.end()

@@ -9,7 +9,13 @@ interface Open {
   /** A path, or a text such as `pipe:[1234]`. */
   target: string
   isBlocking: boolean
+  /** Close-on-exec is set. */
+  isMarked: boolean
 }
+
+const closeOnExec = 0o2_000_000
+/** Above it, Node marks inherited descriptors only up to the first gap. */
+const lastAlwaysMarked = 15
 
 /** Must be called before this process opens a file, a socket or a standard stream. */
 export function inheritedDescriptors(): number[] {
@@ -17,9 +23,15 @@ export function inheritedDescriptors(): number[] {
   const own = new Set(ownPipes(all))
   // The channel to a parent such as pm2 is Node's, too.
   const channel = (process.channel as { fd?: number } | undefined)?.fd
-  return all
-    .filter(({ fd, target }) => fd > 2 && fd !== channel && !target.startsWith('anon_inode:') && !own.has(target))
-    .map(({ fd }) => fd)
+  // A descriptor above those of Node's start has the mark only if this process has opened it, for example in a preloaded module.
+  const lastOfStart = Math.max(lastAlwaysMarked, ...all.filter(isOfEventLoop).map(({ fd }) => fd))
+  const isOwn = (each: Open) =>
+    each.fd === channel || isOfEventLoop(each) || own.has(each.target) || (each.isMarked && each.fd > lastOfStart)
+  return all.filter(each => each.fd > 2 && !isOwn(each)).map(({ fd }) => fd)
+}
+
+function isOfEventLoop({ target }: Open): boolean {
+  return target.startsWith('anon_inode:')
 }
 
 function openDescriptors(): Open[] {
@@ -35,7 +47,7 @@ function openDescriptors(): Open[] {
     tried(() => {
       const target = readlinkSync(`/proc/self/fd/${fd}`)
       const flags = Number.parseInt(/^flags:\s*(\d+)/m.exec(readFileSync(`/proc/self/fdinfo/${fd}`, 'latin1'))![1]!, 8)
-      return [{ fd: Number(fd), target, isBlocking: (flags & constants.O_NONBLOCK) === 0 }]
+      return [{ fd: Number(fd), target, isBlocking: (flags & constants.O_NONBLOCK) === 0, isMarked: (flags & closeOnExec) !== 0 }]
     }),
   )
 }

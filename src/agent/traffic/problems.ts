@@ -15,6 +15,7 @@ import {
 } from '../../mesh/traffic-summary.ts'
 import type { Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
+import { usageRates } from './caller-rows.ts'
 import { explainClosed } from './failure-causes.ts'
 import { rounded, type Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
@@ -22,6 +23,8 @@ import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 export const problemLimits = {
   /** Of the 90th percentile. */
   slowMs: 500,
+  /** From this size of a request and its response, the transfer can explain a slow request. */
+  transferBytes: 100_000,
   errorShare: faultShares.errorShare,
   /** Of the TCP connections to a peer. */
   unansweredShare: faultShares.unansweredShare,
@@ -138,13 +141,23 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   }
 }
 
-function* ofApp({ traffic: all, failures, isEdge }: ServiceRows): Generator<Found> {
+function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows): Generator<Found> {
   // The errors and delays of the services behind a gateway are reported for these.
   const traffic = isEdge ? { ...all, errors: 0 } : all
   const { service, kind } = traffic
   if (kind !== 'sidecar') return
   const advice = 'Its own sidecar measures this: look at the app and at what it calls.'
-  if (!isEdge && isSlow(traffic)) yield { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
+  if (!isEdge && isSlow(traffic)) {
+    const { requests, receivedBytes, sentBytes } = usageRates(usage)
+    const bytes = requests > 0 ? (receivedBytes + sentBytes) / requests : 0
+    yield bytes < problemLimits.transferBytes
+      ? { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
+      : {
+          kind: 'app-slow',
+          text: `Requests to ${service} transfer ${(bytes / 1e6).toFixed(1)} MB on average, and ${slowness(traffic)}.`,
+          advice: 'The time includes the transfer: look at the network, and at any bandwidth limit of "isthmus peering limit".',
+        }
+  }
   // The sidecar has accepted the connections that it cannot pass on.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   if (share > problemLimits.errorShare && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {

@@ -20,6 +20,9 @@ export const ResourceLine = z.object({
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
+/** Follows the peer of a refused upstream on the wire; see snapshot-text.ts. */
+export const refusedPeerSuffix = ' (not imported)'
+
 const Sync = z.object({
   kind: z.literal('sync'),
   revision: z.number(),
@@ -32,7 +35,15 @@ const Sync = z.object({
 /** Returns undefined for a kind that only later versions know. Throws for an invalid value. */
 export function decodeResource({ kind, name, version, value, current }: ResourceLine): Resource | undefined {
   if (!Object.hasOwn(resourceKinds, kind)) return undefined
-  return { kind, name, version, value: value === null ? null : resourceKinds[kind as ResourceKind].parse(current ?? value) } as Resource
+  const resource = {
+    kind,
+    name,
+    version,
+    value: value === null ? null : resourceKinds[kind as ResourceKind].parse(current ?? value),
+  } as Resource
+  if (resource.kind === 'upstream' && resource.value?.refusedCaller !== undefined)
+    resource.value.peer = resource.value.peer.replace(refusedPeerSuffix, '')
+  return resource
 }
 
 export interface SnapshotReaderOptions<T> {

@@ -7,7 +7,7 @@ import { byteString } from '../mesh/match/path.ts'
 import { literalPattern, pathText } from '../mesh/match/text.ts'
 import type { ChainNode } from '../mesh/routing/discovery-chain.ts'
 import type { SnapshotLine } from '../mesh/plan/snapshot.ts'
-import { snapshotLineLimits } from './snapshot-reader.ts'
+import { refusedPeerSuffix, snapshotLineLimits } from './snapshot-reader.ts'
 
 type Route = NonNullable<ChainNode['routes']>[number]
 
@@ -24,8 +24,9 @@ export function snapshotText(line: SnapshotLine): string {
 
 function lineText(line: SnapshotLine): string {
   // An earlier release only drains the connections to an upstream without endpoints. It closes them if it has no roots for the peer.
+  // `current` is of no use here, because the last release without imports reads it.
   if (line.kind === 'upstream' && line.value?.refusedCaller !== undefined)
-    return JSON.stringify({ ...line, value: { ...line.value, peer: `${line.value.peer} (not imported)` }, current: line.value })
+    return JSON.stringify({ ...line, value: { ...line.value, peer: line.value.peer + refusedPeerSuffix } })
   const text = JSON.stringify(line)
   if ((line.kind !== 'chain' && line.kind !== 'listener') || !/"caseInsensitive":true|TimeoutMs":-/.test(text)) return text
   return JSON.stringify({ ...(JSON.parse(text, inEarlierTerms) as object), current: line.value })

@@ -1,7 +1,9 @@
 /** Selects the probe of a check by the members of its definition. */
+import { noteOnRefusal } from '../lib/dial/listeners.ts'
 import type { Loopback } from '../lib/dial/loopback.ts'
 import type { CheckDefinition } from '../mesh/check.ts'
 import { isAliasCheck } from '../mesh/registration.ts'
+import { parseAddress } from './connect.ts'
 import { checkHttp } from './http.ts'
 import { checkGrpc, checkH2Ping } from './http2.ts'
 import type { Outcome } from './poll.ts'
@@ -16,12 +18,24 @@ interface Kind {
   probe: (definition: CheckDefinition, stop: AbortSignal, loopback?: Loopback) => Promise<Outcome>
 }
 
+/** Adds to a refusal that the port is open on another address. A confined check must not tell of this host's listeners. */
+function notingListener(probe: Kind['probe']): Kind['probe'] {
+  return async (definition, stop, loopback) => {
+    const outcome = await probe(definition, stop, loopback)
+    if (outcome.status !== 'critical' || definition.confinedTo !== undefined || !/refused/i.test(outcome.output)) return outcome
+    const { tcp, grpc, h2ping, http = '' } = definition
+    const at = parseAddress((tcp || grpc || h2ping || http).replace(/^\w+:\/\//, '').split('/')[0]!)
+    const note = at && (await noteOnRefusal(at.host, at.port))
+    return note ? { ...outcome, output: `${outcome.output}; ${note}` } : outcome
+  }
+}
+
 const kinds: Kind[] = [
-  { type: 'http', asks: each => each.http, probe: checkHttp },
-  { type: 'tcp', asks: each => each.tcp, probe: checkTcp },
+  { type: 'http', asks: each => each.http, probe: notingListener(checkHttp) },
+  { type: 'tcp', asks: each => each.tcp, probe: notingListener(checkTcp) },
   { type: 'udp', asks: each => each.udp, probe: checkUdp },
-  { type: 'grpc', asks: each => each.grpc, probe: checkGrpc },
-  { type: 'h2ping', asks: each => each.h2ping, probe: checkH2Ping },
+  { type: 'grpc', asks: each => each.grpc, probe: notingListener(checkGrpc) },
+  { type: 'h2ping', asks: each => each.h2ping, probe: notingListener(checkH2Ping) },
   { type: 'script', asks: commandOf, probe: checkScript },
 ]
 

@@ -1,4 +1,5 @@
 /** Explains why calls fail and what to do: refines the default of failure-reasons.ts by the detail and the owner of the service. */
+import { otherListenerAdvice, otherListenerIn } from '../lib/dial/other-listener.ts'
 import { checkNetwork, failureReasons, type Explained, type FailureReason } from './failure-reasons.ts'
 
 /** Whatever the proxy was dialing, the fault is then its own. */
@@ -9,7 +10,7 @@ export const noDescriptors = {
 } as const
 
 /** The first words of details that change what a reason means. */
-export const detailMarks = { ownGateway: 'own gateway', subset: 'subset' } as const
+export const detailMarks = { ownGateway: 'own gateway', subset: 'subset', tls: 'a TLS handshake' } as const
 
 /** What is left of a detail for a reader that may not see the addresses and identities of instances. */
 export function publicDetail({ reason, detail }: { reason: string; detail: string }): string {
@@ -53,6 +54,19 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   const { peer, partition, throughGateways } = owner
   const code = `(${detail === '' ? reason : `${reason}, ${detail}`})`
   if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
+  const elsewhere = reason === 'app-unreachable' && otherListenerIn(detail)
+  if (elsewhere) return { cause: `its sidecar cannot connect to the app ${code}`, advice: otherListenerAdvice(elsewhere) }
+  if (reason === 'protocol-mismatch' && detail === detailMarks.tls)
+    return {
+      cause: `the caller speaks TLS, but the service is configured as HTTP ${code}`,
+      advice:
+        'Call it with http://, which the mesh encrypts. If the app itself serves TLS, its owner sets Protocol = "tcp" in its service-defaults.',
+    }
+  if (reason === 'gateway-unreachable' && /UNABLE_TO_(?:GET_ISSUER|VERIFY)|SELF_SIGNED|WRONG_VERSION_NUMBER/.test(detail))
+    return {
+      cause: `the certificate at the mesh gateway is not one of the service: TLS inspection answers in its place, or its roots have changed ${code}`,
+      advice: "isthmus check names the issuer. Exempt the gateway's address from TLS inspection.",
+    }
   if (reason === 'endpoint-unreachable' && /UNABLE_TO_(?:GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/.test(detail))
     return {
       cause: `the server's certificate is not accepted ${code}`,
@@ -76,7 +90,7 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   const special = marked?.get(reason)
   if (special) return { ...special, cause: `${special.cause} ${code}` }
   if (reason === 'endpoint-unreachable' && (peer !== '' || throughGateways)) {
-    const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways. If they are healthy, the network to the gateway may drop large packets (MTU).`
+    const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways. A firewall or an MTU black hole looks the same; isthmus check on the caller's host tells them apart.`
     return { cause: `the mesh gateway accepts connections, but no sidecar of the service answers through it ${code}`, advice }
   }
   const { cause = 'the proxy fails them', advice } = failureReasons.get(reason)?.call ?? {}

@@ -69,6 +69,10 @@ const definitions = {
     why: 'the mesh gateway does not respond (`--live`)',
     call: { flag: 'UF', cause: 'the mesh gateway cannot be reached', advice: checkNetwork },
   },
+  'packets-dropped': { why: 'the mesh gateway accepts connections, but no data passes (`--live`)' },
+  'connection-reset': { why: 'a firewall resets the connections to the mesh gateway (`--live`)' },
+  'path-mtu': { why: 'small packets reach the endpoint, and large ones are lost (`--live`)' },
+  'tls-intercepted': { why: 'TLS inspection or a load balancer answers in place of the service (`--live`)' },
   'no-endpoint': { why: 'the service has no instances', call: { flag: 'UH', cause: 'the service has no instance in the mesh' } },
   'no-healthy-endpoint': { why: 'no instance of the service is healthy', call: { flag: 'UH', cause: 'no instance or gateway is healthy' } },
   'endpoint-unreachable': {
@@ -79,6 +83,7 @@ const definitions = {
     why: 'the sidecar responds, but cannot reach its app (`--live`)',
     call: { flag: 'UF', cause: 'its sidecar cannot connect to the app', advice: 'Start the app, or correct the port of its registration.' },
   },
+  'host-rejected': { why: 'the app refuses the Host of the request, and accepts `localhost` (`--live`)' },
   'protocol-mismatch': {
     why: 'caller and service are configured for different protocols',
     call: {
@@ -138,7 +143,10 @@ const definitions = {
     call: { flag: '-', cause: 'an intention in audit mode would deny the call' },
   },
   'exporter-decides': { why: 'the intentions of the peer decide' },
-  timeout: { call: { flag: 'UT', cause: 'a time limit is reached', advice: 'Look at the called app, or raise the timeout.' } },
+  timeout: {
+    why: 'a sidecar ends the request at its timeout (`--live`)',
+    call: { flag: 'UT', cause: 'a timeout of the proxy is reached', advice: 'If the calls need that long, raise this timeout.' },
+  },
   overflow: {
     call: {
       flag: 'UO',
@@ -148,9 +156,22 @@ const definitions = {
   },
   'rate-limited': { call: { flag: 'RL', cause: 'the caller is over a quota' } },
   'upstream-reset': { call: { flag: 'UC', cause: 'the upstream resets the connection' } },
-  'client-abort': { call: { flag: 'DC', cause: 'the caller disconnects before the response' } },
+  'client-abort': {
+    call: {
+      flag: 'DC',
+      cause: 'the caller disconnects before the response',
+      advice:
+        "A timeout of the caller ends them, or that of its sidecar: RequestTimeout in the caller's cluster, by default 15s. If the calls need longer, raise it.",
+    },
+  },
   'malformed-request': { call: { flag: 'DPE', cause: 'the request violates HTTP' } },
-  'malformed-response': { call: { flag: 'UPE', cause: 'the response violates HTTP' } },
+  'malformed-response': {
+    call: {
+      flag: 'UPE',
+      cause: 'the response violates HTTP',
+      advice: 'If the app speaks TLS or another protocol, set Protocol = "tcp" in its service-defaults.',
+    },
+  },
   'unsupported-upgrade': { call: { flag: '-', cause: 'WebSockets need a service with the protocol http or tcp' } },
   'connection-refused': { call: { flag: '-', cause: 'a handshake fails, or a connection limit is reached' } },
   'proxy-closed': { call: { flag: '-', cause: 'the proxy closes the connection during an HTTP/1.1 request' } },

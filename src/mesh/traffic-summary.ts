@@ -149,6 +149,7 @@ export const problemKinds = [
   'intention-missing',
   'app-slow',
   'app-failing',
+  'host-rejected',
   'upstream-failing',
   'upstream-slow',
   'upstream-refusing',
@@ -180,6 +181,8 @@ export const Problem = z.object({
   destination: z.string(),
   /** What is wrong, in one sentence. */
   text: z.string(),
+  /** If calls fail at a proxy: the end of `text`, which is the same for all calls with this cause. */
+  cause: z.string().optional(),
   /** What to do or to look at next. */
   advice: z.string(),
 })

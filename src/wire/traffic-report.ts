@@ -10,6 +10,9 @@ export const trafficReportPath = (proxyId: string) => `/v1/internal/isthmus/traf
 /** Rates are averages over about this time. */
 export const trafficWindowMs = 10_000
 
+/** A request that takes longer is slow. It is one of the bounds of the histogram. */
+export const slowMs = 500
+
 export const reportLimits = {
   upstreams: 256,
   callers: 64,
@@ -71,6 +74,8 @@ export const CallCounts = Counts.extend({
   cause: FailureCause.optional(),
   /** TCP connections that the other end closed first, without sending a byte. */
   unanswered: count.optional(),
+  /** Requests that took over `slowMs` because they were streams, downloads or uploads. */
+  transfers: count.optional(),
 })
 export type CallCounts = z.infer<typeof CallCounts>
 
@@ -128,6 +133,8 @@ export const TrafficReport = z.object({
     .array(z.object({ peer: name, calls: rates, errors: rates }))
     .max(historyLimits.series)
     .optional(),
+  /** The app has refused all requests for this Host. */
+  refusedHost: z.object({ host: name, status: count }).optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })

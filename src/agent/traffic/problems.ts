@@ -1,4 +1,5 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
+import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 import { compareText } from '../../lib/order.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { detailMarks, faultShares, explainFailures, ownerName } from '../../mesh/explain-failures.ts'
@@ -13,7 +14,7 @@ import {
   type ProxyCondition,
   type Rates,
 } from '../../mesh/traffic-summary.ts'
-import type { Target } from '../../wire/traffic-report.ts'
+import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
 import { usageRates } from './caller-rows.ts'
 import { explainClosed } from './failure-causes.ts'
@@ -22,7 +23,7 @@ import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 
 export const problemLimits = {
   /** Of the 90th percentile. */
-  slowMs: 500,
+  slowMs,
   /** From this size of a request and its response, the transfer can explain a slow request. */
   transferBytes: 100_000,
   errorShare: faultShares.errorShare,
@@ -46,9 +47,11 @@ const maxNamed = 3
 export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
   const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
   const cutOff = cutOffTargets(services)
+  const timedOut = timedOutTargets(services)
+  const ofOwnApp = (rows: ServiceRows) => ofApp(rows, timedOut)
   const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
-    for (const of of [ofProxies, ofApp, ofDenials, ofClosed, ofCalls])
+    for (const of of [ofProxies, ofOwnApp, ofHost, ofDenials, ofClosed, ofCalls])
       for (const each of of(rows)) found.push({ ...each, service: rows.traffic.service })
   return found
     .map(each => ({ severity: 'warning' as const, service: '', peer: '', source: '', destination: '', ...each }))
@@ -86,7 +89,7 @@ function* ofPeer({ peer, state, silentSeconds, freshness, gateways, gatewaysUp }
   }
 }
 
-function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRows): Generator<Found> {
+function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensElsewhere }: ServiceRows): Generator<Found> {
   const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
   const refused = proxies.filter(({ isRefused }) => isRefused)
   if (refused.length > 0) {
@@ -124,8 +127,10 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
     yield {
       kind: 'app-down',
       severity: healthy === 0 ? 'critical' : 'warning',
-      text: `A check of ${service} is critical on ${nodesOf(failing)}, so it gets no calls there; ${healthy} of ${proxies.length} healthy.`,
-      advice: 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
+      text: `A check of ${service} is critical on ${nodesOf(failing)}, so it gets no calls there; ${healthy} of ${proxies.length} healthy.${listensElsewhere ? ` Its port is open only on ${listensElsewhere}.` : ''}`,
+      advice: listensElsewhere
+        ? otherListenerAdvice(listensElsewhere)
+        : 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
     }
   }
   const advice = 'Read its log; check its agent, its token and the clock of its host.'
@@ -141,26 +146,50 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies }: ServiceR
   }
 }
 
-function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows): Generator<Found> {
+/** The services whose callers in this cluster report a timeout of their own sidecars. */
+function timedOutTargets(services: readonly ServiceRows[]): Set<string> {
+  return new Set(
+    services.flatMap(({ failures }) => [...failures.upstreams].flatMap(([name, { reason }]) => (reason === 'timeout' ? name : []))),
+  )
+}
+
+function* ofHost({ traffic: { service }, refusedHost }: ServiceRows): Generator<Found> {
+  if (refusedHost === undefined) return
+  yield {
+    kind: 'host-rejected',
+    destination: service,
+    text: `${service} has answered all requests for the Host ${JSON.stringify(refusedHost.host)} with ${refusedHost.status}, as an app does that accepts only its own name.`,
+    advice: `Allow that name in the app, or let its sidecar send another: isthmus share ${shellWord(service)} --with SERVICE@PEER --host-header localhost`,
+  }
+}
+
+function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut: ReadonlySet<string>): Generator<Found> {
   // The errors and delays of the services behind a gateway are reported for these.
   const traffic = isEdge ? { ...all, errors: 0 } : all
   const { service, kind } = traffic
   if (kind !== 'sidecar') return
   const advice = 'Its own sidecar measures this: look at the app and at what it calls.'
-  if (!isEdge && isSlow(traffic)) {
-    const { requests, receivedBytes, sentBytes } = usageRates(usage)
-    const bytes = requests > 0 ? (receivedBytes + sentBytes) / requests : 0
-    yield bytes < problemLimits.transferBytes
-      ? { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
-      : {
-          kind: 'app-slow',
-          text: `Requests to ${service} transfer ${(bytes / 1e6).toFixed(1)} MB on average, and ${slowness(traffic)}.`,
-          advice: 'The time includes the transfer: look at the network, and at any bandwidth limit of "isthmus peering limit".',
-        }
-  }
   // The sidecar has accepted the connections that it cannot pass on.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
-  if (share > problemLimits.errorShare && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {
+  const { reason } = failures.inbound
+  const isCutShort =
+    share > problemLimits.errorShare && isByProxy(traffic, failures.inbound) && (reason === 'timeout' || reason === 'client-abort')
+  if (!isEdge && !isCutShort && (traffic.p90Ms ?? 0) > slowMs) {
+    const { requests, receivedBytes, sentBytes } = usageRates(usage)
+    const bytes = requests > 0 ? (receivedBytes + sentBytes) / requests : 0
+    if (bytes >= problemLimits.transferBytes)
+      yield {
+        kind: 'app-slow',
+        text: `Requests to ${service} transfer ${(bytes / 1e6).toFixed(1)} MB on average, and ${slowness(traffic)}.`,
+        advice: 'The time includes the transfer: look at the network, and at any bandwidth limit of "isthmus peering limit".',
+      }
+    else if (isSlow(traffic, failures.inbound)) yield { kind: 'app-slow', text: `${service} is slow: ${slowness(traffic)}.`, advice }
+  }
+  if (isCutShort) {
+    if (reason === 'client-abort' && timedOut.has(service)) return
+    const text = `${percent(share)} of the requests to ${service} are cut short`
+    yield { kind: 'app-failing', severity: severityOf(share), advice, ...withCause(text, explainFailures(failures.inbound)) }
+  } else if (share > problemLimits.errorShare && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {
     yield {
       kind: 'calls-denied',
       text: `${service} refuses ${percent(share)} of its connections: their callers are over a quota.`,
@@ -243,7 +272,18 @@ function* ofUpstreams(
       const cause = isByProxy(each, known)
         ? withCause(`${text}${at(target)}`, explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner))
         : { text: `${text}${at(only)}.` }
-      yield { ...calls, peer: target?.peer ?? peer, kind: 'upstream-failing', severity: severityOf(share), ...cause }
+      const shared =
+        isByProxy(each, known) && known.reason !== 'timeout' && (target?.peer ?? peer) !== ''
+          ? cause.text.slice(cause.text.indexOf(': ') + 2)
+          : undefined
+      yield {
+        ...calls,
+        ...(shared && { cause: shared }),
+        peer: target?.peer ?? peer,
+        kind: 'upstream-failing',
+        severity: severityOf(share),
+        ...cause,
+      }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
     else if (kind === 'sidecar' && each.failedConnections > 0 && known.rate === 0 && failovers.size === 0) {
@@ -262,12 +302,13 @@ function* ofUpstreams(
     // A service of this partition reports these itself.
     if (peer === '' && !partition) continue
     const lacks = `${partition ? `partition ${partition}` : 'the peer'} may lack an intention for them`
-    if (isSlow(each)) yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow${at(only)}: ${slowness(each)}.` }
+    if (isSlow(each, known) && !(known.reason === 'timeout' && share > problemLimits.errorShare))
+      yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow${at(only)}: ${slowness(each)}.` }
     if (requests > 0 && each.clientErrors === requests && denials.size === 0)
       yield {
         ...calls,
         kind: 'upstream-refusing',
-        text: `All calls ${between} get a 4xx status${at(only)}; ${lacks}, or they are over a quota.`,
+        text: `All calls ${between} get a 4xx status${at(only)}; the app may refuse their Host header, ${lacks}, or they are over a quota.`,
       }
     if (known.unanswered > connections * problemLimits.unansweredShare) {
       const text = `Connections ${between} are closed without a response${at(only)}; ${lacks}, they may be over a quota, or its app is down.`
@@ -302,7 +343,7 @@ function expiry(subject: string, seconds: number, advice: string): Found {
   return { kind: 'certificate-expiring', text: `${subject} expires in ${time}.`, advice }
 }
 
-const isSlow = ({ p90Ms }: Rates) => (p90Ms ?? 0) > problemLimits.slowMs
+const isSlow = ({ p90Ms, requests }: Rates, { slow }: Failures) => (p90Ms ?? 0) > slowMs && rounded(slow * 10) >= requests
 const slowness = ({ p90Ms }: Rates) =>
   `more than one request in ten takes over ${problemLimits.slowMs}ms (estimated p90: ${shortTime(p90Ms!)})`
 const percent = (share: number) => `${Math.round(100 * share)}%`

@@ -1,6 +1,6 @@
 /** Adds up the counts of reports with different windows, as rates. Percentiles come from the merged histograms: those of single proxies cannot be averaged. */
 import type { Rates } from '../../mesh/traffic-summary.ts'
-import type { CallCounts, Target, TrafficReport } from '../../wire/traffic-report.ts'
+import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../wire/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 
@@ -13,10 +13,12 @@ export interface Failures {
   detail: string
   target?: Target | undefined
   unanswered: number
+  /** Requests over `slowMs`, without streams, downloads and uploads. */
+  slow: number
 }
 
 export class RateSum {
-  readonly failures: Failures = { rate: 0, reason: '', detail: '', unanswered: 0 }
+  readonly failures: Failures = { rate: 0, reason: '', detail: '', unanswered: 0, slow: 0 }
   #mostFailures = 0
   readonly #sums = { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0 }
   /** By upper bound, because proxies of two releases may have different buckets. */
@@ -24,7 +26,9 @@ export class RateSum {
 
   add(counts: CallCounts, { windowMs, boundsMs }: Pick<TrafficReport, 'windowMs' | 'boundsMs'>): void {
     for (const key of counted) this.#sums[key] += (counts[key] * 1000) / windowMs
-    const { cause, unanswered = 0 } = counts
+    const { cause, unanswered = 0, transfers = 0, buckets } = counts
+    const long = buckets.reduce((sum, count, i) => sum + ((boundsMs[i] ?? Infinity) > slowMs ? count : 0), 0)
+    this.failures.slow += (Math.max(0, long - transfers) * 1000) / windowMs
     const failed = ((cause?.count ?? 0) * 1000) / windowMs
     this.failures.rate += failed
     this.failures.unanswered += (unanswered * 1000) / windowMs

@@ -6,6 +6,7 @@ import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
 import { sidecarSuffix } from '../../mesh/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
+import { otherListenerIn } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
   return [...tables.services().value.keys()].flatMap(name =>
@@ -40,6 +41,14 @@ export function isProxyDown({ checks }: CheckServiceNode): boolean {
 export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): boolean {
   const id = service.proxy.destinationServiceId
   return Boolean(id) && aggregateStatus(tables.checksOfInstance(node.node, id!)) === 'critical'
+}
+
+/** What a failing check of the app has found on its port. */
+export function listensElsewhere({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): string | undefined {
+  return tables
+    .checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')
+    .map(({ output }) => otherListenerIn(output))
+    .find(Boolean)
 }
 
 export interface GatewayCount {

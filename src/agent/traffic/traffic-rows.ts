@@ -30,8 +30,9 @@ import { callerRows, historySum, usageRates, type ReportedUsage } from './caller
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
-import { gatewaysOf, isAppDown, isProxyDown, proxyNames, registeredProxies } from './registered-proxies.ts'
+import { gatewaysOf, isAppDown, isProxyDown, listensElsewhere, proxyNames, registeredProxies } from './registered-proxies.ts'
 import { TargetSum } from './target-sum.ts'
+import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 
 export interface TrafficScene {
   tables: Tables
@@ -59,6 +60,9 @@ export interface ServiceRows {
   /** Of the calls that it receives, and by the qualified names of its upstreams. */
   failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
   closed: ClosedUpstream[]
+  refusedHost?: TrafficReport['refusedHost']
+  /** Where a program listens on the port of an app that fails its check. */
+  listensElsewhere?: string | undefined
   /** Qualified names of the denied callers for which an intention has permissions. */
   withPermissions: Set<string>
   /** An ingress or API gateway. Its own figures include those of its upstreams. */
@@ -89,6 +93,7 @@ interface Group {
   reports: TrafficReport[]
   closed: ClosedUpstream[]
   isEdge?: boolean
+  listensElsewhere?: string | undefined
 }
 
 export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
@@ -104,6 +109,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
     group.proxies.push(proxyRow(names, instance, heard, scene))
     for (const { report } of heard?.reports.values() ?? []) group.reports.push(report)
     if (isEdgeKind(instance?.service.kind)) group.isEdge = true
+    if (instance && group.proxies.at(-1)!.isAppDown) group.listensElsewhere ??= listensElsewhere(instance, tables)
     if (instance) group.closed.push(...closedUpstreams(instance, tables, peerings))
   }
   for (const instance of registeredProxies(tables)) add(proxyNames(instance.node.node, instance.service), instance)
@@ -168,7 +174,7 @@ function proxyRow(
 
 /** Also adds the calls to peers to `toPeers`. */
 function serviceRows(
-  { proxies, reports, closed, isEdge = false }: Group,
+  { proxies, reports, closed, isEdge = false, listensElsewhere: elsewhere }: Group,
   { tables, datacenter }: TrafficScene,
   by: Authorizer,
   toPeers: Map<string, RateSum>,
@@ -234,6 +240,11 @@ function serviceRows(
     closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [shown(each), each])).values()],
     withPermissions: new Set(traffic.deniedCallers.filter(each => hasPermissions(each, service, tables)).map(shown)),
     isEdge,
+    refusedHost:
+      seesCallers && !hostHeaderOf(tables.configEntry('service-defaults', service).value)
+        ? reports.find(each => each.refusedHost)?.refusedHost
+        : undefined,
+    listensElsewhere: elsewhere,
     redirects,
   }
 }

@@ -9,7 +9,7 @@ import { endAdvice, endText } from '../../mesh/terms.ts'
 import { importsPath, type ImportRow } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
-import type { Result } from './check/checks.ts'
+import type { Result } from './check/result.ts'
 
 const warnsMs = 7 * 86_400_000
 const maxNamed = 5

@@ -2,6 +2,8 @@
 import { open } from 'node:fs/promises'
 import { SocketAddress } from 'node:net'
 import { endianness } from 'node:os'
+import { hostPort } from '../address.ts'
+import { otherListenerNote } from './other-listener.ts'
 
 const listenState = '0A'
 const maxTableBytes = 4 * 1024 * 1024
@@ -17,6 +19,15 @@ export async function listeningAddresses(port: number): Promise<string[]> {
     return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/net/${name}`).catch((): Table => [])))).flat()
   })
   return [...new Set((await next).flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
+}
+
+/** For a refused connection to a loopback address: a note on where its port is open, if anywhere. */
+export async function noteOnRefusal(address: string, port: number): Promise<string | undefined> {
+  if (address !== '::1' && !address.startsWith('127.')) return undefined
+  const all = await listeningAddresses(port)
+  // The app may have begun to listen since.
+  if (all.length === 0 || all.includes(address) || all.includes(address === '::1' ? '::' : '0.0.0.0')) return undefined
+  return otherListenerNote(hostPort(all[0]!, port))
 }
 
 async function readTable(path: string): Promise<Table> {

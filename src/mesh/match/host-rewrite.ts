@@ -68,3 +68,8 @@ function moved(url: string, from: string, to: string): string | undefined {
   const plain = (host: string) => host.toLowerCase().replace(defaultPort, '')
   return authority && plain(authority) === plain(from) ? `${scheme}//${to}${rest}` : undefined
 }
+
+/** The statuses with which apps refuse a Host: Django 400, Vite and Rails 403, and 421 by RFC 9110. */
+export function isHostRefusal(status: number | undefined): boolean {
+  return status === 400 || status === 403 || status === 421
+}

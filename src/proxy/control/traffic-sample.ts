@@ -15,6 +15,8 @@ export interface TrafficSample {
   /** By the same names as `counts`, then by door and reason. */
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
+  transfers: Map<string, number>
+  refusedHost: TrafficReport['refusedHost']
   unbound: readonly string[]
   remoteDenials: ProxyMetrics['remoteDenials']
   /** By chain and resolver: the index of the target in use. */
@@ -58,7 +60,19 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
   const remoteDenials = new Map([...metrics.remoteDenials].map(([upstream, byTarget]) => [upstream, new Map(byTarget)]))
   const failovers = new Map([...metrics.gauges.failover].map(([resolver, read]) => [resolver, read()]))
   const callers = sampleCallers(metrics.callers, previous?.callers)
-  return { atMs, counts, callers, denials, failures, unanswered, unbound: metrics.gauges.unbound(), remoteDenials, failovers }
+  return {
+    atMs,
+    counts,
+    callers,
+    denials,
+    failures,
+    unanswered,
+    transfers: new Map(metrics.transfers),
+    refusedHost: metrics.hostRefusals.recent,
+    unbound: metrics.gauges.unbound(),
+    remoteDenials,
+    failovers,
+  }
 }
 
 /** Beyond the limits of a report, failing and busy upstreams are kept. */
@@ -66,14 +80,16 @@ export function countedBetween(
   before: TrafficSample,
   after: TrafficSample,
   plan: Plan | undefined,
-): Pick<TrafficReport, 'inbound' | 'callers' | 'upstreams' | 'unbound' | 'denied' | 'deniedCallers'> {
+): Pick<TrafficReport, 'inbound' | 'callers' | 'upstreams' | 'unbound' | 'refusedHost' | 'denied' | 'deniedCallers'> {
   const since = (name: string): CallCounts => {
     const cause = mainCause(after.failures.get(name), before.failures.get(name))
     const unanswered = (after.unanswered.get(name) ?? 0) - (before.unanswered.get(name) ?? 0)
+    const transfers = (after.transfers.get(name) ?? 0) - (before.transfers.get(name) ?? 0)
     return {
       ...difference(after.counts.get(name), before.counts.get(name)),
       ...(cause && { cause: cause.reason === 'unreachable-target' ? { ...missingTarget(name, plan), ...cause } : cause }),
       ...(unanswered > 0 && { unanswered }),
+      ...(transfers > 0 && { transfers }),
     }
   }
   const chainOf = new Map(
@@ -107,6 +123,7 @@ export function countedBetween(
     ...callersBetween(before.callers, after.callers),
     upstreams: upstreams.slice(0, reportLimits.upstreams),
     ...(after.unbound.length > 0 && { unbound: after.unbound.slice(0, reportLimits.upstreams).map(namesOf) }),
+    ...(after.refusedHost && { refusedHost: after.refusedHost }),
     denied: callers.reduce((sum, { count }) => sum + count, 0),
     deniedCallers: callers.slice(0, reportLimits.callers),
   }

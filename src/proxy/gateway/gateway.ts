@@ -36,6 +36,7 @@ import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 import { dialPlain } from '../upstream/dial.ts'
 import { retireLimits } from '../io/retire.ts'
+import { probeProtocol, probeRefusal } from '../../wire/gateway-probe.ts'
 
 export interface GatewayLimits {
   /** Time for a complete ClientHello, and for a PROXY protocol header before it. */
@@ -105,6 +106,7 @@ export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'
 export class Gateway {
   readonly #options: GatewayOptions
   readonly #limits: GatewayLimits
+  readonly #probes = new WeakSet<Client>()
   readonly #clients: ConnectionSet<Client>
   /** Count a connection whose TLS ends here for its peer. By remote address, because a TLS socket does not expose the raw one. */
   readonly #verifiers = new Map<string, () => boolean>()
@@ -355,6 +357,7 @@ export class Gateway {
 
   /** 3. Looks up the route, dials an endpoint or opens a stream towards it, and opens a tunnel. */
   async #forward(client: Client, lookUp: LookUp, hello: Buffer, sni: string): Promise<void> {
+    if (hello.includes(probeProtocol)) this.#probes.add(client)
     const route = lookUp(sni)
     if (!route) return this.#refuse(client, 'unknown-server-name', sni)
     if (!this.#quotas.admit(route, client, client instanceof MuxStream)) return this.#refuse(client, 'limit', sni)
@@ -441,6 +444,7 @@ export class Gateway {
     metrics.refused('gateway', reason).count += 1
     logger.debug({ reason, serverName, from: (client as Partial<Socket>).remoteAddress }, 'connection refused')
     if (client instanceof MuxStream) client.destroy()
+    else if (this.#probes.has(client)) client.end(probeRefusal.alert, () => client.destroy())
     else resetSocket(client)
   }
 

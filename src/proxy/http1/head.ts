@@ -13,6 +13,7 @@ export type Framing = 'none' | 'length' | 'chunked' | 'until-close'
 
 /** Host for HTTP/1.0 requests without one. */
 const unnamedHost = 'localhost'
+const tlsHandshakeRecord = 22
 
 /** Longest accepted reason phrase. */
 const reasonBytes = 512
@@ -111,7 +112,7 @@ export class RequestHead extends Fields {
       while (at < stop && methodByte[buffer[at]!] !== 0) at++
       if (at - base > this.limits.methodBytes) return bad.method
       if (at === stop) return 0
-      if (buffer[at] !== SP || at === base) return bad.method
+      if (buffer[at] !== SP || at === base) return buffer[base] === tlsHandshakeRecord ? bad.tls : bad.method
       this.targetAt = this.targetSeen = at + 1 - base
     }
     let at = base + this.targetSeen

@@ -1,13 +1,14 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
 import type { CpuShare } from '../io/cpu-share.ts'
-import type { RequestRecord } from '../telemetry/request-record.ts'
+import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/plan/snapshot.ts'
-import { failureText, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
+import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
 import { AppAddress } from './app-address.ts'
+import { noteOnRefusal } from '../../lib/dial/listeners.ts'
 
 type Self = SidecarPlan['self']
 export type App = NonNullable<Self['app']>
@@ -21,7 +22,13 @@ const settings: TimeSettings = {
 /** Opens a connection to the app. `callerUri`: the identity that the connection is for, if it is for only one. */
 export type DialApp = (app: App, timeoutMs: number, callerUri: string | undefined) => Promise<Dialed<Socket>>
 
+/** The host's listeners are read no more often than this. */
+const noteMs = 2000
+
 export class AppDialer {
+  /** The cause of the last failure, if the app's port was open on another address. */
+  otherListener: Cause | undefined
+  #note: { atMs: number; text: Promise<string | undefined> } | undefined
   readonly #failures: FailureLog
   readonly #dial: DialApp
   readonly #cpuShare: CpuShare | undefined
@@ -43,10 +50,29 @@ export class AppDialer {
   async dial({ app, localConnectTimeoutMs }: Self, callerUri?: string): Promise<Dialed<Socket> | undefined> {
     if (!app) return undefined
     const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
-    if (dialed.ok) this.#cpuShare?.add(dialed.stream)
-    else this.#failures.report('warn', '', `cannot reach the app at ${addressText(app)}: ${dialed.cause ?? dialed.reset}`)
+    if (dialed.ok) {
+      this.#cpuShare?.add(dialed.stream)
+      return dialed
+    }
+    const note = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#noteOn(app) : undefined
+    this.otherListener = note === undefined ? undefined : { reason: 'app-unreachable', detail: `${dialed.cause}; ${note}` }
+    this.#failures.report(
+      'warn',
+      '',
+      `cannot reach the app at ${addressText(app)}: ${this.otherListener?.detail ?? dialed.cause ?? dialed.reset}`,
+    )
     return dialed
   }
+
+  #noteOn({ address, port }: App): Promise<string | undefined> {
+    const nowMs = performance.now()
+    if (!this.#note || nowMs - this.#note.atMs > noteMs) this.#note = { atMs: nowMs, text: noteOnRefusal(address, port) }
+    return this.#note.text
+  }
+}
+
+export function appTimeoutCause(attempts: RequestAttempts): Cause {
+  return timeoutCause(attempts, settings)
 }
 
 /** Logs a request that the app was connected for but did not answer. */

@@ -13,7 +13,7 @@ import type { Admitted, QuotaGate } from '../quotas/call-quotas.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
 import { recordRequest, type DecisionLabel, type RequestTallies } from '../telemetry/metrics.ts'
 import { RequestRecord, type ReadableHead, type RecordedConnection } from '../telemetry/request-record.ts'
-import { reportUnanswered } from './app-dialer.ts'
+import { appTimeoutCause, reportUnanswered, type AppDialer } from './app-dialer.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
 import type { InboundMeter } from './inbound-meter.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
@@ -26,6 +26,7 @@ export interface InboundRequestOptions<Pool> {
   binding: () => SidecarBinding
   /** Connections to the app. */
   pool: Pool
+  dialer?: AppDialer
   /** Takes the place of the app. */
   outside?: OutsideService | undefined
   /** The client is an isthmus proxy. */
@@ -103,9 +104,17 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     return this.options.authorizer.allowedUntilMs(this)
   }
 
+  private endAtApp(outcome: Outcome): void {
+    const { record, options } = this
+    if (outcome.source === 'app') options.connection.recorder.noteAppStatus(this.rewritten?.asked ?? record.authority, outcome.status)
+    else if (outcome.source !== 'downstream' && outcome.reason === 'timeout') record.cause = appTimeoutCause(this.attempts)
+    else if (outcome.reason === 'remote connection failure') record.cause = options.dialer?.otherListener
+    record.end(outcome)
+  }
+
   finished(outcome: Outcome): void {
     const { binding, failures, meter, outside, requests } = this.options
-    if (outside === undefined) this.record.end(outcome)
+    if (outside === undefined) this.endAtApp(outcome)
     else outside.leave(this.attempts, this.record, outcome)
     if (outcome.source === 'upstream') reportUnanswered(binding().plan.self, this.record, this.attempts, failures)
     this.attempts.end(outcome)

@@ -42,7 +42,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   const dialApp = async () => {
     const dialed = await dialer.dial(binding()!.plan.self, callerUri)
     if (dialed?.ok) return dialed.stream
-    record.cause = { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
+    record.cause = dialer.otherListener ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
     return undefined
   }
   const connect = async () => {

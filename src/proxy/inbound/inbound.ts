@@ -280,7 +280,7 @@ export class Inbound {
     link.meter.countBytes(stream)
     return serveHttp1(
       stream,
-      new InboundHttp1({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appPool, isIsthmusClient }),
+      new InboundHttp1({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient }),
       this.#limits,
     )
   }
@@ -304,7 +304,14 @@ export class Inbound {
     link.meter.countBytes(socket)
     return serveHttp2(
       socket,
-      inboundHttp2({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appHttp2Pool, isIsthmusClient, flooded }),
+      inboundHttp2({
+        ...this.#handlerOptions(tlsPeer),
+        ...link,
+        pool: this.#appHttp2Pool,
+        dialer: this.#appDialer,
+        isIsthmusClient,
+        flooded,
+      }),
       this.#http2Limits,
     )
   }

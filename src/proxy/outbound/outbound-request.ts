@@ -4,7 +4,6 @@
  * it, so nothing is authorized here.
  */
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
@@ -13,7 +12,7 @@ import type { RouteFacts } from '../../mesh/routing/route-table.ts'
 import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
-import { failureText, limitReached, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
+import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
@@ -45,16 +44,6 @@ const retryAfterMs = 10
 /** The response to a call that no import allows, or whose share has ended; undefined for other problems. */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
   return isRefusal(problem) ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code } : undefined
-}
-
-/** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */
-let lastTimeout: Cause | undefined
-
-function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {
-  const { limit, ms } = limitReached(attempts)
-  const detail = `${formatDuration(ms)}: ${setBy[limit]}`
-  if (lastTimeout?.detail !== detail) lastTimeout = { reason: 'timeout', detail }
-  return lastTimeout
 }
 
 /** A request head of HTTP/1.1 or HTTP/2. */

@@ -8,7 +8,7 @@ import type { RequestAttempts, TimeLimit } from '../../mesh/balance/request-atte
 import type { Outcome } from '../http1/request-handler.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { visible } from '../../lib/escaped-text.ts'
-import type { RequestRecord } from './request-record.ts'
+import type { Cause, RequestRecord } from './request-record.ts'
 
 const intervalMs = 10_000
 /** Most combinations of upstream and cause that are tracked. */
@@ -58,4 +58,14 @@ export function failureText(server: string, { reason }: Outcome, attempts: Reque
   const { limit, ms } = limitReached(attempts)
   const what = limit === 'idle' ? 'was idle for' : 'was not answered within'
   return `a call to ${server} ${what} ${formatDuration(ms)}: ${settings[limit]} sets this limit`
+}
+
+/** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */
+let lastTimeout: Cause | undefined
+
+export function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {
+  const { limit, ms } = limitReached(attempts)
+  const detail = `${formatDuration(ms)}: ${setBy[limit]}`
+  if (lastTimeout?.detail !== detail) lastTimeout = { reason: 'timeout', detail }
+  return lastTimeout
 }

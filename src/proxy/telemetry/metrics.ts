@@ -8,6 +8,7 @@ import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { WhyCode } from '../../mesh/failure-reasons.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
 import { CallerUsage } from './caller-usage.ts'
+import { HostRefusals } from './host-refusals.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
@@ -67,6 +68,9 @@ export class ProxyMetrics {
   /** The service of the proxy, from its plan. */
   service = ''
   readonly #labels: { component: string; proxy?: string }
+  /** By upstream; see `CallCounts`. */
+  readonly transfers = new Map<string, number>()
+  readonly hostRefusals = new HostRefusals()
   readonly durations = new Map<string, Durations>()
   /** For traffic reports: the last failure, by the tally of its series. */
   readonly #lastFailures = new Map<Tally, LastFailure>()

@@ -3,7 +3,7 @@ import type { CallFacts } from '../../mesh/records/request-facts.ts'
 import { bad, refusalOf } from '../http1/refusals.ts'
 
 /** The refusals of a first line that is no request line of HTTP/1.x. */
-const noRequestLine = new Set([bad.method, bad.target, bad.requestLine, bad.version].map(code => refusalOf(code).reason))
+const noRequestLine = new Set([bad.method, bad.tls, bad.target, bad.requestLine, bad.version].map(code => refusalOf(code).reason))
 
 /** Anyone can send anything to an edge gateway, so only the own app and authenticated callers count. */
 export function isMalformedInMesh({ reason, door, peerUri }: CallFacts, upstream: string): boolean {

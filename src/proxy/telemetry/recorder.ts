@@ -108,6 +108,15 @@ export class Recorder {
     }
   }
 
+  countTransfer(upstream: string): void {
+    const { transfers } = this.#options.metrics
+    transfers.set(upstream, (transfers.get(upstream) ?? 0) + 1)
+  }
+
+  noteAppStatus(host: string, status: number): void {
+    this.#options.metrics.hostRefusals.note(host, status)
+  }
+
   /** The fields of a line in the proxy's own log about a record that has ended. */
   fieldsOf(record: RequestRecord): Record<string, string> {
     if (this.#calls === undefined) return {}

@@ -13,6 +13,7 @@ import type { Endpoint } from '../../mesh/plan/snapshot.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Recorder } from './recorder.ts'
 import type { OpenSpan } from './tracer.ts'
+import { slowMs } from '../../wire/traffic-report.ts'
 
 /** A request head of HTTP/1.x, which has a version and a host, or of HTTP/2. */
 export interface RecordedHead extends TracedHead {
@@ -31,6 +32,8 @@ export interface Cause {
   reason: Reason
   detail: string
 }
+
+const uploadBytes = 256 * 1024
 
 const noOutcome: Outcome = {
   status: 0,
@@ -171,13 +174,20 @@ export class RequestRecord implements RequestFacts {
 
   responded(head: ReadableHead): void {
     this.response = head
-    if (this.connection.recorder.isActive) this.respondedMs = performance.now()
+    this.respondedMs = performance.now()
   }
 
   end(outcome: Outcome): void {
     this.outcome = outcome
     const { recorder } = this.connection
+    if (outcome.durationMs > slowMs && this.isTransfer) recorder.countTransfer(this.connection.upstream)
     if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)
+  }
+
+  /** The response has begun at once, or after a large upload. The histogram has only the handshake of an upgrade. */
+  private get isTransfer(): boolean {
+    const { status, requestBytes } = this.outcome
+    return this.respondedMs !== 0 && status !== 101 && (this.responseMs <= slowMs || requestBytes >= uploadBytes)
   }
 
   /** Of a TCP connection. */

@@ -50,7 +50,7 @@ t.test('a team sees its own rates, and of other partitions only those that it ca
   ])
   t.notMatch(JSON.stringify(ofA), /secret-team|first-server/)
   t.same(texts(ofB!, 'upstream-refusing'), [
-    'All calls from api to team-a/default/api get a 4xx status; partition team-a may lack an intention for them, or they are over a quota.',
+    'All calls from api to team-a/default/api get a 4xx status; the app may refuse their Host header, partition team-a may lack an intention for them, or they are over a quota.',
   ])
   const { stdout } = await isthmus(['top', '--once', '--partition', 'team-b'], { env: { CONSUL_HTTP_ADDR: url, CONSUL_HTTP_TOKEN: root } })
   t.match(stdout, /^dc1, partition team-b, at [^]* -> api [^]* -> team-a\/default\/api /)

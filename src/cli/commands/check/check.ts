@@ -4,7 +4,8 @@ import { visible } from '../../../lib/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { runChecks, type Result } from './checks.ts'
+import { runChecks } from './checks.ts'
+import type { Result } from './result.ts'
 
 export function registerCheck(program: Command, context: CliContext): void {
   const what = 'Check the agent, certificates, clocks, backups, peers and shares'

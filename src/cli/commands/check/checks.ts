@@ -6,20 +6,17 @@ import { shellWord } from '../../../lib/shell-word.ts'
 import { WhyReport } from '../../../mesh/explain/why-report.ts'
 import { hostOf } from '../../../mesh/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering.ts'
-import { shortTime, skewLimitsMs, type PeerCondition, type Problem, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import { shortTime, skewLimitsMs, type TrafficSummary } from '../../../mesh/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { withFlags } from '../../with-flags.ts'
 import { allowedCaller, checkTerms, readImports } from '../import-list.ts'
 import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
-import { probeEndpoints } from '../why/probe.ts'
-
-export interface Result {
-  State: 'ok' | 'warning' | 'failed'
-  Text: string
-  Next?: string | undefined
-}
+import { probeEndpoints } from '../why/endpoint-probe.ts'
+import { Causes } from './causes.ts'
+import { pathResults, type ServiceProbe } from './peer-paths.ts'
+import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
@@ -27,9 +24,6 @@ const probesAtOnce = 16
 /** Stands for any caller. */
 const someCaller = 'isthmus-check'
 
-const ok = (Text: string): Result => ({ State: 'ok', Text })
-const warning = (Text: string, Next?: string): Result => ({ State: 'warning', Text, Next })
-const failed = (Text: string, Next?: string): Result => ({ State: 'failed', Text, Next })
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
 export async function* runChecks(client: AgentClient, sameAgent: string): AsyncGenerator<[subject: string, results: Result[]]> {
@@ -42,9 +36,8 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   // Expiries go by the clock of the server, which may differ from that of this host.
   const nowMs = Date.parse(summary.time)
   const skew = Math.abs(Date.now() - nowMs)
-  const left = new Set(summary.problems)
-  const problems = (kinds: RegExp, peer?: string) =>
-    [...left].filter(each => kinds.test(each.kind) && (peer ?? each.peer) === each.peer && left.delete(each)).map(resultOf)
+  const causes = new Causes(summary.problems)
+  const problems = (kinds: RegExp, peer?: string) => causes.take(kinds, peer)
   const partly = client.wasFiltered
     ? [warning('the token may not read everything, so problems may be missing', 'use a token with builtin/global-read-only')]
     : []
@@ -72,23 +65,13 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
     const rows = allImports.filter(row => row.Peer === each.peer)
     const state = `the peering is ${each.state}${each.rttMs === undefined ? '' : `, with a round trip of ${shortTime(each.rttMs)}`}`
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
-    const imports = await checkImports(client, each, rows).catch(unchecked)
-    yield [
-      `peer ${each.peer}`,
-      [
-        each.state === 'ACTIVE' ? ok(state) : warning(state, next),
-        ...problems(/^(?:peer|gateway)-/, each.peer),
-        ...imports,
-        ...checkTerms(rows, nowMs),
-      ],
-    ]
+    const imports = await checkImports(client, each.peer, rows, summary, causes).catch(unchecked)
+    const silent = problems(/^peer-/, each.peer)
+    const own = each.state === 'ACTIVE' ? [ok(state)] : silent.length > 0 ? [] : [warning(state, next)]
+    yield [`peer ${each.peer}`, [...own, ...silent, ...problems(/^gateway-/, each.peer), ...imports, ...checkTerms(rows, nowMs)]]
   }
-  yield ['shares', [...(await checkShares(client, sameAgent, nowMs).catch(unchecked)), ...problems(/^member-/)]]
+  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes).catch(unchecked)), ...problems(/^member-/)]]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
-}
-
-function resultOf({ severity, text, advice }: Problem): Result {
-  return (severity === 'critical' ? failed : warning)(text, advice)
 }
 
 function orElse(results: Result[], text: string): Result[] {
@@ -151,43 +134,66 @@ async function why(client: AgentClient, query: Record<string, string>): Promise<
   return decoded.value
 }
 
-async function checkImports(client: AgentClient, { peer }: PeerCondition, rows: readonly ImportRow[]): Promise<Result[]> {
+async function checkImports(client: AgentClient, peer: string, rows: readonly ImportRow[], summary: TrafficSummary, causes: Causes): Promise<Result[]> {
   const names = Object.keys(await client.json<object>('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
   const results: Result[] = []
-  while (services.length > 0)
-    results.push(
-      ...(
-        await Promise.all(
-          services.splice(0, probesAtOnce).map(service => checkImport(client, service, peer, allowedCaller(rows, service, someCaller))),
-        )
-      ).flat(),
-    )
-  return results
+  const unreachable: (Unreachable & { service: string })[] = []
+  const probes: ServiceProbe[] = []
+  const sized = new Set<string>()
+  const checkImport = async (service: string): Promise<ServiceProbe[]> => {
+    const source = allowedCaller(rows, service, someCaller)
+    if (source === undefined) {
+      results.push(ok(`${service}@${peer} is not imported, so no local service may call it`))
+      return []
+    }
+    const report = await why(client, { source, url: `http://${hostOf({ service, peer })}/` })
+    if (report.verdict !== 'unreachable' && report.probe !== undefined)
+      return (await probeEndpoints(report.probe, sized)).map(each => Object.assign(each, { service }))
+    unreachable.push({ name: `${service}@${peer}`, service, report })
+    return []
+  }
+  while (services.length > 0) {
+    const batch = services.splice(0, probesAtOnce)
+    const found = await Promise.all(batch.map(checkImport))
+    // The peer's limit on connections may refuse handshakes that run at the same time.
+    const refused = found.map(each => each.some(({ code }) => code === 'wrong-sni'))
+    for (const [i, service] of batch.entries())
+      probes.push(...(refused[i] && refused.includes(false) ? await checkImport(service) : found[i]!))
+  }
+  causes.explain(
+    peer,
+    unreachable.map(each => each.service),
+  )
+  const lines = groupsOf(unreachable, ({ report }) => report.text).map(group =>
+    failed(`${listed(group.map(each => each.name))}: ${group[0].report.text}`, group[0].report.next),
+  )
+  return [...results, ...lines, ...pathResults(peer, probes, summary, causes)]
 }
 
-async function checkImport(client: AgentClient, service: string, peer: string, source: string | undefined): Promise<Result[]> {
-  if (source === undefined) return [ok(`${service}@${peer} is not imported, so no local service may call it`)]
-  const { verdict, text, next, probe } = await why(client, { source, url: `http://${hostOf({ service, peer })}/` })
-  if (verdict === 'unreachable' || probe === undefined) return [failed(`${service}@${peer}: ${text}`, next)]
-  return (await probeEndpoints(probe)).map(({ at, code, text: outcome }) => {
-    if (code === undefined) return ok(`${service}@${peer} is reachable through ${at}`)
-    const firewall = code === 'gateway-unreachable' ? `check that firewalls let this host connect to ${at}, and ` : ''
-    return failed(`${service}@${peer}: ${at} ${outcome}`, `${firewall}ask the operator of ${peer} to run isthmus check`)
-  })
+interface Unreachable {
+  /** Of the share or the import. */
+  name: string
+  report: WhyReport
 }
 
-async function checkShares(client: AgentClient, sameAgent: string, nowMs: number): Promise<Result[]> {
+async function checkShares(client: AgentClient, sameAgent: string, nowMs: number, causes: Causes): Promise<Result[]> {
   const results: Result[] = []
+  const unreachable: (Unreachable & { row: ShareRow })[] = []
   for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
     const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
-    if (result) results.push(result)
-    if (result && result.State === 'ok') results.push(...(await checkMembers(client, row)))
+    if (result && 'report' in result) unreachable.push({ ...result, row })
+    else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))
   }
-  return [...new Map(results.map(each => [each.Text, each])).values()].map(each => ({
-    ...each,
-    Next: each.Next && withFlags(each.Next, sameAgent),
-  }))
+  for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
+    const { report, row } = group[0]
+    // The export may be for discovery only, and the intention for the target of an exported name.
+    const isHarmless = report.code === 'not-exported' || group.every(each => each.row.Caller === '')
+    const cause = isHarmless ? undefined : causes.takeCause(row.Service, report.code)
+    const text = `${listed(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`
+    results.push((isHarmless ? warning : failed)(text, cause?.advice ?? report.next))
+  }
+  return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))
 }
 
 async function checkMembers(client: AgentClient, { Service, Caller, Peer, Members = [] }: ShareRow): Promise<Result[]> {
@@ -204,7 +210,7 @@ async function checkShare(
   client: AgentClient,
   { Service, Caller, Peer, Access, ExpiresAt, ExpiredEarly, Renewal }: ShareRow,
   nowMs: number,
-): Promise<Result | undefined> {
+): Promise<Result | Unreachable | undefined> {
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
   const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
   const share = `isthmus share ${pair}`
@@ -215,12 +221,9 @@ async function checkShare(
       ? warning(`${name} expires at ${ExpiresAt}`, Renewal ?? `to extend it: ${share} --for 30d`)
       : undefined
   if (Service === '*') return expiring
-  const { verdict, text, next, code } = await why(client, {
-    source: `${Caller.replace('*', '') || someCaller}@${Peer}`,
-    destination: Service,
-  })
-  // The export may be for discovery only, and the intention for the target of an exported name.
-  if (verdict === 'unreachable') return (Caller === '' || code === 'not-exported' ? warning : failed)(`${name}: ${text}`, next)
+  const report = await why(client, { source: `${Caller.replace('*', '') || someCaller}@${Peer}`, destination: Service })
+  const { verdict } = report
+  if (verdict === 'unreachable') return { name, report }
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
   return expiring ?? ok(`${name} has a gateway and a healthy instance`)
 }

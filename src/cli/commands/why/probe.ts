@@ -1,34 +1,27 @@
 /**
- * `isthmus why --live`: sends the request through the upstream listener of the sidecar, as the application would. Also makes a TLS handshake with each
- * endpoint, without a client certificate, to check the server's certificate. Sends nothing else.
+ * `isthmus why --live`: sends the request through the upstream listener of the sidecar, as the application would. A GET or HEAD is repeated with
+ * another Host, to find an app that accepts only its own. Also tests each endpoint with TLS handshakes (endpoint-probe.ts).
  */
 import { request as requestHttp, type ClientRequest } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
 import { connect as connectTcp } from 'node:net'
-import { connect as connectTls } from 'node:tls'
 import { isHttp2, isHttpLike } from '../../../mesh/protocol.ts'
-import type { Verdict, WhyProbe, WhyReport } from '../../../mesh/explain/why-report.ts'
+import { parseServiceName, type Verdict, type WhyProbe, type WhyReport } from '../../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../../mesh/failure-reasons.ts'
-import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
-import { dateFault, authenticate, readBundle, spiffeUriOf } from '../../../proxy/identity/peer-identity.ts'
-import { dialTcp } from '../../../proxy/upstream/dial.ts'
+import { isHostRefusal } from '../../../mesh/match/host-rewrite.ts'
+import { hostOf } from '../../../mesh/mesh-names.ts'
+import { shellWord } from '../../../lib/shell-word.ts'
+import { probeEndpoints, type EndpointProbe } from './endpoint-probe.ts'
 
 /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
-/** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. */
-const limits = { requestMs: 30_000, handshakeMs: 5000, quietMs: 1000, endpoints: 16, bodyBytes: 4096 } as const
+/** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. After `bodyMs`, a response counts as a stream. */
+const limits = { requestMs: 30_000, handshakeMs: 5000, quietMs: 1000, bodyMs: 2000, bodyBytes: 4096 } as const
 
 /** Body with which a sidecar answers after a timeout. */
 const timeout = 'upstream request timeout'
 
 /** End of the body with which a sidecar answers if it cannot reach its application or an endpoint, as in Envoy. */
 const appFailure = 'reset reason: remote connection failure'
-
-export interface EndpointProbe {
-  at: string
-  target: string
-  code?: WhyCode
-  text: string
-}
 
 export interface ProbeReport {
   sent: string
@@ -43,32 +36,45 @@ export interface ProbeReport {
   /** What to do about the cause. */
   next?: string
   endpoints: EndpointProbe[]
+  /** What the handshakes or the second request show beyond the outcome. */
+  note?: string
 }
 
 interface Outcome {
   verdict: Verdict
   text: string
   status?: number
+  isTimeout?: boolean
 }
+
+/** The call may have a longer timeout. */
+const stillWaiting: Outcome = { verdict: 'unknown', text: `no answer yet after ${limits.requestMs / 1000} s` }
 
 export async function probe(report: WhyReport, path: string, headers: readonly string[]): Promise<ProbeReport> {
   const { probe: facts, request } = report
   const sent = `${request.method} ${path}`
-  if (facts === undefined || (facts.listen.port === 0 && facts.listen.socketPath === undefined)) {
-    const outcome = 'not sent: the source has no upstream listener here'
-    return { sent, outcome, verdict: 'unknown', agrees: false, differs: '', endpoints: [] }
-  }
-  const [outcome, endpoints] = await Promise.all([send(facts, request.method, path, headers), probeEndpoints(facts)])
+  const notSent: Outcome = { verdict: 'unknown', text: 'not sent: the source has no upstream listener here' }
+  if (facts === undefined) return { sent, outcome: notSent.text, verdict: 'unknown', agrees: false, differs: '', endpoints: [] }
+  const hasListener = facts.listen.port !== 0 || facts.listen.socketPath !== undefined
+  const [answer, endpoints] = await Promise.all([hasListener ? send(facts, request.method, path, headers) : notSent, probeEndpoints(facts)])
+  // An app may answer like a sidecar that has no route.
+  const outcome: Outcome =
+    answer.status === 404 && report.code === 'no-route'
+      ? { ...answer, verdict: 'unreachable', text: `${answer.text}: no route matches` }
+      : answer
   const at = facts.listen.socketPath ?? `${facts.listen.address}:${facts.listen.port}`
   // The sidecar accepts a connection before it has reached an endpoint, so for tcp only the handshakes show that none works.
   const isCutOff =
     endpoints.length === facts.targets.flatMap(each => each.endpoints).length &&
     endpoints.length > 0 &&
-    endpoints.every(each => each.code !== undefined)
+    endpoints.every(each => each.code !== undefined && each.code !== 'path-mtu')
   const verdict = outcome.verdict === 'unknown' && isCutOff ? 'unreachable' : outcome.verdict
-  const cause = verdict === 'unreachable' ? causeOf(outcome, endpoints, facts) : undefined
+  const cause =
+    verdict === 'unreachable'
+      ? causeOf(outcome, endpoints, facts)
+      : (faultOf(endpoints.filter(each => each.code === 'path-mtu')) ?? (await refusedHost(report, outcome, path, headers)))
   return {
-    sent: isHttpLike(facts.protocol) ? `${sent} to ${at}` : `a connection to ${at}`,
+    sent: !hasListener ? sent : isHttpLike(facts.protocol) ? `${sent} to ${at}` : `a connection to ${at}`,
     outcome: outcome.text,
     verdict,
     ...(outcome.status === undefined ? {} : { status: outcome.status }),
@@ -76,27 +82,52 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
     ...(cause?.next === undefined ? {} : { next: cause.next }),
     ...compareVerdicts(report, verdict, cause?.text),
     endpoints,
+    ...(cause?.code === 'host-rejected' && { note: cause.text }),
   }
 }
 
-export function probeEndpoints({ targets, protocol }: WhyProbe): Promise<EndpointProbe[]> {
-  return Promise.all(
-    targets.flatMap(target => target.endpoints.slice(0, limits.endpoints).map(each => checkEndpoint(target, each, protocol))),
-  )
+interface Cause {
+  code: WhyCode
+  text: string
+  next?: string | undefined
+}
+
+function faultOf(endpoints: readonly EndpointProbe[]): Cause | undefined {
+  const { at, code, text, next } = endpoints.find(each => each.code !== undefined) ?? {}
+  return code && { code, text: `${at} ${text}`, next }
+}
+
+/** A call at an upstream's port has a loopback Host, and a call by name has the mesh name. Compares the two. */
+async function refusedHost(
+  { probe: facts, request, destination }: WhyReport,
+  first: Outcome,
+  path: string,
+  headers: readonly string[],
+): Promise<Cause | undefined> {
+  const name = parseServiceName(destination)
+  if (!name || first.verdict !== 'allow' || first.status === undefined || !['GET', 'HEAD'].includes(request.method)) return undefined
+  const given = pairsOf(headers).find(([each]) => /^host$/i.test(each))?.[1]
+  if (isHostRefusal(first.status) !== (given !== undefined)) return undefined
+  const host = given ?? hostOf(name)
+  const others = headers.filter(line => !/^\s*host\s*:/i.test(line))
+  const second = await send(facts!, request.method, path, [...others, `Host: ${given ? 'localhost' : host}`])
+  const [named, local] = given ? [first, second] : [second, first]
+  if (second.verdict !== 'allow' || !isHostRefusal(named.status) || isHostRefusal(local.status)) return undefined
+  const command = `isthmus share ${shellWord(name.service)} --with SERVICE@PEER --host-header localhost`
+  return {
+    code: 'host-rejected',
+    text: `the app answers ${named.status} for the Host ${host}, and ${local.status} for a loopback Host: it accepts only its own name`,
+    next: `${name.peer ? `ask the operator of ${name.peer} to ` : ''}allow that name in the app, or set the header: ${command}`,
+  }
 }
 
 /** Finds the cause of an unreachable call in the results of the handshakes. */
-function causeOf(
-  { text }: Outcome,
-  endpoints: readonly EndpointProbe[],
-  { targets }: WhyProbe,
-): { code: WhyCode; text: string; next?: string } | undefined {
-  for (const { at, code, text: said } of endpoints) {
-    if (code === undefined) continue
-    const proxy = code === 'endpoint-unreachable' ? 'sidecar' : code === 'gateway-unreachable' ? 'mesh gateway' : undefined
-    const next = proxy && `check that the ${proxy} listens on ${at}, and that firewalls let this host connect to that port`
-    return { code, text: `${at} ${said}`, ...(next && { next }) }
-  }
+function causeOf({ text, isTimeout }: Outcome, endpoints: readonly EndpointProbe[], { targets }: WhyProbe): Cause | undefined {
+  // A call avoids a broken endpoint while another one works, unless it only loses large packets.
+  const hasWorking = endpoints.some(each => each.code === undefined)
+  const fault = faultOf(hasWorking && isTimeout ? endpoints.filter(each => each.code === 'path-mtu') : endpoints)
+  if (fault) return fault
+  if (isTimeout) return { code: 'timeout', text: 'the endpoints answer, and a timeout of a sidecar has ended the request' }
   // All endpoints have valid certificates, so the failure is behind them.
   if (endpoints.length === 0 || !text.endsWith(appFailure)) return undefined
   const apps = targets.flatMap(({ app }) => app ?? [])
@@ -139,7 +170,7 @@ function sendHttp1(facts: WhyProbe, method: string, path: string, headers: reado
     let outgoing: ClientRequest
     try {
       outgoing = requestHttp({ ...where, method, path, agent: false, timeout: limits.requestMs })
-      for (const [name, value] of pairsOf(headers)) outgoing.appendHeader(name, value)
+      for (const [name, value] of pairsOf(headers)) outgoing[/^host$/i.test(name) ? 'setHeader' : 'appendHeader'](name, value)
     } catch (error) {
       return fail(error as Error)
     }
@@ -149,9 +180,18 @@ function sendHttp1(facts: WhyProbe, method: string, path: string, headers: reado
       incoming.on('data', (chunk: string) => (body = (body + chunk).slice(0, limits.bodyBytes)))
       incoming.on('error', fail)
       const denial = incoming.headers['x-isthmus-deny']
-      incoming.on('end', () => resolve(answered(incoming.statusCode ?? 0, body, typeof denial === 'string' ? denial : '')))
+      const done = () => {
+        clearTimeout(timer)
+        resolve(answered(incoming.statusCode ?? 0, body, typeof denial === 'string' ? denial : ''))
+        outgoing.destroy()
+      }
+      const timer = setTimeout(done, limits.bodyMs)
+      incoming.on('end', done)
     })
-    outgoing.on('timeout', () => outgoing.destroy(new Error(`no answer within ${limits.requestMs / 1000} s`)))
+    outgoing.on('timeout', () => {
+      resolve(stillWaiting)
+      outgoing.destroy()
+    })
     outgoing.on('error', fail)
     outgoing.end()
   })
@@ -165,9 +205,13 @@ function sendHttp2(facts: WhyProbe, method: string, path: string, headers: reado
       resolve(outcome)
       session.destroy()
     }
-    session.setTimeout(limits.requestMs, () => done(unanswered(new Error(`no answer within ${limits.requestMs / 1000} s`))))
+    session.setTimeout(limits.requestMs, () => done(stillWaiting))
     session.on('error', error => done(unanswered(error)))
-    const stream = session.request({ ...Object.fromEntries(pairsOf(headers)), ':method': method, ':path': path })
+    const stream = session.request({
+      ...Object.fromEntries(pairsOf(headers).map(([name, value]) => [/^host$/i.test(name) ? ':authority' : name, value])),
+      ':method': method,
+      ':path': path,
+    })
     let status = 0
     let denial = ''
     let body = ''
@@ -175,6 +219,7 @@ function sendHttp2(facts: WhyProbe, method: string, path: string, headers: reado
       status = Number(head[':status'])
       const reason = head['x-isthmus-deny'] ?? head['grpc-message']
       denial = typeof reason === 'string' ? reason : ''
+      setTimeout(() => done(answered(status, body, denial)), limits.bodyMs).unref()
     })
     stream.on('data', (chunk: Buffer) => (body = (body + chunk.toString('latin1')).slice(0, limits.bodyBytes)))
     stream.on('error', error => done(unanswered(error)))
@@ -193,10 +238,9 @@ function answered(status: number, body: string, denial: string): Outcome {
     return { verdict: 'unreachable', text: `${text}: ${body}`, status }
   if ((status === 504 && body === timeout) || denial === encodeURI(timeout)) {
     const settings = 'RequestTimeout of the service-router or service-resolver here, LocalRequestTimeoutMs of the service-defaults there'
-    return { verdict: 'unreachable', text: `${text}: the request timed out (change ${settings})`, status }
+    return { verdict: 'unreachable', text: `${text}: the request timed out (change ${settings})`, status, isTimeout: true }
   }
   if (status === 429 && body.startsWith('over the limit')) return { verdict: 'allow', text: `${text}: ${body}`, status }
-  if (status === 404 && body === '') return { verdict: 'unreachable', text: `${text} and an empty body, as if no route matches`, status }
   return { verdict: 'allow', text, status }
 }
 
@@ -226,75 +270,4 @@ function sendBytes(facts: WhyProbe): Promise<Outcome> {
     socket.on('error', error => done(unanswered(error)))
     socket.on('close', () => done(unanswered(new Error('the connection was closed'))))
   })
-}
-
-type ProbeTarget = WhyProbe['targets'][number]
-
-async function checkEndpoint(
-  target: ProbeTarget,
-  { address, port }: { address: string; port: number },
-  protocol: string,
-): Promise<EndpointProbe> {
-  const at = `${address}:${port}`
-  const outcomeOf = (text: string, code?: WhyCode): EndpointProbe => ({
-    at,
-    target: target.target,
-    text,
-    ...(code === undefined ? {} : { code }),
-  })
-  const silence = `nothing within ${limits.handshakeMs / 1000} s`
-  const dialed = await dialTcp({ address, port, leavesCluster: target.leavesCluster }, limits.handshakeMs)
-  if (!dialed.ok) return outcomeOf(`cannot be reached: ${dialed.cause ?? silence}`, unreachableCode(target))
-  return new Promise(resolve => {
-    const done = (outcome: EndpointProbe) => {
-      clearTimeout(timer)
-      resolve(outcome)
-      socket.destroy()
-    }
-    const ALPNProtocols = isHttp2(protocol) ? ['h2'] : ['http/1.1']
-    // Accepts any certificate here; it is checked below in the same way as in the sidecar.
-    const socket = connectTls({ socket: dialed.stream, servername: target.sni, ALPNProtocols, rejectUnauthorized: false })
-    const failed = (what: string) => done(outcomeOf(...refusedAs(target, what)))
-    const timer = setTimeout(() => failed(silence), limits.handshakeMs)
-    socket.once('secureConnect', () => {
-      const [text, code] = checkCertificate(target, presentedChain(socket))
-      done(outcomeOf(text, code))
-    })
-    socket.on('error', (error: NodeJS.ErrnoException) => failed(error.code ?? error.message))
-    socket.on('close', () => failed('the connection was closed'))
-  })
-}
-
-function unreachableCode({ peer }: ProbeTarget): WhyCode {
-  return peer === '' ? 'endpoint-unreachable' : 'gateway-unreachable'
-}
-
-/** A gateway closes the connection before the handshake if it does not serve the name. */
-function refusedAs({ peer, sni }: ProbeTarget, what: string): [string, WhyCode] {
-  if (peer === '') return [`does not finish a TLS handshake (${what})`, 'endpoint-unreachable']
-  return [
-    `closes the connection for server name ${sni} (${what}): it does not serve this name, cannot reach an instance, or limits this cluster's connections`,
-    'wrong-sni',
-  ]
-}
-
-function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, chain: ReturnType<typeof presentedChain>): [string, WhyCode?] {
-  const roots = readBundle(rootPems)
-  const now = Date.now()
-  const [leaf] = chain
-  if (leaf === undefined) return ['shows no certificate', 'wrong-identity']
-  const until = new Date(leaf.validTo)
-  const uri = spiffeUriOf(leaf) ?? 'a server without a SPIFFE ID'
-  const clocks = `the clock of this host (${new Date(now).toISOString()}) or of the server is wrong`
-  if (until.getTime() <= now)
-    return [`is ${uri}, whose certificate expired at ${until.toISOString()}: it was not renewed, or ${clocks}`, 'certificate-expired']
-  const from = new Date(leaf.validFrom)
-  if (from.getTime() > now)
-    return [`is ${uri}, whose certificate is not valid before ${from.toISOString()}: ${clocks}`, 'certificate-not-yet-valid']
-  const made = authenticate(chain, (_realm, domain) => (domain === trustDomain ? roots : undefined), now)
-  const fault = made.ok ? undefined : dateFault(chain, roots, now)
-  if (fault) return [`is ${uri}, and ${fault.text}: ${clocks}`, fault.early ? 'certificate-not-yet-valid' : 'certificate-expired']
-  if (!made.ok) return [`is ${uri}, whose certificate is not signed by a root of ${trustDomain} (${made.reason})`, 'wrong-identity']
-  if (!spiffeIds.includes(made.tlsPeer.uri)) return [`is ${uri}, which is not an expected identity`, 'wrong-identity']
-  return [`is ${uri}, valid until ${until.toISOString()}`]
 }

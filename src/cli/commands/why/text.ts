@@ -1,4 +1,6 @@
 /** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
+import { visible } from '../../../lib/escaped-text.ts'
+import type { Problem } from '../../../mesh/traffic-summary.ts'
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
 import { withFlags } from '../../with-flags.ts'
 import type { ProbeReport } from './probe.ts'
@@ -55,9 +57,14 @@ function ruleLines({ rule, entry, index, precedence, decides, why, permissions =
   return [head, ...lines]
 }
 
-export function probeText({ sent, outcome, agrees, differs, endpoints, next }: ProbeReport): string {
+export function probeText({ sent, outcome, agrees, differs, endpoints, note, next }: ProbeReport, recent: readonly Problem[] = []): string {
   const lines = [`live: ${sent}`, `  ${outcome}`, ...endpoints.map(({ at, text }) => `  ${at} ${text}`)]
   lines.push(differs === '' ? (agrees ? '  same result as above' : '  nothing to compare it with') : `  DIFFERS: ${differs}`)
-  if (next) lines.push(`next: ${next}`)
+  if (note) lines.push(`  ${note}`)
+  // The proxies' own view adds nothing to a cause that the test has found.
+  const others = next ? [] : recent
+  lines.push(...others.map(({ text }) => `  recently: ${visible(text)}`))
+  const advice = next ?? others[0]?.advice
+  if (advice) lines.push(`next: ${visible(advice)}`)
   return lines.join('\n')
 }

@@ -1,13 +1,16 @@
 /** `isthmus why`: explains a call step by step from the agent's data, and with --live also tests it. */
 import type { Command } from 'commander'
+import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { decode } from '../../../lib/shape.ts'
 import { shellWord } from '../../../lib/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { WhyReport } from '../../../mesh/explain/why-report.ts'
+import type { Problem } from '../../../mesh/traffic-summary.ts'
 import { agentCommand, checkFormat, collectTexts, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
+import { completeSummary } from '../top/top.ts'
 import { probe } from './probe.ts'
 import { probeText, reportText } from './text.ts'
 
@@ -32,17 +35,21 @@ export function registerWhy(program: Command, context: CliContext): void {
     const decoded = decode(WhyReport, answer)
     if (!decoded.ok)
       throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
-    const live = flags.live ? await probe(decoded.value, query.path, flags.header ?? []) : undefined
-    const json = live === undefined ? answer : { ...answer, Live: live }
+    const [live, recent] = flags.live
+      ? await Promise.all([probe(decoded.value, query.path, flags.header ?? []), recentProblems(client, decoded.value)])
+      : []
+    const json = live === undefined ? answer : { ...answer, Live: { ...live, recent } }
     say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
     for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))
       if (name) context.stderr.write(`Note: a service of the partition ${partition} is written ${partition}/default/${service}\n`)
     await warnOfDetached(call, [decoded.value.source, decoded.value.destination])
     if (format === 'json') return
-    if (live !== undefined) return say(context, `\n${probeText(live)}`)
+    if (live !== undefined) return say(context, `\n${probeText(live, recent)}`)
     const { verdict, next, probe: facts, source } = decoded.value
     if (verdict === 'allow' && next === undefined && facts !== undefined && !url)
       say(context, `next: if the call fails nevertheless, test it with --live, on the host of the sidecar of ${source}`)
+    else if (verdict === 'unknown' && facts !== undefined)
+      say(context, `next: to test the network, add --live on the host of the sidecar of ${source}, or run isthmus check`)
   })
   // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
   withFormat(command.allowUnknownOption())
@@ -53,6 +60,16 @@ export function registerWhy(program: Command, context: CliContext): void {
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
     .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")
+}
+
+/** What the proxies of this cluster report of such calls. It shows faults that a test request cannot, such as a caller that speaks TLS. */
+async function recentProblems(client: AgentClient, { source, destination }: WhyReport): Promise<Problem[]> {
+  const answer = await completeSummary(client, { limit: 1000 }).catch(() => undefined)
+  return (answer?.summary.problems ?? []).filter(each =>
+    /^(?:app|host)-/.test(each.kind)
+      ? each.service === destination
+      : each.kind === 'upstream-failing' && each.source === source && each.destination === destination,
+  )
 }
 
 /** Parses `edge https://shop/x`, with a method before or after the URL. Undefined without a URL. */

@@ -1,0 +1,57 @@
+/** Reports each cause once: what fails because of a reported problem is listed with it, and gets no line of its own. */
+import { isSameName } from '../../../mesh/service-name.ts'
+import type { Problem } from '../../../mesh/traffic-summary.ts'
+import { groupsOf, listed, resultOf, type Result } from './result.ts'
+
+const downKinds = new Set(['app-down', 'proxy-down', 'agent-lost', 'token-refused'])
+const callKinds = new Set(['upstream-failing', 'upstream-slow'])
+
+export class Causes {
+  readonly #left: Set<Problem>
+
+  constructor(problems: readonly Problem[]) {
+    this.#left = new Set(problems)
+    for (const each of problems) {
+      const isExplained = each.kind === 'upstream-failing' && this.#isDown(each.destination, problems)
+      if (isExplained) this.#left.delete(each)
+    }
+  }
+
+  #isDown(service: string, problems: readonly Problem[]): boolean {
+    return problems.some(each => each.severity === 'critical' && downKinds.has(each.kind) && isSameName(each.service, service))
+  }
+
+  /** Removes the problems of these kinds, and returns their lines. */
+  take(kinds: RegExp, peer?: string): Result[] {
+    const taken = this.#remove(each => kinds.test(each.kind) && (peer ?? each.peer) === each.peer)
+    return groupsOf(taken, each => (each.cause ? `${each.peer} ${each.cause}` : each)).map(([first, ...others]) => {
+      const result = resultOf(first)
+      const calls = others.map(each => `${each.source || each.service} to ${each.destination || each.peer}`)
+      const State = others.some(each => each.severity === 'critical') ? 'failed' : result.State
+      return others.length === 0
+        ? result
+        : { ...result, State, Text: `${result.Text}\nThe same cause fails the calls from ${listed(calls)}.` }
+    })
+  }
+
+  /** Removes the problems of calls to these services of a peer, after a probe has found their cause. */
+  explain(peer: string, services: readonly string[]): void {
+    const names = new Set(services.map(each => `${each}@${peer}`))
+    this.#remove(each => callKinds.has(each.kind) && each.peer === peer && (each.destination === '' || names.has(each.destination)))
+  }
+
+  /** Removes and returns the problem that makes a service unreachable for peers. `code` is that of `why`. */
+  takeCause(service: string, code: string | undefined): Problem | undefined {
+    const isCause = (each: Problem) =>
+      code === 'no-gateway'
+        ? each.kind === 'gateway-down' && each.peer === ''
+        : code === 'no-healthy-endpoint' && downKinds.has(each.kind) && isSameName(each.service, service)
+    const cause = [...this.#left].find(isCause)
+    if (cause) this.#left.delete(cause)
+    return cause
+  }
+
+  #remove(matches: (problem: Problem) => boolean): Problem[] {
+    return [...this.#left].filter(each => matches(each) && this.#left.delete(each))
+  }
+}

@@ -1,0 +1,47 @@
+/** Turns the handshakes with a peer's gateways into lines of `check`: one for each fault, however many services it concerns. */
+import type { WhyCode } from '../../../mesh/failure-reasons.ts'
+import type { TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import type { EndpointProbe } from '../why/endpoint-probe.ts'
+import type { Causes } from './causes.ts'
+import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
+
+export type ServiceProbe = EndpointProbe & { service: string }
+
+export function pathResults(peer: string, probes: readonly ServiceProbe[], summary: TrafficSummary, causes: Causes): Result[] {
+  // Large packets are tried for one service, and are lost for all.
+  const narrow = new Map(probes.filter(each => each.code === 'path-mtu').map(each => [each.at, each]))
+  const all = probes.map(each => (narrow.has(each.at) && !each.code ? { ...narrow.get(each.at)!, service: each.service } : each))
+  const reachable = new Set(all.flatMap(each => (each.code ? [] : each.service)))
+  const passing = passingServices(peer, summary)
+  const faults = groupsOf(
+    all.filter(each => each.code),
+    each => `${each.at} ${each.fault ?? each.text}`,
+  ).map(group => {
+    const { at, code, text, fault = text, next } = group[0]
+    const services = group.map(each => each.service)
+    const line = `${listed(services.map(each => `${each}@${peer}`))}: ${at} ${group.length > 1 ? fault : text}`
+    const advice = next ?? `ask the operator of ${peer} to run isthmus check`
+    const cutOff = services.filter(each => !reachable.has(each))
+    // A gateway that loses large packets still gets its part of the calls.
+    if (cutOff.length === 0 && code !== 'path-mtu') return warning(`${line}\nCalls use the other gateways.`, advice)
+    if (isOfThisHost(code!) && services.some(each => passing.has(each)))
+      return warning(`${line}\nCalls of sidecars pass, so this concerns only this host, or only new connections.`, advice)
+    causes.explain(peer, services)
+    return failed(line, advice)
+  })
+  return [...all.flatMap(each => (each.code ? [] : ok(`${each.service}@${peer} is reachable through ${each.at}`))), ...faults]
+}
+
+/** Firewalls and egress proxies may treat this host differently from those of the sidecars. */
+function isOfThisHost(code: WhyCode): boolean {
+  return ['gateway-unreachable', 'packets-dropped', 'connection-reset', 'tls-intercepted'].includes(code)
+}
+
+/** The services of the peer whose recent calls have all passed. */
+function passingServices(peer: string, { services, problems }: TrafficSummary): Set<string> {
+  const calls = services.flatMap(each => (each.kind === 'sidecar' ? each.upstreams : [])).filter(each => each.peer === peer)
+  const isFailing = problems.some(each => each.kind === 'upstream-failing' && each.peer === peer)
+  return new Set(
+    isFailing ? [] : calls.flatMap(each => (each.requests + each.connections > 0 && each.failedConnections === 0 ? each.service : [])),
+  )
+}

@@ -1,0 +1,229 @@
+/**
+ * Tests the endpoints of a call with TLS handshakes, and finds the cause of a failure. One handshake cannot tell a fault of the network from one behind the
+ * gateway, so a failed one is compared with others that differ in their size or their server name.
+ */
+import type { X509Certificate } from 'node:crypto'
+import type { ConnectionOptions } from 'node:tls'
+import { hostPort } from '../../../lib/address.ts'
+import { visible } from '../../../lib/escaped-text.ts'
+import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
+import type { WhyCode } from '../../../mesh/failure-reasons.ts'
+import { isHttp2 } from '../../../mesh/protocol.ts'
+import { authenticate, dateFault, readBundle, spiffeUriOf } from '../../../proxy/identity/peer-identity.ts'
+import { probeProtocol, probeRefusal } from '../../../wire/gateway-probe.ts'
+import { handshake, resetsAnyData, type Handshake } from './handshake.ts'
+
+const limits = { handshakeMs: 5000, partialMs: 1500, endpoints: 16 } as const
+
+export interface EndpointProbe {
+  at: string
+  target: string
+  code?: WhyCode
+  text: string
+  /** What to do about it. */
+  next?: string
+  /** `text` without the server name, so that it is the same for all services with this fault. */
+  fault?: string
+}
+
+type ProbeTarget = WhyProbe['targets'][number]
+type Finding = Omit<EndpointProbe, 'at' | 'target'>
+
+/** Makes a ClientHello of 4 KB, which fills the packets of any usual path. */
+const padding = Array.from({ length: 16 }, (_, i) => `isthmus-padding-${i}`.padEnd(250, '.'))
+/** Without the post-quantum key share of newer Node versions, a ClientHello fits into a small packet. */
+const small = { ecdhCurve: 'X25519:prime256v1:secp384r1' }
+/** No proxy accepts this cipher, so it answers with an alert of seven bytes. */
+const unacceptable = { ...small, maxVersion: 'TLSv1.2', ciphers: 'AES256-SHA256' } as const
+const unknownName = { ...small, servername: 'probe.invalid' }
+
+const silence = `within ${limits.handshakeMs / 1000} s`
+
+/** `sized` has the addresses whose path has been tested with large packets, and gets the new ones. */
+export function probeEndpoints({ targets, protocol }: WhyProbe, sized = new Set<string>()): Promise<EndpointProbe[]> {
+  return Promise.all(
+    targets.flatMap(target =>
+      target.endpoints.slice(0, limits.endpoints).map(async ({ address, port }) => {
+        const probe = new Probe(target, address, port, protocol)
+        const testsSize = !sized.has(probe.at)
+        sized.add(probe.at)
+        return Object.assign({ at: probe.at, target: target.target }, await probe.run(testsSize))
+      }),
+    ),
+  )
+}
+
+class Probe {
+  readonly at: string
+  readonly #target: ProbeTarget
+  readonly #place: { address: string; port: number; leavesCluster: boolean | undefined }
+  readonly #protocols: string[]
+
+  constructor(target: ProbeTarget, address: string, port: number, protocol: string) {
+    this.at = hostPort(address, port)
+    this.#target = target
+    this.#place = { address, port, leavesCluster: target.leavesCluster }
+    this.#protocols = [isHttp2(protocol) ? 'h2' : 'http/1.1', probeProtocol]
+  }
+
+  async run(testsSize: boolean): Promise<Finding> {
+    let first = await this.#try()
+    // A server that speaks mTLS by itself may refuse protocols that it does not know.
+    if (first.end === 'closed' && first.cause.includes('NO_APPLICATION_PROTOCOL')) first = await this.#try({ ALPNProtocols: [] })
+    if (first.end === 'unconnected') return this.#unconnected(first.cause)
+    if (first.end === 'silent') return this.#afterSilence()
+    if (first.end === 'closed') return this.#afterClose(first)
+    const found = this.#certificate(first.chain)
+    return found.code === undefined && testsSize && (await this.#dropsLargePackets()) ? this.#mtu() : found
+  }
+
+  #try(options: ConnectionOptions = {}): Promise<Handshake> {
+    return handshake(this.#place, { servername: this.#target.sni, ALPNProtocols: this.#protocols, ...options }, limits.handshakeMs)
+  }
+
+  /** Twice, and beside a small one, because a gateway may lead a single handshake to an instance that hangs. */
+  async #dropsLargePackets(): Promise<boolean> {
+    const large = () => this.#try({ ALPNProtocols: [...this.#protocols, ...padding] })
+    if ((await large()).end !== 'silent') return false
+    const [again, control] = await Promise.all([large(), this.#try(unacceptable)])
+    return again.end === 'silent' && isAnswer(control)
+  }
+
+  #unconnected(cause: string | undefined): Finding {
+    const isGateway = this.#target.peer !== ''
+    const meaning =
+      cause === undefined
+        ? `no response ${silence}, so a firewall drops the packets silently, or the host is down`
+        : cause === 'ECONNREFUSED'
+          ? `${cause}, so nothing listens there, or a firewall answers with a reset`
+          : cause
+    return {
+      code: isGateway ? 'gateway-unreachable' : 'endpoint-unreachable',
+      text: `cannot be reached: ${meaning}`,
+      next: `check that the ${isGateway ? 'mesh gateway' : 'sidecar'} listens on ${this.at}, and that firewalls let this host connect to that port`,
+    }
+  }
+
+  async #afterSilence(): Promise<Finding> {
+    const [again, brief, unnamed] = await Promise.all([this.#try(), this.#try(unacceptable), this.#try(unknownName)])
+    if (again.end === 'certificate') return this.#certificate(again.chain)
+    // A gateway that has given up on its instances answers, too, but so it does for a large handshake.
+    if (again.end === 'closed') return this.#afterClose(again)
+    if (brief.end === 'closed' && !brief.isReset && !probeRefusal.code.test(brief.cause)) return this.#mtu()
+    if (this.#target.peer === '') return this.#refused(`nothing ${silence}`)
+    if (!isAnswer(unnamed))
+      return {
+        code: 'packets-dropped',
+        text: `accepts connections, but answers no data ${silence}: a firewall drops it silently, or the gateway hangs`,
+        next: `check the firewalls and load balancers on the way to ${this.at}, and then the gateway`,
+      }
+    const suspects = this.#target.leavesCluster
+      ? 'the gateway gets no answer from the sidecars, or a firewall drops TLS by its server name'
+      : `the local gateway gets no answer from ${this.#target.peer}`
+    return {
+      code: 'endpoint-unreachable',
+      text: `answers for other server names, but not for this service ${silence}: ${suspects}`,
+      next: this.#askOperator,
+    }
+  }
+
+  async #afterClose({ cause, isReset }: Extract<Handshake, { end: 'closed' }>): Promise<Finding> {
+    if (/WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|RECORD_LAYER_FAILURE/.test(cause) && this.#target.leavesCluster)
+      return {
+        code: 'tls-intercepted',
+        text: 'does not answer with TLS: a web filter or another program responds in place of the gateway',
+        next: this.#exempt,
+      }
+    if (!isReset || !this.#target.leavesCluster) return this.#refused(probeRefusal.code.test(cause) ? 'refused by the gateway' : cause)
+    const [unnamed, resetsAll] = await Promise.all([this.#try(unknownName), resetsAnyData(this.#place, limits.partialMs)])
+    const usesAlerts = unnamed.end === 'closed' && probeRefusal.code.test(unnamed.cause)
+    if (!usesAlerts && !resetsAll) return this.#refused(cause, ', or a firewall resets TLS connections')
+    return {
+      code: 'connection-reset',
+      text: `accepts connections, but a firewall on the way resets them ${resetsAll ? 'at their first data' : 'by their TLS server name'}`,
+      next: `let the firewalls pass TLS to ${this.at}, with server names that end in .consul`,
+    }
+  }
+
+  /** A gateway closes the connection before the handshake if it does not serve the name. */
+  #refused(what: string, more = ''): Finding {
+    const { peer, sni, leavesCluster } = this.#target
+    if (peer === '')
+      return {
+        code: 'endpoint-unreachable',
+        text: `does not finish a TLS handshake (${what})`,
+        next: `check that the sidecar listens on ${this.at}, and that firewalls let this host connect to that port`,
+      }
+    const reasons = `(${what}): it does not serve this name, cannot reach ${leavesCluster ? 'an instance' : peer}, or limits this cluster's connections${more}`
+    return {
+      code: 'wrong-sni',
+      text: `closes the connection for server name ${sni} ${reasons}`,
+      fault: `closes the connection ${reasons}`,
+      next: this.#askOperator,
+    }
+  }
+
+  #mtu(): Finding {
+    return {
+      code: 'path-mtu',
+      text: 'answers small packets, but large ones are lost: the path has an MTU black hole',
+      next: 'let ICMP "fragmentation needed" and "packet too big" pass, clamp the TCP MSS at the tunnel, or lower the MTU on both ends',
+    }
+  }
+
+  #certificate(chain: X509Certificate[]): Finding {
+    const [leaf] = chain
+    if (leaf && this.#target.leavesCluster && spiffeUriOf(leaf) === undefined)
+      return {
+        code: 'tls-intercepted',
+        text: `shows a certificate from ${issuerOf(leaf)}, not one of the mesh: TLS inspection or a load balancer terminates TLS on the way`,
+        next: this.#exempt,
+      }
+    const [text, code] = checkCertificate(this.#target, chain)
+    if (code === undefined) return { text }
+    const mayBeInspected = code === 'wrong-identity' && this.#target.leavesCluster
+    return { code, text, ...(mayBeInspected && { next: `if that issuer inspects TLS, ${this.#exempt}; otherwise ${this.#askOperator}` }) }
+  }
+
+  get #exempt(): string {
+    return `exempt ${this.at} from TLS inspection, and let load balancers pass TCP through`
+  }
+
+  get #askOperator(): string {
+    const { peer, leavesCluster } = this.#target
+    return `${leavesCluster ? '' : 'read the log of the local gateway, and '}ask the operator of ${peer} to run isthmus check`
+  }
+}
+
+function isAnswer({ end }: Handshake): boolean {
+  return end === 'closed' || end === 'certificate'
+}
+
+function issuerOf({ issuer = '' }: X509Certificate): string {
+  return `"${visible(issuer.replaceAll('\n', ', ').slice(0, 200))}"`
+}
+
+function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, chain: X509Certificate[]): [string, WhyCode?] {
+  const roots = readBundle(rootPems)
+  const now = Date.now()
+  const [leaf] = chain
+  if (leaf === undefined) return ['shows no certificate', 'wrong-identity']
+  const until = new Date(leaf.validTo)
+  const uri = spiffeUriOf(leaf) ?? 'a server without a SPIFFE ID'
+  const clocks = `the clock of this host (${new Date(now).toISOString()}) or of the server is wrong`
+  if (until.getTime() <= now)
+    return [`is ${uri}, whose certificate expired at ${until.toISOString()}: it was not renewed, or ${clocks}`, 'certificate-expired']
+  const from = new Date(leaf.validFrom)
+  if (from.getTime() > now)
+    return [`is ${uri}, whose certificate is not valid before ${from.toISOString()}: ${clocks}`, 'certificate-not-yet-valid']
+  const made = authenticate(chain, (_realm, domain) => (domain === trustDomain ? roots : undefined), now)
+  const fault = made.ok ? undefined : dateFault(chain, roots, now)
+  if (fault) return [`is ${uri}, and ${fault.text}: ${clocks}`, fault.early ? 'certificate-not-yet-valid' : 'certificate-expired']
+  if (!made.ok)
+    return [
+      `is ${uri}, whose certificate is not signed by a root of ${trustDomain} (${made.reason}), but by ${issuerOf(leaf)}`,
+      'wrong-identity',
+    ]
+  if (!spiffeIds.includes(made.tlsPeer.uri)) return [`is ${uri}, which is not an expected identity`, 'wrong-identity']
+  return [`is ${uri}, valid until ${until.toISOString()}`]
+}

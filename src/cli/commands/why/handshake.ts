@@ -1,0 +1,54 @@
+/** One TLS handshake without a client certificate, for a diagnosis. No byte reaches an app. */
+import type { X509Certificate } from 'node:crypto'
+import { connect as connectTls, type ConnectionOptions } from 'node:tls'
+import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
+import { dialTcp, type PlainTarget } from '../../../proxy/upstream/dial.ts'
+
+export type Handshake =
+  /** `cause` is undefined after a timeout. */
+  | { end: 'unconnected'; cause: string | undefined }
+  | { end: 'certificate'; chain: X509Certificate[] }
+  /** `isReset`: by a TCP reset, and not by an orderly close or a TLS alert. */
+  | { end: 'closed'; cause: string; isReset: boolean }
+  | { end: 'silent' }
+
+/** A reset after this part of the timeout counts as silence. */
+const lateShare = 0.8
+
+export async function handshake(at: PlainTarget, options: ConnectionOptions, timeoutMs: number): Promise<Handshake> {
+  const dialed = await dialTcp(at, timeoutMs)
+  if (!dialed.ok) return { end: 'unconnected', cause: dialed.cause }
+  return new Promise(resolve => {
+    // The caller verifies the certificate, in the same way as a sidecar.
+    const socket = connectTls({ ...options, socket: dialed.stream, rejectUnauthorized: false })
+    const done = (result: Handshake) => {
+      clearTimeout(timer)
+      resolve(result)
+      socket.destroy()
+    }
+    const timer = setTimeout(() => done({ end: 'silent' }), timeoutMs)
+    const startedMs = performance.now()
+    const closed = ({ code, message, syscall }: Partial<NodeJS.ErrnoException>) => {
+      // A gateway that has waited in vain for the ClientHello resets the connection.
+      if (syscall !== undefined && performance.now() - startedMs > timeoutMs * lateShare) return done({ end: 'silent' })
+      // With TLS 1.2, a server shows its certificate and then refuses a client that has none.
+      const chain = presentedChain(socket)
+      done(chain.length > 0 ? { end: 'certificate', chain } : { end: 'closed', cause: code ?? message!, isReset: syscall !== undefined })
+    }
+    socket.once('secureConnect', () => done({ end: 'certificate', chain: presentedChain(socket) }))
+    socket.prependListener('_tlsError', closed).on('error', closed)
+    socket.on('close', () => closed({ message: 'the connection was closed' }))
+  })
+}
+
+/** Sends the first bytes of a ClientHello. A proxy waits for the rest, so a reset within this time comes from the network. */
+export async function resetsAnyData(at: PlainTarget, waitMs: number): Promise<boolean> {
+  const dialed = await dialTcp(at, waitMs)
+  if (!dialed.ok) return false
+  const socket = dialed.stream
+  return new Promise<boolean>(resolve => {
+    const timer = setTimeout(() => resolve(false), waitMs)
+    socket.once('error', () => resolve(true)).once('close', () => clearTimeout(timer))
+    socket.resume().write(Buffer.from([22, 3, 1]))
+  }).finally(() => socket.destroy())
+}

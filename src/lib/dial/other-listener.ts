@@ -1,0 +1,14 @@
+/** The note that follows a refused connection if its port is open on another address of the host. Checks and proxies write it, and diagnoses read it. */
+
+export function otherListenerNote(at: string): string {
+  return `the port is open only on ${at}`
+}
+
+/** The address of such a note in a text. */
+export function otherListenerIn(text: string): string | undefined {
+  return /the port is open only on ([\d.]+:\d+|\[[\da-f:]+\]:\d+)/.exec(text)?.[1]
+}
+
+export function otherListenerAdvice(at: string): string {
+  return `If that is the app, let it listen on 127.0.0.1, or register the address of ${at} as its LocalServiceAddress and in its checks. A sidecar with a source address needs IPv4.`
+}

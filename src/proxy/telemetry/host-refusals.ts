@@ -1,0 +1,37 @@
+/**
+ * Notices an app that accepts only its own host name. The sidecar does not read bodies, so the evidence is that the app has refused every request for a
+ * name, with a status that such apps use.
+ */
+import { isIP } from 'node:net'
+import type { TrafficReport } from '../../wire/traffic-report.ts'
+import { isHostRefusal } from '../../mesh/match/host-rewrite.ts'
+
+const limits = { hosts: 64, nameLength: 256, reportedMs: 60_000 } as const
+
+export class HostRefusals {
+  readonly #accepted = new Set<string>()
+  #lastAccepted = ''
+  #refused: { host: string; status: number; atMs: number } | undefined
+
+  /** `host` is the one that the caller has sent, and `status` that of the app. */
+  note(host: string, status: number): void {
+    if (host === this.#lastAccepted) return
+    if (!isHostRefusal(status)) {
+      if (this.#accepted.size < limits.hosts) this.#accepted.add(host.slice(0, limits.nameLength))
+      this.#lastAccepted = host
+      if (this.#refused?.host === host) this.#refused = undefined
+    } else if (this.#accepted.size < limits.hosts && !this.#accepted.has(host) && isName(host))
+      this.#refused = { host, status, atMs: performance.now() }
+  }
+
+  get recent(): TrafficReport['refusedHost'] {
+    const refused = this.#refused
+    return refused && performance.now() - refused.atMs < limits.reportedMs ? { host: refused.host, status: refused.status } : undefined
+  }
+}
+
+/** Such apps accept loopback addresses and `localhost`. */
+function isName(host: string): boolean {
+  const name = host.replace(/:\d+$/, '')
+  return host.length <= limits.nameLength && name !== 'localhost' && !name.startsWith('[') && isIP(name) === 0
+}

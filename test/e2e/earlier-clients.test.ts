@@ -3,7 +3,7 @@ import { get, type IncomingMessage } from 'node:http'
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
 import { readArchive } from '../../src/agent/backup/archive-with-key.ts'
-import { exposesChecksHeader, internalApi } from '../../src/wire/internal-api.ts'
+import { appSettingsHeader, exposesChecksHeader, internalApi } from '../../src/wire/internal-api.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 
 t.setTimeout(120_000)
@@ -46,4 +46,25 @@ t.test('a proxy that ignores RequestNormalization is a problem while it is conne
   t.ok(await until('it is reported', isReported))
   earlier.destroy()
   t.ok(await until('it is resolved', async () => !(await isReported())))
+})
+
+t.test('so is one that ignores a source address or a Host header', async t => {
+  await server.api('PUT', '/v1/config', {
+    Kind: 'service-defaults',
+    Name: 'db',
+    Protocol: 'http',
+    Meta: { 'isthmus-host-header': 'localhost' },
+  })
+  const Proxy = { Config: { isthmus_source_address: '127.0.0.6' } }
+  await host.api('PUT', '/v1/agent/service/register', { Name: 'db', Port: 9, Connect: { SidecarService: { Proxy } } })
+  await until('the server has it', async () => (await server.api('GET', '/v1/catalog/services')).text.includes('db-sidecar-proxy'))
+  const path = internalApi.snapshot('db-sidecar-proxy')
+  const features = { [exposesChecksHeader]: '1' }
+  const [current, earlier] = [await ask(path, { ...features, [appSettingsHeader]: '1' }), await ask(path, features)]
+  t.teardown(() => void current.destroy())
+  const reported = async () =>
+    (await server.cli('top', '--once')).stdout.match(/ignores isthmus_source_address|Host header of db is not set/g) ?? []
+  t.ok(await until('both are reported', async () => (await reported()).length === 2))
+  earlier.destroy()
+  t.ok(await until('both are resolved', async () => (await reported()).length === 0))
 })

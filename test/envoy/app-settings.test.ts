@@ -18,7 +18,8 @@ for (const isEnvoy of [false, true]) {
     })
     await once(app.listen(0, '127.0.0.1').unref(), 'listening')
     const Port = (app.address() as AddressInfo).port
-    const [port, exposed] = (await freePorts(2)) as [number, number]
+    const [upstream, exposed, edge, edgeHealth] = (await freePorts(4)) as [number, number, number, number]
+    let port = upstream
     const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
     await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
     const Proxy = {
@@ -26,7 +27,7 @@ for (const isEnvoy of [false, true]) {
       Expose: { Paths: [{ Path: '/health', ListenerPort: exposed, LocalPathPort: Port }] },
     }
     await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: { Proxy } } })
-    await registerWeb(cluster, [{ DestinationName: 'api', LocalBindPort: port }])
+    await registerWeb(cluster, [{ DestinationName: 'api', LocalBindPort: upstream }])
     await Promise.all(
       ['api', 'web'].map(name =>
         isEnvoy ? startEnvoy(t, host, `${name}-sidecar-proxy`, { drains: true }) : cluster.proxy(name, 'sidecar', '--for', name),
@@ -34,7 +35,12 @@ for (const isEnvoy of [false, true]) {
     )
     const send = (headers: Record<string, string> = {}) => call(port, '/', { headers: { host: 'api.example', ...headers } })
     const seen = async (headers?: Record<string, string>) => (await send(headers)).json as Record<string, string>
-    const hostBecomes = (name: string) => until(`the app gets ${name}`, async () => (await seen())['host'] === name)
+    // An Envoy gets a route before the listener with its script.
+    const hostBecomes = (name: string) =>
+      until(
+        `the app gets ${name}`,
+        async () => (await seen({ origin: 'http://api.example' }))['origin'] === `http://${name}` && (await seen())['host'] === name,
+      )
     await hostBecomes('api.example')
 
     await t.test('the app sees the source address', async t => {
@@ -66,11 +72,25 @@ for (const isEnvoy of [false, true]) {
     await t.test('a router and a splitter set Host', async t => {
       await write({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { RequestHeaders: { Set: { Host: 'routed:1' } } } }] })
       await hostBecomes('routed:1')
-      if (!isEnvoy) await t.test('with Origin, Referer and Location', translates('routed:1'))
+      await t.test('with Origin, Referer and Location', translates('routed:1'))
       await write({ Kind: 'service-splitter', Name: 'api', Splits: [{ Weight: 100, RequestHeaders: { Set: { host: 'split:2' } } }] })
       await hostBecomes('split:2')
+      await t.test('also in a split', translates('split:2'))
       for (const kind of ['service-router', 'service-splitter']) await cluster.api('DELETE', `/v1/config/${kind}/api`)
       await hostBecomes('api.example')
+    })
+
+    await t.test('an ingress gateway sets Host', async t => {
+      const Services = [{ Name: 'api', Hosts: ['api.example'], RequestHeaders: { Set: { Host: 'edge:3' } } }]
+      await write({ Kind: 'ingress-gateway', Name: 'edge', Listeners: [{ Port: edge, Protocol: 'http', Services }] })
+      if (isEnvoy) {
+        await cluster.api('PUT', '/v1/agent/service/register', { Kind: 'ingress-gateway', Name: 'edge', Address: '127.0.0.1' })
+        await startEnvoy(t, host, 'edge')
+      } else await cluster.proxy('edge', 'gateway', '--kind', 'ingress', '--name', 'edge', '--address', `127.0.0.1:${edgeHealth}`)
+      port = edge
+      t.teardown(() => void (port = upstream))
+      await hostBecomes('edge:3')
+      await t.test('with Origin, Referer and Location', translates('edge:3'))
     })
 
     await t.test('share --host-header sets Host after authorization', async t => {
@@ -97,6 +117,7 @@ for (const isEnvoy of [false, true]) {
         200,
         'intentions see the Origin as it was sent',
       )
+      t.notMatch((await cluster.cli('check')).stdout, 'earlier release', 'these proxies apply both settings')
       await share('')
       await hostBecomes('api.example')
     })

@@ -11,6 +11,7 @@ import type { Configuration } from './configuration.ts'
 import { httpManager, readsOriginalDestination, readsServerName, tcpProxy } from './filters.ts'
 import { extension, isIpAddress, listenerAt, type Json } from './forms.ts'
 import { anyPath } from './routes.ts'
+import { filtersForHosts, setsHost } from './host-script.ts'
 
 /** As in Consul. */
 export const passThrough = 'original-destination'
@@ -67,7 +68,9 @@ export function addCapture(
       }))
       const others = { name: '*', domains: ['*'], routes: [{ match: anyPath, route: { cluster: passThrough, timeout: '0s' } }] }
       into.put('routes', { name: `?hosts:${port}`, virtual_hosts: self.meshDestinationsOnly ? hosts : [...hosts, others] })
-      return [httpManager(self, `destination_${port}`, `?hosts:${port}`)]
+      return [
+        httpManager(self, `destination_${port}`, `?hosts:${port}`, filtersForHosts(hosts.some(({ routes = [] }) => setsHost(routes)))),
+      ]
     }
     const addresses = ofPort.flatMap(row =>
       (into.around.destinations?.get(`${row.host}:${port}`) ?? []).map(host => Object.assign({}, row, { host })),

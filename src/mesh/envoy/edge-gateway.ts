@@ -12,6 +12,7 @@ import { extension, listenerAt, type Json } from './forms.ts'
 import { Called } from './routes.ts'
 import { addLeaf, secret, type EnvoyKeys } from './tls.ts'
 import { tokenProviders } from './tokens.ts'
+import { filtersForHosts, setsHost } from './host-script.ts'
 
 /** Clients are outside the mesh, whatever their address. */
 const towardsClients = {
@@ -34,7 +35,11 @@ export function addEdgeGateway(into: Configuration, plan: SidecarPlan, keys: Env
       into.put('routes', table.json)
       // Always there: a rule that begins to ask for a token must also hold on connections that are open.
       const asks = extension(rbacFilter, 'filters.http.rbac.v3.RBAC')
-      return httpManager(self, stats, String(port), [...table.tokenFilters, asks], { ...towardsClients, ...tracingOf(into, self) })
+      const hasHosts = (table.json['virtual_hosts'] as { routes?: Json[] }[]).some(({ routes = [] }) => setsHost(routes))
+      return httpManager(self, stats, String(port), [...table.tokenFilters, asks, ...filtersForHosts(hasHosts)], {
+        ...towardsClients,
+        ...tracingOf(into, self),
+      })
     }
     const forBytes = () => {
       const service = listener.hosts[0]?.rules[0]?.targets[0]?.service ?? ''

@@ -1,12 +1,42 @@
-/** The filter with which an Envoy gives its app another Host, by the rules of match/host-rewrite.ts. It must follow the filters that authorize. */
+/** Lets an Envoy give a request another Host, by the rules of match/host-rewrite.ts. These filters must follow those that authorize. */
 import { foreignHost, requestUrlHeaders, responseUrlHeaders } from '../match/host-rewrite.ts'
-import { extension, type Json } from './forms.ts'
+import { extension, typed, type Json } from './forms.ts'
 
 const list = (names: readonly string[]) => `ipairs({ '${names.join("', '")}' })`
 
-/** `host` has passed `isHostHeader`, so it needs no escapes. */
+const filterName = 'isthmus.host'
+
+/** For all requests of a listener. */
 export function hostFilter(host: string): Json {
-  const inline_string = `
+  const inline_string = scriptOf(host, "headers:replace(':authority', host)")
+  return extension(filterName, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string } })
+}
+
+/** Members of a weighted cluster whose requests get this Host. Its listener needs `filtersForHosts`. */
+export function withHost(host: string): Json {
+  const script = typed('filters.http.lua.v3.LuaPerRoute', { source_code: { inline_string: scriptOf(host) } })
+  return { host_rewrite_literal: host, typed_per_filter_config: { [filterName]: script } }
+}
+
+export function setsHost(routes: readonly Json[]): boolean {
+  const all = routes as readonly { route?: { weighted_clusters?: { clusters: Json[] } } }[]
+  return all.some(({ route }) => route?.weighted_clusters?.clusters.some(each => 'host_rewrite_literal' in each))
+}
+
+/** The request keeps its route, which the filters before have authorized. */
+export function filtersForHosts(isNeeded: boolean): Json[] {
+  // The compiled API lacks this member, so Envoy reads the message by itself.
+  const typed_config = {
+    '@type': 'type.googleapis.com/xds.type.v3.TypedStruct',
+    type_url: typed('filters.http.lua.v3.Lua')['@type'],
+    value: { clear_route_cache: false },
+  }
+  return isNeeded ? [{ name: filterName, typed_config }] : []
+}
+
+/** `host` has passed `isHostHeader`, so it needs no escapes. */
+function scriptOf(host: string, replacement = ''): string {
+  return `
 local host = '${host}'
 
 local function moved(url, from, to)
@@ -21,7 +51,7 @@ function envoy_on_request(request)
   local headers = request:headers()
   local asked = headers:get(':authority') or ''
   request:streamInfo():dynamicMetadata():set('isthmus.host', 'asked', asked)
-  headers:replace(':authority', host)
+  ${replacement}
   for _, name in ${list(requestUrlHeaders)} do
     local url = headers:get(name)
     local changed = url and (moved(url, asked, host) or moved(url, host, '${foreignHost}'))
@@ -39,5 +69,4 @@ function envoy_on_response(response)
   end
 end
 `
-  return extension('isthmus.host', 'filters.http.lua.v3.Lua', { default_source_code: { inline_string } })
 }

@@ -9,6 +9,7 @@ import { addByServerName, alpnOf, httpManager, rbacFilter, tcpProxy } from './fi
 import { extension, quoted, regex, type Json } from './forms.ts'
 import { Called, routeTable } from './routes.ts'
 import { serverTls, verifiedBy } from './tls.ts'
+import { filtersForHosts, setsHost } from './host-script.ts'
 
 const exported = 'exported~'
 
@@ -28,9 +29,10 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
     const realm = [...plan.roots.values()].find(({ peer }) => peer === route.peer && peer !== '')?.realm
     if (realm === undefined) continue
     const called = new Called(upstream, plan, clusters)
-    into.put('routes', routeTable(upstream, called.routes()))
-    chains.set(sni, () => endingTls(plan, route, called.protocol, realm))
-    from.push(sni, upstream, called.protocol, realm)
+    const routes = called.routes()
+    into.put('routes', routeTable(upstream, routes))
+    chains.set(sni, () => endingTls(plan, route, called.protocol, realm, setsHost(routes)))
+    from.push(sni, upstream, called.protocol, realm, setsHost(routes))
   }
   addByServerName(into, self, chains, from)
 }
@@ -46,7 +48,7 @@ function statsOf({ datacenter, partition }: Self, { scope, service, peer }: Gate
 }
 
 /** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer and its partition. */
-function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, realm: string): Json {
+function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, realm: string, hasHosts: boolean): Json {
   const element = String.raw`By=[^;,]*;Hash=[0-9a-f]*;Cert="[^";,]*";URI=spiffe://${quoted(realm)}/ns/[^;,"\s]+`
   const policy = {
     permissions: [{ any: true }],
@@ -57,7 +59,7 @@ function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string,
   })
   const naming = { forward_client_cert_details: 'SANITIZE_SET', set_current_client_cert_details: { cert: true, uri: true } }
   return {
-    filters: [httpManager(self, statsOf(self, route), route.upstream!, [guard], naming)],
+    filters: [httpManager(self, statsOf(self, route), route.upstream!, [guard, ...filtersForHosts(hasHosts)], naming)],
     transport_socket: serverTls(alpnOf(protocol), verifiedBy(realm, [{ prefix: `spiffe://${realm}/` }]), self.incomingTls),
   }
 }

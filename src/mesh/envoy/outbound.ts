@@ -10,6 +10,7 @@ import { httpManager, tcpProxy, tracingOf } from './filters.ts'
 import { balanced, listenerAt } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
+import { filtersForHosts, setsHost } from './host-script.ts'
 
 export function addOutbound(into: Configuration, plan: SidecarPlan): void {
   const { self } = plan
@@ -23,7 +24,10 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     const routes = cluster === undefined ? called.routes() : undefined
     if (routes) into.put('routes', routeTable(name, routes))
     const { stats } = namesOf(name, self)
-    const filters = () => [cluster === undefined ? httpManager(self, stats, name, [], tracing) : tcpProxy(self, stats, cluster)]
+    const hasHosts = setsHost(routes ?? [])
+    const filters = () => [
+      cluster === undefined ? httpManager(self, stats, name, filtersForHosts(hasHosts), tracing) : tcpProxy(self, stats, cluster),
+    ]
     ways.set(name, { cluster, routes, filters, refusedMark: called.refusedMark })
     return ways.get(name)!
   }
@@ -36,7 +40,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       into.problems.add(
         `the custom listener and cluster of ${name} are ignored, because a router, splitter or failover leads to several clusters`,
       )
-    const { cluster, filters, refusedMark } = wayTo(name)
+    const { cluster, routes = [], filters, refusedMark } = wayTo(name)
     // Envoy keeps a removed cluster for its drain time, and a custom listener would still lead there.
     if (listenerJson !== undefined && !isChain && !refusedMark) {
       addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
@@ -52,7 +56,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
         enable_reuse_port,
         ...balanced(isBalanced),
       })
-    into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster, refusedMark])
+    into.add('listener', listenerAt(id, listen, {}).name, make, [self, resource, cluster, refusedMark, setsHost(routes)])
   }
   addCapture(into, plan, wayTo)
 }

@@ -14,6 +14,7 @@ import { isRefusal, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'
 import { regex, seconds, type Json } from './forms.ts'
+import { withHost } from './host-script.ts'
 import { headerMatcher, methodMatcher } from './matchers.ts'
 
 interface Targets {
@@ -128,17 +129,22 @@ export class Called {
   #action(key: string, destination: RouteDestination): Json {
     const splits = this.#chain?.chain.nodes[key]?.splits?.filter(({ weight }) => scaledWeight(weight) > 0)
     const all = splits?.length ? splits.map(({ nextNode }) => this.#resolve(nextNode)) : [this.#resolve(key)]
-    const host = hostSetBy(destination.requestHeaders)
-    const clusters = splits?.map(({ weight, definition }, i) => ({
-      name: all[i]!.cluster,
-      weight: scaledWeight(weight),
-      ...editsOf(definition),
-      host_rewrite_literal: hostSetBy(definition.requestHeaders) ?? host,
-    }))
+    const ofHost = (split?: HeaderModifiers) => {
+      const host = hostSetBy(split) ?? hostSetBy(destination.requestHeaders)
+      return host === undefined ? undefined : withHost(host)
+    }
+    const clusters = splits?.length
+      ? splits.map(({ weight, definition }, i) => ({
+          name: all[i]!.cluster,
+          weight: scaledWeight(weight),
+          ...editsOf(definition),
+          ...ofHost(definition.requestHeaders),
+        }))
+      : ofHost() && [{ name: all[0]!.cluster, weight: 1, ...ofHost() }]
     const { prefixRewrite, requestTimeoutMs, idleTimeoutMs } = destination
     const timeoutMs = plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs
     return {
-      ...(clusters?.length ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster, host_rewrite_literal: host }),
+      ...(clusters ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
       prefix_rewrite: prefixRewrite || undefined,
       ...withTimeout(timeoutMs, { ...retriesOf(destination), ...atAnotherEndpoint }),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),

@@ -13,7 +13,7 @@ const badRequests: [name: string, message: string, reason: string][] = [
   ['a method with a colon', `GE:T / HTTP/1.1\r\n${H}\r\n`, 'invalid method token'],
   ['no method', ` / HTTP/1.1\r\n${H}\r\n`, 'invalid method token'],
   ['a method that never ends', 'A'.repeat(40), 'invalid method token'],
-  ['TLS on a plain port', '\x16\x03\x01\x02\x00\x01\x00', 'invalid method token'],
+  ['TLS on a plain port', '\x16\x03\x01\x02\x00\x01\x00', 'a TLS handshake'],
   ['two spaces after the method', `GET  / HTTP/1.1\r\n${H}\r\n`, 'invalid request target'],
   ['a tab after the method', `GET\t/ HTTP/1.1\r\n${H}\r\n`, 'invalid method token'],
   ['two spaces before the version', `GET /  HTTP/1.1\r\n${H}\r\n`, 'malformed request line'],

@@ -23,17 +23,17 @@ await once(app.listen(0, '127.0.0.1'), 'listening')
 t.teardown(() => app.close().closeAllConnections())
 
 const names = ['site', 'files', 'report', 'plain'] as const
-const free = await freePorts(names.length + 1)
+const free = await freePorts(names.length + 2)
 const portOf = (name: (typeof names)[number]) => free[names.indexOf(name)]!
 const register = (Name: string, Port: number, more = {}) =>
   west.api('PUT', '/v1/agent/service/register', { Name, Port, Connect: { SidecarService: {} }, ...more })
 await west.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
 for (const name of names) await register(name, (app.address() as AddressInfo).port)
 await west.cli('share', ...names, '--with', `web@${eastName},job@${eastName}`)
-await registerWeb(
-  east,
-  names.map(name => ({ DestinationName: name, DestinationPeer: 'west', LocalBindPort: portOf(name) })),
-)
+await registerWeb(east, [
+  ...names.map(name => ({ DestinationName: name, DestinationPeer: 'west', LocalBindPort: portOf(name) })),
+  { DestinationName: 'greeter', LocalBindPort: free.at(-2), Config: { protocol: 'grpc' } },
+])
 await Promise.all([
   west.proxy('gateway', 'gateway', '--address', `127.0.0.1:${scene.westGatewayPort}`),
   west.proxy('all', 'sidecar', '--all'),
@@ -90,6 +90,11 @@ await t.test('TLS to an HTTP service', async t => {
   t.match(await found(east, /site@west/, /speaks TLS/, handshake), [/the caller speaks TLS, but the service is configured as HTTP.*"tcp"/])
 })
 
+await t.test('TLS to a gRPC service', async t => {
+  const handshake = () => once(connect(free.at(-2)!, '127.0.0.1'), 'error')
+  t.equal((await found(east, /greeter/, /speaks TLS/, handshake)).length, 1)
+})
+
 await t.test('a timeout of a sidecar is not blamed on the app', async t => {
   const hang = () => call(portOf('report'), '/hang')
   await west.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'report', Protocol: 'http', LocalRequestTimeoutMs: 700 })
@@ -119,5 +124,5 @@ await t.test('a server of TLS 1.2, which refuses a handshake without a client ce
 await t.test('a stopped gateway is one failure on each side', async t => {
   await west.proxies.get('gateway')!.stop('SIGKILL')
   t.equal((await found(west, /gateway/, /files for.*and \d+ more/s)).length, 1, 'in west')
-  t.equal((await found(east, /gateway|cannot be reached/, /west/)).length, 1, 'in east')
+  t.equal((await found(east, /gateway|cannot be reached/, /files@west.*Peer west has no healthy mesh gateway/)).length, 1, 'in east')
 })

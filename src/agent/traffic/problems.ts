@@ -221,7 +221,16 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
     const destination = shown(each)
     const { cause, advice } = explainClosed(each)
     const text = `${source} ${each.refusal ? 'may not call' : 'has no port for'} its upstream ${destination}: ${cause}.`
-    yield { kind: 'upstream-closed', severity: 'critical', source, destination, peer: each.peer, text, advice }
+    yield {
+      kind: 'upstream-closed',
+      severity: 'critical',
+      source,
+      destination,
+      peer: each.peer,
+      text,
+      advice,
+      ...(['unknown-peer', 'peering-down'].includes(each.reason) && { cause }),
+    }
   }
 }
 

@@ -10,5 +10,5 @@ export function otherListenerIn(text: string): string | undefined {
 }
 
 export function otherListenerAdvice(at: string): string {
-  return `If that is the app, let it listen on 127.0.0.1, or register the address of ${at} as its LocalServiceAddress and in its checks. A sidecar with a source address needs IPv4.`
+  return `If that is the app, let it listen on 127.0.0.1, or register ${at.replace(/^\[|\]?:\d+$/g, '')} as its LocalServiceAddress and in its checks. A sidecar with a source address needs IPv4.`
 }

@@ -7,13 +7,12 @@ import { isIPv6 } from 'node:net'
 import { readLatin1 } from '../../lib/node-internals/latin1.ts'
 import { CR, hexByte, hostByte, isDigit, LF, methodByte, SP, targetByte, valueEnd } from './chars.ts'
 import { Fields } from './fields.ts'
-import { bad } from './refusals.ts'
+import { bad, tlsHandshakeRecord } from './refusals.ts'
 
 export type Framing = 'none' | 'length' | 'chunked' | 'until-close'
 
 /** Host for HTTP/1.0 requests without one. */
 const unnamedHost = 'localhost'
-const tlsHandshakeRecord = 22
 
 /** Longest accepted reason phrase. */
 const reasonBytes = 512

@@ -9,6 +9,9 @@ export interface Refusal {
   reason: string
 }
 
+/** The first byte that a TLS client sends. */
+export const tlsHandshakeRecord = 22
+
 const refusals: Refusal[] = []
 
 function refusal(status: number, reason: string): number {

@@ -9,7 +9,7 @@ import { TokenBucket } from '../../lib/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { windowBudget } from '../link/stream-window.ts'
-import { bad, refusalOf } from '../http1/refusals.ts'
+import { bad, refusalOf, tlsHandshakeRecord } from '../http1/refusals.ts'
 import { localReply as http1LocalReply } from '../http1/writer.ts'
 import type { Http2RequestHandler } from './request-handler.ts'
 import { Exchange, type ExchangeOwner } from './exchange.ts'
@@ -108,7 +108,8 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     const length = Math.min(head.length, preface.length)
     if (head.compare(preface, 0, length, 0, length) !== 0) {
       // Possibly the incomplete first line of an HTTP/1.1 request.
-      if (!this.handler.expectsHttp1 && !head.includes(10) && head.length < this.limits.targetBytes + 64) this.head = head
+      if (!this.handler.expectsHttp1 && head[0] !== tlsHandshakeRecord && !head.includes(10) && head.length < this.limits.targetBytes + 64)
+        this.head = head
       else this.serveHttp1OrClose(head)
       return
     }
@@ -137,7 +138,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     }
     if (isHttp1) {
       socket.write(http1LocalReply(505, 'this service speaks HTTP/2: use prior knowledge', 'connection: close\r\n', false), 'latin1')
-    }
+    } else this.handler.malformed?.(0, refusalOf(head[0] === tlsHandshakeRecord ? bad.tls : bad.requestLine).reason)
     socket.resume()
     socket.destroySoon()
   }

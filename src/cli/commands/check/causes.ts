@@ -51,6 +51,10 @@ export class Causes {
     return cause
   }
 
+  takePeerGateway(peer: string): Problem | undefined {
+    return this.#remove(each => each.kind === 'gateway-down' && each.peer === peer)[0]
+  }
+
   #remove(matches: (problem: Problem) => boolean): Problem[] {
     return [...this.#left].filter(each => matches(each) && this.#left.delete(each))
   }

@@ -134,7 +134,13 @@ async function why(client: AgentClient, query: Record<string, string>): Promise<
   return decoded.value
 }
 
-async function checkImports(client: AgentClient, peer: string, rows: readonly ImportRow[], summary: TrafficSummary, causes: Causes): Promise<Result[]> {
+async function checkImports(
+  client: AgentClient,
+  peer: string,
+  rows: readonly ImportRow[],
+  summary: TrafficSummary,
+  causes: Causes,
+): Promise<Result[]> {
   const names = Object.keys(await client.json<object>('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
   const results: Result[] = []
@@ -165,8 +171,15 @@ async function checkImports(client: AgentClient, peer: string, rows: readonly Im
     peer,
     unreachable.map(each => each.service),
   )
-  const lines = groupsOf(unreachable, ({ report }) => report.text).map(group =>
-    failed(`${listed(group.map(each => each.name))}: ${group[0].report.text}`, group[0].report.next),
+  const noGateway = unreachable.length > 0 ? causes.takePeerGateway(peer) : undefined
+  const lines = groupsOf(
+    unreachable,
+    ({ report }) => noGateway ?? (report.code === 'peering-down' || report.code === 'no-gateway' ? report.code : report.text),
+  ).map(group =>
+    failed(
+      `${listed(group.map(each => each.name))}: ${noGateway?.text ?? group[0].report.text}`,
+      noGateway?.advice ?? group[0].report.next,
+    ),
   )
   return [...results, ...lines, ...pathResults(peer, probes, summary, causes)]
 }

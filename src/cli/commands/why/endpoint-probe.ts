@@ -199,7 +199,7 @@ function isAnswer({ end }: Handshake): boolean {
   return end === 'closed' || end === 'certificate'
 }
 
-function issuerOf({ issuer = '' }: X509Certificate): string {
+function issuerOf({ issuer = '' }: Partial<X509Certificate>): string {
   return `"${visible(issuer.replaceAll('\n', ', ').slice(0, 200))}"`
 }
 

@@ -118,7 +118,7 @@ await t.test('an app on another address is one cause for all its shares', async 
 await t.test('a server of TLS 1.2, which refuses a handshake without a client certificate, is reachable', async t => {
   await west.api('PUT', '/v1/config', { Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_2', TLSMaxVersion: 'TLSv1_2' } } })
   await until('the sidecars have the setting', async () => (await call(west.adminPort('all'), '/plan?for=files')).text.includes('TLSv1'))
-  t.strictSame(await findings(east, /files@west/), [])
+  t.strictSame(await findings(east, /files@west[,:]/), [])
 })
 
 await t.test('a stopped gateway is one failure on each side', async t => {

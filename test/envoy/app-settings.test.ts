@@ -35,12 +35,12 @@ for (const isEnvoy of [false, true]) {
     )
     const send = (headers: Record<string, string> = {}) => call(port, '/', { headers: { host: 'api.example', ...headers } })
     const seen = async (headers?: Record<string, string>) => (await send(headers)).json as Record<string, string>
-    // An Envoy gets a route before the listener with its script.
+    // An Envoy's open connections keep their former filters for one more request.
     const hostBecomes = (name: string) =>
-      until(
-        `the app gets ${name}`,
-        async () => (await seen({ origin: 'http://api.example' }))['origin'] === `http://${name}` && (await seen())['host'] === name,
-      )
+      until(`the app gets ${name}`, async () => {
+        const all = await Promise.all(Array.from({ length: 8 }, () => seen({ origin: 'http://api.example' })))
+        return all.every(each => each['host'] === name && each['origin'] === `http://${name}`)
+      })
     await hostBecomes('api.example')
 
     await t.test('the app sees the source address', async t => {

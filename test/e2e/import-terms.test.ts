@@ -64,14 +64,12 @@ await t.test('without an export, the call says whether the share expired or was 
   t.equal((await awaitBody(/west withdrew the share/)).status, 403, 'the port stays open to say so')
   t.ok(await awaitBody(/west withdrew the share/, proxyPort, 'http://api.virtual.west.consul/'), 'a call by name says it')
 
-  const ExpiresAt = new Date(Date.now() + 3_600_000).toISOString()
-  await run(west, 'share', 'api', '--with', web)
-  await scene.intentions('api', [{ Name: 'web', Peer: eastName, Action: 'allow', ExpiresAt }])
-  await until('the new share works', async () => (await call(apiPort, '/')).status === 200)
-  // The short share must be known here before it expires, however slow the machine is.
-  for (let seconds = 2; ; seconds *= 2) {
+  // A share that expires before the importer has heard of its time counts as withdrawn, so a slow machine gets a longer one.
+  for (const seconds of [2, 8, 32]) {
+    await run(west, 'share', 'api', '--with', web, '--for', '1h')
+    await until('the new share works', async () => (await call(apiPort, '/')).status === 200)
     await run(west, 'share', 'api', '--with', web, '--for', `${seconds}s`)
-    if ((await awaitBody(/the share expired|withdrew/).then(({ text }) => text.includes('expired'))) || seconds > 16) break
+    if ((await awaitBody(/the share expired|withdrew/)).text.includes('expired')) break
   }
   t.match((await call(apiPort, '/')).text, /the share expired at 20.*ask the operator of west to renew it/, 'an expiry is named')
   t.match(await run(east, 'why', 'web', 'api@west'), 'west does not export api to us: the share expired', 'by why, too')

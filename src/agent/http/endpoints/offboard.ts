@@ -62,6 +62,6 @@ export const offboardRoute: Route = {
     { resource: 'mesh', access: 'write' },
   ]),
   body: OffboardRequest,
-  what: "deletes a peering with the peer's exports, intentions, imports and limits; also needs intentions:write",
+  what: 'deletes a peering with its exports, intentions, imports and limits; also needs intentions:write',
   handler: offboard,
 }

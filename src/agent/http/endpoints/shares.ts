@@ -259,7 +259,7 @@ export const shareRoutes: Route[] = [
     path: sharesPath,
     needs: permission('mesh', 'write'),
     body: ShareRequest,
-    what: 'exports services to peers and allows their callers, atomically; also needs intentions:write, and service:write for members or a Host header',
+    what: 'shares services atomically; also needs intentions:write, and service:write for members or a Host',
     handler: put,
   },
   {

@@ -66,6 +66,7 @@ t.test('an import applies to a connection that is open', async t => {
 t.test('a listed host fails closed', async t => {
   t.match(await get('http://shop.west.example/'), { status: 502, text: /the peer west does not export shop/ })
   await importing({ ...all, Callers: ['web'] })
+  await until('the sidecar has the change', async () => (await get('http://api.west.example/')).status !== 200)
   t.match(await get('http://api.west.example/'), { status: 403, text: /isthmus import api@west --for job/ }, 'for a refused caller')
   await importing(all)
   t.equal((await get('http://a.b.west.example/')).text, 'public', 'a pattern covers one label')
@@ -117,7 +118,7 @@ t.test('check reports a sidecar of an earlier release', async t => {
   // Such a sidecar asks for its snapshot without the headers of later features.
   const [stream] = await once(request(`http://127.0.0.1:${east.ports.http}${internalApi.snapshot('web-sidecar-proxy')}`).end(), 'response')
   t.teardown(() => stream.destroy())
-  t.match((await east.cli('check')).stdout, problem)
+  await t.resolves(until('the report', async () => problem.test((await east.cli('check')).stdout)))
 })
 
 t.test('why names the host, and TLS to an HTTP service', async t => {

@@ -31,6 +31,8 @@ export class FakeApi {
   /** Matching requests get status 500. */
   failing: RegExp | undefined
   failures = 0
+  /** All requests get status 429 with this Retry-After. */
+  retryAfter: number | undefined
   /** Watches get no events. */
   isLagging = false
   readonly #events: { path: string; line: string }[] = []
@@ -94,6 +96,13 @@ export class FakeApi {
     this.isLagging = false
   }
 
+  /** Like a restore of etcd: the last changes are lost, and their versions are used again. */
+  restore(lostPaths: string[]): void {
+    for (const path of lostPaths) this.objects.delete(path)
+    this.#events.length -= lostPaths.length
+    for (const response of this.#watches.keys()) response.destroy()
+  }
+
   #emit(path: string, type: string, object: Stored): void {
     object.metadata.resourceVersion = String(this.#events.length + 1)
     const line = `${JSON.stringify({ type, object })}\n`
@@ -108,6 +117,7 @@ export class FakeApi {
     this.requests.push(`${method} ${url}`)
     if (headers.authorization !== `Bearer ${this.#token}`) return send(401)
     if (this.failing?.test(url)) return send(500, { message: `failure ${++this.failures}` })
+    if (this.retryAfter !== undefined) return response.writeHead(429, { 'retry-after': this.retryAfter }).end('{}')
     if (query.has('watch')) return this.#watch(path, Number(query.get('resourceVersion')), response)
     if (query.has('limit')) {
       const all = [...this.objects].flatMap(([at, object]) => (isIn(path, at) ? object : []))

@@ -119,6 +119,27 @@ t.test('a watch resumes without a list; after it has expired, only a complete li
   t.same([deleted, mirror.items.size, mirror.items.has('new')], [['1', '2'], 299, true])
 })
 
+t.test('a watch waits for Retry-After and then resumes, but lists again after a restore', async t => {
+  const { api, cluster } = await startScene(t)
+  const mirror = cluster.mirror<KubeObject>('/things')
+  await eventually(() => mirror.isCurrent)
+  const requests = (part: string) => api.requests.filter(each => each.includes(`/things?${part}`)).length
+  const beganMs = performance.now()
+  api.retryAfter = 2
+  api.endWatches(false)
+  await eventually(() => !mirror.isCurrent)
+  api.retryAfter = undefined
+  api.put('/things/late')
+  await eventually(() => mirror.items.has('late'))
+  t.ok(performance.now() - beganMs >= 1990, 'the next request waits')
+  t.equal(requests('limit=250'), 1, 'the collection is not listed again')
+  api.restore(['/things/late'])
+  await t.resolves(
+    eventually(() => !mirror.items.has('late')),
+    'the mirror follows a restored API server',
+  )
+})
+
 t.test('a Service joins the mesh with its first ready pod, honors its selector, and stays without pods', async t => {
   const { api, parts, addPod } = await startScene(t)
   const [first, second] = [addPod('shop', 'api'), addPod('shop', 'api')]

@@ -9,16 +9,24 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { readLimited } from '../../lib/read-limited.ts'
 
 const timeoutMs = 20_000
+const maxRetryAfterSeconds = 120
 export const maxResponseBytes = 128 * 1024 * 1024
 
 export class ApiError extends MeshError {
   /** 0 without a response. */
   readonly status: number
+  /** How long the API server has asked its client to wait. */
+  readonly retryAfterMs: number
 
-  constructor(status: number, message: string) {
+  constructor(status: number, message: string, retryAfterSeconds = 0) {
     super('unavailable', `Kubernetes API: ${message}`)
     this.status = status
+    this.retryAfterMs = Math.min(retryAfterSeconds || 0, maxRetryAfterSeconds) * 1000
   }
+}
+
+export function retryAfterMsOf(error: unknown): number {
+  return error instanceof ApiError ? error.retryAfterMs : 0
 }
 
 export function hasStatus(error: unknown, status: number): boolean {
@@ -70,7 +78,8 @@ export class KubeClient {
     if (statusCode < 300) return response
     const text = (await readLimited(response, maxResponseBytes)).toString()
     const message = text.startsWith('{') ? (JSON.parse(text) as { message?: string }).message : text.slice(0, 200)
-    throw new ApiError(statusCode, `${method} ${path.split('?')[0]} returned ${statusCode}: ${message}`)
+    const retryAfter = Number(response.headers['retry-after'])
+    throw new ApiError(statusCode, `${method} ${path.split('?')[0]} returned ${statusCode}: ${message}`, retryAfter)
   }
 
   get signal(): AbortSignal {

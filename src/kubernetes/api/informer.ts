@@ -4,7 +4,7 @@ import { Backoff } from '../../lib/backoff.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { LineReader } from '../../lib/line-reader.ts'
 import type { Logger } from '../../lib/log.ts'
-import { ApiError, hasStatus, maxResponseBytes, type KubeClient } from './client.ts'
+import { ApiError, hasStatus, maxResponseBytes, retryAfterMsOf, type KubeClient } from './client.ts'
 import { keyOf, type KubeObject } from './objects.ts'
 
 /** The API server ends a watch after this time. One that lasts much longer has lost its connection. */
@@ -58,22 +58,30 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
     let logged = ''
     while (!signal.aborted) {
       const startedMs = performance.now()
+      let retryAfterMs = 0
       try {
-        if (this.#version === undefined) await this.#list()
+        if (this.#version === undefined || (!this.isCurrent && (await this.#wasRestored()))) await this.#list()
         await this.#watch()
         logged = ''
       } catch (error) {
         this.isCurrent = false
-        // After any failure: a restored API server may never reach the former version.
-        this.#version = undefined
+        retryAfterMs = retryAfterMsOf(error)
+        if (!mayResume(error)) this.#version = undefined
         const problem = hasStatus(error, 410) ? 'the watch has expired' : messageOf(error)
         if (problem !== logged && !signal.aborted)
-          logger.warn({ path: this.#collection.path, problem }, 'a Kubernetes watch failed; listing again')
+          logger.warn({ path: this.#collection.path, problem }, 'a Kubernetes watch failed; retrying')
         logged = problem
       }
-      if (performance.now() - startedMs > 5000) backoff.reset()
-      else await delay(backoff.nextMs(), undefined, { ref: false })
+      const wasLong = performance.now() - startedMs > 5000
+      if (wasLong) backoff.reset()
+      await delay(Math.max(retryAfterMs, wasLong ? 0 : backoff.nextMs()), undefined, { ref: false })
     }
+  }
+
+  /** An API server that was restored from a backup would accept a watch from a later version, and stay silent. */
+  async #wasRestored(): Promise<boolean> {
+    const { metadata } = await this.#client.send<Page<Raw>>('GET', this.#url({ limit: '1' }))
+    return !(Number(metadata.resourceVersion) >= Number(this.#version))
   }
 
   async #list(): Promise<void> {
@@ -115,4 +123,9 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
   #url(query: Record<string, string>): string {
     return `${this.#collection.path}?${new URLSearchParams({ ...this.#collection.query, ...query }).toString()}`
   }
+}
+
+/** True for a lost connection and for a busy or restarting API server, which a complete list would only burden further. */
+function mayResume(error: unknown): boolean {
+  return error instanceof ApiError ? [0, 429, 502, 503].includes(error.status) : (error as NodeJS.ErrnoException).code === 'ECONNRESET'
 }

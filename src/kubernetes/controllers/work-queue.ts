@@ -2,6 +2,7 @@
 import type { ServerParts } from '../../agent/http/parts.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { retryAfterMsOf } from '../api/client.ts'
 import type { Mirror } from '../api/informer.ts'
 import type { Cluster } from '../cluster.ts'
 
@@ -31,6 +32,8 @@ export class WorkQueue {
   readonly #failed = new Map<string, { problem: string; retryAtMs: number }>()
   #running: Promise<void> | undefined
   #resyncAtMs = 0
+  /** The API server has asked for a pause. All keys are reconciled after it. */
+  #pausedUntilMs = 0
   #isClosed = false
 
   constructor(scope: Scope, work: Work) {
@@ -69,7 +72,8 @@ export class WorkQueue {
   }
 
   #isActive(): boolean {
-    const isActive = !this.#isClosed && this.#scope.cluster.agent.servers.isLeading && this.#work.needs.every(each => each.isCurrent)
+    const mayWork = !this.#isClosed && this.#scope.cluster.agent.servers.isLeading && performance.now() >= this.#pausedUntilMs
+    const isActive = mayWork && this.#work.needs.every(each => each.isCurrent)
     if (!isActive) this.#resyncAtMs = 0
     return isActive
   }
@@ -96,6 +100,7 @@ export class WorkQueue {
         const problem = messageOf(error)
         if (problem !== before?.problem && !this.#isClosed)
           this.#scope.cluster.logger.warn({ key, problem }, `cannot reconcile ${this.#work.name}; retrying`)
+        this.#pausedUntilMs = performance.now() + retryAfterMsOf(error)
         this.#failed.set(key, { problem, retryAtMs: performance.now() + retryMs })
       }
     }

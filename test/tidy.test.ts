@@ -238,7 +238,7 @@ const table: Row[] = [
   {
     at: 'src/kubernetes',
     src: [...everyMesh, 'src/agent'],
-    packages: ['node:*', 'zod'],
+    packages: ['node:*', 'zod', 'lru-cache'],
     why: 'the injector and the controllers, which only the program loads',
   },
   {

@@ -4,7 +4,7 @@ import { MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import type { KubeClient } from './api/client.ts'
 import { Informer, type Mirror } from './api/informer.ts'
-import { corePath, type ConfigMap, type CustomResource, type KubeObject, type Pod, type Service } from './api/objects.ts'
+import { corePath, type ConfigMap, type CustomResource, type KubeObject, type Pod, type ResourceRule, type Service } from './api/objects.ts'
 import { labels } from './conventions.ts'
 import { meshPodOf, type MeshPod } from './mesh-pod.ts'
 import { NameOwners, namesConfigMap } from './name-owners.ts'
@@ -22,6 +22,7 @@ export class Cluster {
   readonly configMaps: Mirror<ConfigMap>
   readonly resources: ReadonlyMap<ResourceKind, Mirror<CustomResource>>
   readonly names: NameOwners
+  readonly #resourceRules: Mirror<ResourceRule>[]
 
   constructor(client: KubeClient, settings: Settings, agent: ServerParts, logger: Logger) {
     this.client = client
@@ -33,6 +34,7 @@ export class Cluster {
     this.namespaces = this.mirror('/api/v1/namespaces', { labelSelector: labels.inject })
     this.configMaps = this.mirror(corePath(settings.namespace, 'configmaps'))
     this.resources = new Map(resourceKinds.map(kind => [kind, this.mirror(resourcePath(kind))]))
+    this.#resourceRules = ['limitranges', 'resourcequotas'].map(plural => this.mirror(`/api/v1/${plural}`))
     this.names = new NameOwners(client, settings, {
       recorded: () => this.configMap(namesConfigMap),
       tablesOf: partition => agent.partitions?.get(partition)?.tables,
@@ -50,6 +52,10 @@ export class Cluster {
 
   configMap(name: string): ConfigMap | undefined {
     return this.configMaps.items.get(`${this.settings.namespace}/${name}`)
+  }
+
+  resourceRules(namespace: string): ResourceRule[] {
+    return this.#resourceRules.flatMap(({ items }) => [...items.values()].filter(each => each.metadata.namespace === namespace))
   }
 
   /** Asks the API server, because the mirror may lag. */

@@ -11,6 +11,7 @@ import { Cluster } from './cluster.ts'
 import { keepAuthMethod } from './controllers/auth-method.ts'
 import { followServices } from './controllers/cluster-ips.ts'
 import { followConfigEntries } from './controllers/config-entries.ts'
+import { postEvents } from './controllers/events.ts'
 import { followPods } from './controllers/instances.ts'
 import { followPeerings } from './controllers/peerings.ts'
 import { publish } from './controllers/publish.ts'
@@ -19,7 +20,6 @@ import { authMethod } from './conventions.ts'
 import { startWebhook } from './inject/webhook.ts'
 import { parseSettings, serverHost } from './settings.ts'
 
-const webhookPort = 9443
 const controllers = [keepAuthMethod, followPods, followServices, followConfigEntries, followPeerings]
 
 export function kubernetesExtension(file: string, env: Record<string, string | undefined>): ServerExtension {
@@ -32,7 +32,7 @@ export function kubernetesExtension(file: string, env: Record<string, string | u
       const client = new KubeClient(`https://${hostPort(host, Number(port))}`, '/var/run/secrets/kubernetes.io/serviceaccount')
       await startControlPlane(
         new Cluster(client, settings, agent, logger),
-        { host: agent.config.advertiseAddr, port: webhookPort },
+        { host: agent.config.advertiseAddr, port: settings.webhookPort },
         closing,
       )
     },
@@ -54,6 +54,7 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
       .filter(({ tables, acl }) => names.includes(tables.partitionName) || acl.logins.method(authMethod).value),
   )
   const isTrusted = publish(scope)
+  postEvents(scope)
   // Closed before the queues, which wait for their requests.
   closing.keep(client, each => each.close())
   const acceptsLogins = (name: string) => partsOf(name)?.acl.logins.rules(authMethod).value[0] !== undefined

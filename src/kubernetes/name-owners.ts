@@ -5,11 +5,11 @@
 import type { Tables } from '../agent/catalog/tables.ts'
 import { MeshError } from '../lib/errors.ts'
 import { KeyedMutex } from '../lib/keyed-mutex.ts'
-import { podMeta } from '../mesh/kubernetes.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { hasStatus, type KubeClient } from './api/client.ts'
 import { corePath, type ConfigMap } from './api/objects.ts'
-import { checkServiceName } from './inject/inject-pod.ts'
+import { isUsedElsewhere } from './name-uses.ts'
+import { checkServiceName, isQualifiedForAnother } from './service-names.ts'
 import { partitionOfNamespace, type Settings } from './settings.ts'
 
 export const namesConfigMap = 'isthmus-names'
@@ -38,19 +38,28 @@ export class NameOwners {
     return (this.#owner(service, namespace) ?? namespace) !== namespace
   }
 
+  owns(service: string, namespace: string): boolean {
+    return this.#owner(service, namespace) === namespace
+  }
+
+  /** Why the namespace cannot claim the name; undefined if it can, or owns it. */
+  refusal(service: string, namespace: string, record = this.#sources.recorded()): string | undefined {
+    const owner = this.#owner(service, namespace, record)
+    if (owner !== undefined) return owner === namespace ? undefined : `belongs to the namespace ${owner}`
+    if (isQualifiedForAnother(service, namespace)) return 'is reserved for the namespace that it names'
+    const tables = this.#sources.tablesOf(partitionOfNamespace(this.#settings, namespace))
+    if (tables && isUsedElsewhere(tables, service, namespace)) return 'is in use outside this namespace'
+    const count = Object.values(record?.data ?? {}).filter(each => each === namespace).length
+    return count >= maxNames ? `exceeds the limit of ${maxNames} for a namespace` : undefined
+  }
+
   /** Throws unless the namespace owns the name or could claim it. */
   check(service: string, namespace: string, record = this.#sources.recorded()): void {
     checkServiceName(service)
-    const owner = this.#owner(service, namespace, record)
-    if (owner === namespace) return
-    const refuse = (reason: string) => {
-      const assign = `set "${this.#key(service, namespace)}: ${namespace}" in the ConfigMap ${this.#settings.namespace}/${namesConfigMap}`
-      throw new MeshError('permission-denied', `the service name ${service} ${reason}; choose another name, or ${assign}`)
-    }
-    if (owner !== undefined) refuse(`belongs to the namespace ${owner}`)
-    if (this.#isUsedElsewhere(service, namespace)) refuse('is in use outside this namespace')
-    if (Object.values(record?.data ?? {}).filter(each => each === namespace).length >= maxNames)
-      refuse(`exceeds the limit of ${maxNames} for a namespace`)
+    const reason = this.refusal(service, namespace, record)
+    if (reason === undefined) return
+    const assign = `set "${this.#key(service, namespace)}: ${namespace}" in the ConfigMap ${this.#settings.namespace}/${namesConfigMap}`
+    throw new MeshError('permission-denied', `the service name ${service} ${reason}; choose another name, or ${assign}`)
   }
 
   async claim(service: string, namespace: string): Promise<void> {
@@ -82,17 +91,5 @@ export class NameOwners {
   #owner(service: string, namespace: string, record = this.#sources.recorded()): string | undefined {
     const key = this.#key(service, namespace)
     return record?.data && Object.hasOwn(record.data, key) ? record.data[key] : undefined
-  }
-
-  /** By a host of this cluster, by a gateway, or by an external service behind one. */
-  #isUsedElsewhere(service: string, namespace: string): boolean {
-    const tables = this.#sources.tablesOf(partitionOfNamespace(this.#settings, namespace))
-    if (!tables) return false
-    const instances = [...tables.instances(service).value, ...tables.connectInstances(service).value]
-    return (
-      instances.some(each => each.service.meta?.[podMeta.namespace] !== namespace) ||
-      tables.configEntry('service-defaults', service).value?.destination !== undefined ||
-      (['ingress-gateway', 'api-gateway', 'terminating-gateway'] as const).some(kind => tables.configEntry(kind, service).value)
-    )
   }
 }

@@ -15,6 +15,8 @@ export const Settings = z.object({
   /** Admin partitions by namespace. */
   partitions: z.record(z.string(), z.string()).default({}),
   meshGateway: z.boolean().default(false),
+  assignedUids: z.boolean().default(false),
+  webhookPort: z.number().int().default(9443),
 })
 export type Settings = z.infer<typeof Settings>
 

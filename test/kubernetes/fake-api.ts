@@ -117,7 +117,7 @@ export class FakeApi {
     this.requests.push(`${method} ${url}`)
     if (headers.authorization !== `Bearer ${this.#token}`) return send(401)
     if (this.failing?.test(url)) return send(500, { message: `failure ${++this.failures}` })
-    if (this.retryAfter !== undefined) return response.writeHead(429, { 'retry-after': this.retryAfter }).end('{}')
+    if (this.retryAfter !== undefined) return response.writeHead(429, { 'retry-after': String(this.retryAfter) }).end('{}')
     if (query.has('watch')) return this.#watch(path, Number(query.get('resourceVersion')), response)
     if (query.has('limit')) {
       const all = [...this.objects].flatMap(([at, object]) => (isIn(path, at) ? object : []))

@@ -4,7 +4,8 @@ import { createServer } from 'node:http'
 import { createServer as createHttp2 } from 'node:http2'
 import type { AddressInfo, Server } from 'node:net'
 import t from 'tap'
-import type { Container, Labels, PodTemplate } from '../../src/kubernetes/api/objects.ts'
+import type { Container, Labels, PodTemplate, ResourceRule } from '../../src/kubernetes/api/objects.ts'
+import { fitResources } from '../../src/kubernetes/inject/fit-resources.ts'
 import { injectManifests, parseMeshConfigMap } from '../../src/kubernetes/inject/inject-manifests.ts'
 import { injectPod } from '../../src/kubernetes/inject/inject-pod.ts'
 import { podConfigOf } from '../../src/kubernetes/pod/pod-config.ts'
@@ -71,7 +72,7 @@ t.test('a pod that cannot be protected is refused with the reason', t => {
   t.throws(() => inject({ 'connect-service-upstreams': 'db:1:dc2' }), /NAME.svc.PEER.peer:PORT/)
   t.throws(() => inject({ 'connect-service-upstreams': 'db:8080' }), /port 8080 is already used/)
   t.throws(() => inject({ 'transparent-proxy-exclude-inbound-ports': '1 accept' }), /names of ports/)
-  t.throws(() => inject({}, {}, { serviceAccountName: 'default' }), /set serviceAccountName/)
+  t.throws(() => inject({ 'connect-service': 'mesh-gateway' }), /reserved/)
   t.throws(() => inject({}, {}, { securityContext: { runAsUser: 5995 } }), /would bypass/)
   t.throws(() => inject({}, { ports: [{ containerPort: 20_000 }] }), /port 20000/)
   t.throws(() => inject({}, { livenessProbe: { tcpSocket: { port: 'other' } } }), /declare it/)
@@ -82,6 +83,63 @@ t.test('without capture, the sidecar reserves the ports that are not open', t =>
   const livenessProbe = { tcpSocket: { port: 'admin' } }
   const { spec, config } = inject({ 'transparent-proxy': 'false', 'transparent-proxy-exclude-inbound-ports': 'admin' }, { livenessProbe })
   t.same([spec.initContainers!.length, config.reservedPorts, spec.containers[0]!.livenessProbe], [1, [8080], livenessProbe])
+  t.end()
+})
+
+t.test("without capture, a container's own proxy variables keep their effect", t => {
+  const explicit = { 'transparent-proxy': 'false' }
+  const envOf = (container: Partial<Container>) => {
+    const { spec, warnings } = inject(explicit, { ports: [], ...container })
+    return {
+      env: spec.containers[0]!.env!.map(({ name, value }) => `${name}=${value}`).filter(each => !/^HTTP_PROXY=.*15002/i.test(each)),
+      warnings,
+    }
+  }
+  t.same(
+    envOf({ env: [{ name: 'NO_PROXY', value: '.corp' }] }).env,
+    ['NO_PROXY=.corp', 'no_proxy=$(NO_PROXY),localhost,127.0.0.1,::1'],
+    'the spelling that curl prefers includes the other',
+  )
+  const fromConfigMap = envOf({ envFrom: [{}] })
+  t.match(fromConfigMap.env, [/^no_proxy=\$\(no_proxy\),\$\(NO_PROXY\),/], 'those of envFrom are included')
+  t.match(fromConfigMap.warnings, [/envFrom/], 'a warning says that its http_proxy is replaced')
+  const own = envOf({ env: [{ name: 'HTTP_PROXY', value: 'http://proxy.corp' }] })
+  t.same(own.env, ['HTTP_PROXY=http://proxy.corp'], 'its own proxy is not overridden in the other spelling')
+  t.match(own.warnings, [/only through upstream ports/], 'a warning names the consequence')
+  t.end()
+})
+
+t.test("the sidecar's resources fit the rules of the namespace", t => {
+  const defaults = { requests: { cpu: '20m', memory: '96Mi' }, limits: { memory: '512Mi' } }
+  const fit = (spec: ResourceRule['spec']) => fitResources(defaults, [{ metadata: { name: 'rule' }, spec }])
+  const range = (limits: object) => fit({ limits: [{ type: 'Container', ...limits }] })
+  t.same(fit({ hard: { pods: '10' } }), defaults, 'another rule changes nothing')
+  t.has(fit({ hard: { 'limits.cpu': '4' } }), { limits: { cpu: '500m' } }, 'a quota gets the limit that it counts')
+  t.has(range({ max: { memory: '0.25Gi' } }), { limits: { memory: String(2 ** 28) } }, 'a maximum lowers the limit')
+  t.has(range({ min: { cpu: '0.1' } }), { requests: { cpu: '100m' } }, 'a minimum raises the request')
+  t.has(
+    range({ default: { cpu: '10m' } }),
+    { requests: { cpu: '10m' }, limits: { cpu: '10m' } },
+    'the request stays within the default limit',
+  )
+  t.has(range({ maxLimitRequestRatio: { cpu: '3' } }), { requests: { cpu: '167m' } }, 'a ratio raises the request')
+  t.end()
+})
+
+t.test('a container that another webhook adds gets its probes redirected, and a repeated review changes nothing', t => {
+  const review = (spec: PodTemplate['spec']) => {
+    const { patch } = injectPod({ spec }, { ...mesh, namespace: { name: 'shop' }, probeKey: 'other' })
+    return { ...spec, ...Object.fromEntries(patch.slice(1).map(each => [each.path.split('/')[2], each.value])) } as PodTemplate['spec']
+  }
+  const { spec } = inject({}, { livenessProbe: { tcpSocket: { port: 'http' } } })
+  t.same(review(spec), spec, 'an unchanged pod stays as it is')
+  const later = review({ ...spec, containers: [...spec.containers, { name: 'agent', readinessProbe: { tcpSocket: { port: 8200 } } }] })
+  t.has(
+    later.containers[1]!.readinessProbe,
+    { httpGet: { path: '/probes/1', httpHeaders: [{ value: 'key' }] } },
+    'the probe goes to the sidecar',
+  )
+  t.has(podConfigOf({ spec: later })!.probes, [{ port: 8080 }, { port: 8200 }], 'the sidecar knows it')
   t.end()
 })
 

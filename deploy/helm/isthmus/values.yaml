@@ -9,6 +9,10 @@ datacenter: dc1
 clusterDomain: cluster.local
 # Admin partitions by namespace, for namespaces that repeat service names: {staging: staging}
 partitions: {}
+# true on OpenShift, which assigns each namespace its users. Sidecars with capture still need their own.
+assignedUids: false
+# true in a cluster that denies traffic by default: creates NetworkPolicies for the servers and gateways.
+networkPolicies: false
 
 ca:
   # A Secret with an issuer of your company's CA, as cert-manager writes it: tls.crt, tls.key, and the anchor in ca.crt.
@@ -22,6 +26,8 @@ server:
     endpoints: []
     # A Secret with ca.crt, tls.crt and tls.key for etcd, and encrypt (from `isthmus keygen`).
     secretName: isthmus-etcd
+  # The API server must reach this port of the pods. Private GKE clusters allow 10250.
+  webhookPort: 9443
   storage: 2Gi
   storageClass: ''
   # Further agent settings: docs/configuration.md

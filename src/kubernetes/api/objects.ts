@@ -37,6 +37,7 @@ export interface Handler {
 export interface Container {
   name: string
   env?: { name: string; value?: string; valueFrom?: unknown }[]
+  envFrom?: object[]
   ports?: { name?: string; containerPort: number; protocol?: string }[]
   securityContext?: { runAsUser?: number; [field: string]: unknown }
   startupProbe?: Handler
@@ -47,7 +48,13 @@ export interface Container {
 }
 
 export interface PodTemplate {
-  metadata?: { labels?: Labels; annotations?: Labels }
+  metadata?: {
+    name?: string
+    generateName?: string
+    ownerReferences?: { kind: string; name: string; controller?: boolean }[]
+    labels?: Labels
+    annotations?: Labels
+  }
   spec: {
     containers: Container[]
     initContainers?: Container[]
@@ -70,6 +77,11 @@ export interface Service extends KubeObject {
     ports?: { port: number; targetPort?: number | string; protocol?: string }[]
   }
   status?: { loadBalancer?: { ingress?: { ip?: string; hostname?: string }[] } }
+}
+
+/** A LimitRange or a ResourceQuota. */
+export interface ResourceRule extends KubeObject {
+  spec: { limits?: { type: string; min?: Labels; max?: Labels; default?: Labels; maxLimitRequestRatio?: Labels }[]; hard?: Labels }
 }
 
 /** Also a Secret, whose values are base64. */

@@ -5,6 +5,9 @@ import { ports, probeKeyHeader } from '../conventions.ts'
 import type { AppProbe, PodConfig } from '../pod/pod-config.ts'
 import { portOf } from './annotations.ts'
 
+const proxyNames = ['http_proxy', 'HTTP_PROXY']
+const noProxyNames = ['no_proxy', 'NO_PROXY']
+
 /** Changes the container, and adds to `config.probes`. */
 export function redirectProbes(container: Container, config: PodConfig, openPorts: readonly number[]): void {
   const { startupProbe, readinessProbe, livenessProbe, lifecycle } = container
@@ -35,17 +38,28 @@ export function awaitDrain(container: Container, { probeKey }: PodConfig): void 
   container.lifecycle = { ...container.lifecycle, preStop: container.lifecycle?.preStop ?? { httpGet } }
 }
 
-/** They come first, so that the container's own variables can refer to them. */
-export function addVariables(container: Container, { mode, upstreams }: PodConfig): void {
-  const added = new Map<string, string>()
-  for (const { destinationName, localBindPort } of upstreams) {
+/** The variables of upstreams come first, so that the container's own can refer to them. Returns warnings. */
+export function addVariables(container: Container, { mode, upstreams }: PodConfig): string[] {
+  const own = container.env ?? []
+  const has = (name: string) => own.some(each => each.name === name)
+  const added = (entries: [string, string][]) => [...new Map(entries)].flatMap(([name, value]) => (has(name) ? [] : { name, value }))
+  const ofUpstreams = upstreams.flatMap(({ destinationName, localBindPort }): [string, string][] => {
     const prefix = `${destinationName.toUpperCase().replaceAll('-', '_')}_CONNECT_SERVICE`
-    added.set(`${prefix}_HOST`, '127.0.0.1').set(`${prefix}_PORT`, String(localBindPort))
-  }
-  if (mode === 'explicit') {
-    for (const name of ['http_proxy', 'HTTP_PROXY']) added.set(name, `http://127.0.0.1:${ports.httpProxy}`)
-    for (const name of ['no_proxy', 'NO_PROXY']) added.set(name, 'localhost,127.0.0.1,::1')
-  }
-  for (const { name } of container.env ?? []) added.delete(name)
-  if (added.size > 0) container.env = [...Array.from(added, ([name, value]) => ({ name, value })), ...(container.env ?? [])]
+    return [
+      [`${prefix}_HOST`, '127.0.0.1'],
+      [`${prefix}_PORT`, String(localBindPort)],
+    ]
+  })
+  const ownProxy = proxyNames.find(has)
+  const setsProxy = mode === 'explicit' && ownProxy === undefined
+  // The kubelet expands a reference to an earlier variable, including those of envFrom, and leaves an unknown one as harmless text.
+  const inherited = noProxyNames.flatMap(name => (has(name) || container.envFrom ? `$(${name})` : []))
+  const proxy = added(setsProxy ? proxyNames.map(name => [name, `http://127.0.0.1:${ports.httpProxy}`]) : [])
+  const noProxy = added(setsProxy ? noProxyNames.map(name => [name, [...inherited, 'localhost,127.0.0.1,::1'].join(',')]) : [])
+  const [before, after] = inherited.length > 0 ? [proxy, noProxy] : [[...proxy, ...noProxy], []]
+  const env = [...added(ofUpstreams), ...before, ...own, ...after]
+  if (env.length > 0) container.env = env
+  if (mode !== 'explicit') return []
+  if (ownProxy) return [`the container ${container.name} keeps its own ${ownProxy}, so it reaches the mesh only through upstream ports`]
+  return container.envFrom ? [`the container ${container.name} gets the sidecar as its http_proxy, in place of any from envFrom`] : []
 }

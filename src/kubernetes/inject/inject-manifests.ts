@@ -53,7 +53,7 @@ export function injectManifests(text: string, file: string, mesh: Mesh, defaultN
       const pod = fieldAt(workload, templatePaths.get(workload.kind!)!)
       Template.parse(pod)
       const namespace = { name: workload.metadata?.namespace ?? defaultNamespace }
-      const injection = injectPod(pod as PodTemplate, { ...mesh, namespace, probeKey: randomUUID() })
+      const injection = injectPod(pod as PodTemplate, { ...mesh, namespace, workload: workload.metadata?.name, probeKey: randomUUID() })
       for (const { path, value } of injection.patch) {
         const fields = path.split('/').slice(1)
         Object.assign(fieldAt(pod, fields.slice(0, -1)) as object, { [fields.at(-1)!]: value })

@@ -2,13 +2,14 @@
 import { MeshError } from '../../lib/errors.ts'
 import { checkMeta } from '../../mesh/registration.ts'
 import { capturePorts } from '../../mesh/transparent.ts'
-import type { Container, Labels, PodTemplate } from '../api/objects.ts'
-import { apiGroup, labels, ports, proxyUid } from '../conventions.ts'
+import type { Container, Labels, PodTemplate, ResourceRule } from '../api/objects.ts'
+import { apiGroup, labels, ports, proxyContainer, proxyUid } from '../conventions.ts'
 import { podConfigOf, type PodConfig } from '../pod/pod-config.ts'
+import { checkServiceName, nameProblem, qualifiedName, workloadOf } from '../service-names.ts'
 import { partitionOfNamespace, serverHost, type Settings } from '../settings.ts'
 import { Annotations, portOf, upstreamOf } from './annotations.ts'
 import { addVariables, awaitDrain, redirectProbes } from './app-containers.ts'
-import { captureContainer, proxyVolumes, sharedFields, sidecarContainer } from './proxy-containers.ts'
+import { captureContainer, captureName, configText, proxyVolumes, sharedFields, sidecarContainer } from './proxy-containers.ts'
 
 export interface InjectOptions {
   settings: Settings
@@ -16,7 +17,20 @@ export interface InjectOptions {
   ca: string
   namespace: { name: string; labels?: Labels }
   probeKey: string
+  resourceRules?: readonly ResourceRule[]
+  /** For the template in a manifest, which has no owner yet. */
+  workload?: string | undefined
+  /** Only a server knows which names are free. */
+  chooseName?: (wanted: WantedName) => ChosenName
 }
+
+export interface WantedName {
+  name: string
+  /** The name is that of the workload, so nobody has chosen it for the mesh. */
+  isDerived: boolean
+}
+
+export type ChosenName = Pick<PodConfig, 'service' | 'notice'>
 
 export interface Injection {
   /** Absent for a pod that stays outside the mesh. */
@@ -32,9 +46,8 @@ const refused = (text: string) => new MeshError('invalid', text)
 
 export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   const injected = podConfigOf(pod)
-  // `kubectl debug --copy-to` copies the containers without the labels.
-  if (injected) return { service: injected.service, patch: [labelPatch(pod, injected.service)], warnings: [] }
   const annotations = new Annotations(pod.metadata?.annotations)
+  if (injected) return adaptAddedContainers(pod, injected, annotations)
   const isRequested = annotations.flag('connect-inject')
   if (!(isRequested ?? options.namespace.labels?.[labels.inject] !== 'opt-in')) return { patch: [], warnings: [] }
   if (pod.spec.hostNetwork) {
@@ -53,23 +66,23 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   if (isTransparent) checkCapture(pod, apps, options.namespace)
   else config.reservedPorts = closedPorts
 
-  for (const each of apps) {
-    redirectProbes(each, config, openPorts)
-    addVariables(each, config)
-  }
+  for (const each of apps) redirectProbes(each, config, openPorts)
+  const variableWarnings = apps.flatMap(each => addVariables(each, config))
   if (config.port !== undefined) for (const each of containers) awaitDrain(each, config)
-  const shared = sharedFields(options.settings, annotations)
+  const shared = sharedFields(options.settings, annotations, options.resourceRules)
   const udpPorts = apps.flatMap(each => each.ports ?? []).flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
   const open = { tcp: openPorts, udp: [...new Set([...udpPorts, ...openPorts])] }
   const added = [
     isTransparent ? captureContainer(shared, config, annotations, open) : [],
-    sidecarContainer(shared, config, options.ca),
+    sidecarContainer(shared, config, options.ca, options.settings.assignedUids && !isTransparent),
   ].flat()
   const spec = { containers, initContainers: [...added, ...initContainers], volumes: [...volumes, ...proxyVolumes] }
   return {
     service: config.service,
     patch: [labelPatch(pod, config.service), ...Object.entries(spec).map(([name, value]) => add(`/spec/${name}`, value))],
     warnings: [
+      ...(config.notice ? [config.notice] : []),
+      ...variableWarnings,
       ...portWarnings(config, closedPorts),
       ...udpPorts.map(port => `UDP port ${port} is open without mTLS or intentions; restrict it with a NetworkPolicy`),
       ...annotations.unused.map(key => `the annotation ${key} has no effect`),
@@ -78,19 +91,38 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   }
 }
 
-/** A service's token may also write NAME-sidecar-proxy, and a mesh gateway speaks for the callers of peers. */
-export function checkServiceName(name: string): void {
-  if (!/^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/.test(name))
-    throw refused(`${JSON.stringify(name)} is not a service name; use up to 63 lowercase letters, digits, "-" and "_"`)
-  if (/^(?:consul|mesh-gateway)$|-sidecar-proxy$/.test(name)) throw refused(`the service name ${name} is reserved; choose another`)
+/** The API server asks again if another webhook has changed the pod. `kubectl debug --copy-to` copies the containers without the labels. */
+function adaptAddedContainers(pod: PodTemplate, config: PodConfig, annotations: Annotations): Injection {
+  const { containers, initContainers = [] } = JSON.parse(JSON.stringify(pod.spec)) as PodTemplate['spec']
+  const all = [...containers, ...initContainers]
+  const apps = all.filter(each => each.name !== proxyContainer && each.name !== captureName)
+  const openPorts = annotations.list(openPortsAnnotation, 'numbers or names of ports', text => portOf(text, apps))
+  const probeCount = config.probes.length
+  for (const each of apps) {
+    redirectProbes(each, config, [ports.probes, ...openPorts])
+    addVariables(each, config)
+  }
+  const variable = all.find(each => each.name === proxyContainer)!.env!.find(each => each.name === 'ISTHMUS_POD')!
+  if (config.probes.length > probeCount) variable.value = configText(config)
+  const patch = [labelPatch(pod, config.service), add('/spec/containers', containers), add('/spec/initContainers', initContainers)]
+  return { service: config.service, patch, warnings: [] }
+}
+
+function nameOf(pod: PodTemplate, annotations: Annotations, options: InjectOptions): ChosenName {
+  const annotated = annotations.text('connect-service')
+  if (annotated !== undefined) checkServiceName(annotated)
+  const given = annotated ?? (pod.spec.serviceAccountName || 'default')
+  const isDerived = given === 'default'
+  const name = isDerived ? (options.workload ?? workloadOf(pod)) : given
+  if (!name) throw refused(`the pod has no name; set serviceAccountName, or the annotation ${apiGroup}/connect-service`)
+  if (options.chooseName) return options.chooseName({ name, isDerived })
+  if (!isDerived && !nameProblem(name)) return { service: name }
+  const service = qualifiedName(name, options.namespace.name)
+  return { service, notice: `the pod joins the mesh as ${service}; for another name, set the annotation ${apiGroup}/connect-service` }
 }
 
 function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations, options: InjectOptions): PodConfig {
   const { settings, namespace, probeKey } = options
-  const service = annotations.text('connect-service') ?? (pod.spec.serviceAccountName || 'default')
-  if (service === 'default')
-    throw refused(`the service account "default" names no service; set serviceAccountName, or the annotation ${apiGroup}/connect-service`)
-  checkServiceName(service)
   const meta = annotations.withPrefix('service-meta-')
   const problem = checkMeta(meta)
   if (problem !== undefined) throw refused(`correct the service-meta annotations: ${problem}`)
@@ -98,7 +130,7 @@ function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations,
     annotations.flag('transparent-proxy') ?? new Annotations(namespace.labels).flag('transparent-proxy') ?? settings.transparentProxy
   return {
     mode: isTransparent ? 'transparent' : 'explicit',
-    service,
+    ...nameOf(pod, annotations, options),
     server: `https://${serverHost(settings)}:8501`,
     partition: partitionOfNamespace(settings, namespace.name),
     port: annotations.one('connect-service-port', 'the number or name of one port', text => portOf(text, apps)) ?? tcpPorts(apps)[0],

@@ -1,17 +1,22 @@
 /** The containers and volumes that injection adds. The sidecar satisfies Pod Security `restricted`; only the capture container has a capability. */
 import { hash } from 'node:crypto'
-import type { Container } from '../api/objects.ts'
+import type { Container, ResourceRule } from '../api/objects.ts'
 import { audience, paths, ports, proxyContainer, proxyUid } from '../conventions.ts'
 import type { PodConfig } from '../pod/pod-config.ts'
 import type { Settings } from '../settings.ts'
 import { networkOf, portOf, type Annotations } from './annotations.ts'
+import { fitResources } from './fit-resources.ts'
 
 type Shared = Pick<Settings, 'image' | 'imagePullPolicy' | 'resources'>
 
+export const captureName = 'isthmus-capture'
+
 const hardened = () => ({ readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, seccompProfile: { type: 'RuntimeDefault' } })
 
-export function sharedFields({ image, imagePullPolicy, resources: defaults }: Settings, annotations: Annotations): Shared {
-  const resources = structuredClone(defaults)
+/** Annotations override the resources, whatever the rules of the namespace say. */
+export function sharedFields(settings: Settings, annotations: Annotations, rules: readonly ResourceRule[] = []): Shared {
+  const { image, imagePullPolicy } = settings
+  const resources: Shared['resources'] = { ...fitResources(settings.resources, rules) }
   for (const kind of ['request', 'limit']) {
     for (const resource of ['cpu', 'memory']) {
       const value = annotations.text(`sidecar-proxy-${resource}-${kind}`)
@@ -44,7 +49,7 @@ export function captureContainer(
   }
   const args = Object.entries(flags).flatMap(([flag, values]) => values.map(value => `--${flag}=${value}`))
   return {
-    name: 'isthmus-capture',
+    name: captureName,
     ...shared,
     args: ['connect', 'redirect-traffic', '--dns', '--close-inbound-udp', ...args],
     securityContext: { ...hardened(), runAsUser: 0, runAsNonRoot: false, capabilities: { drop: ['ALL'], add: ['NET_ADMIN'] } },
@@ -52,7 +57,13 @@ export function captureContainer(
   }
 }
 
-export function sidecarContainer(shared: Shared, config: PodConfig, ca: string): Container {
+/** The value of ISTHMUS_POD. The kubelet would expand $(NAME) in it. */
+export function configText(config: PodConfig): string {
+  return JSON.stringify(config).replaceAll('$', '\\u0024')
+}
+
+/** `hasAssignedUid`: the cluster chooses the user, as OpenShift does. Capture needs a known one. */
+export function sidecarContainer(shared: Shared, config: PodConfig, ca: string, hasAssignedUid: boolean): Container {
   const fields = { POD_NAME: 'metadata.name', POD_NAMESPACE: 'metadata.namespace', POD_UID: 'metadata.uid', POD_IPS: 'status.podIPs' }
   const probe = (path: string) => ({ httpGet: { port: ports.probes, path }, timeoutSeconds: 5 })
   return {
@@ -61,8 +72,7 @@ export function sidecarContainer(shared: Shared, config: PodConfig, ca: string):
     restartPolicy: 'Always',
     args: ['pod-proxy'],
     env: [
-      // The kubelet would expand $(NAME).
-      { name: 'ISTHMUS_POD', value: JSON.stringify(config).replaceAll('$', '\\u0024') },
+      { name: 'ISTHMUS_POD', value: configText(config) },
       { name: 'ISTHMUS_POD_CA', value: ca },
       ...Object.entries(fields).map(([name, fieldPath]) => ({ name, valueFrom: { fieldRef: { fieldPath } } })),
     ],
@@ -73,8 +83,7 @@ export function sidecarContainer(shared: Shared, config: PodConfig, ca: string):
     lifecycle: { preStop: { exec: { command: ['touch', paths.stopping] } } },
     securityContext: {
       ...hardened(),
-      runAsUser: proxyUid,
-      runAsGroup: groupOf(config),
+      ...(!hasAssignedUid && { runAsUser: proxyUid, runAsGroup: groupOf(config) }),
       runAsNonRoot: true,
       capabilities: { drop: ['ALL'] },
     },

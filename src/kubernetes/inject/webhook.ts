@@ -20,10 +20,18 @@ import { resourceKinds } from '../resources/kinds.ts'
 import { entryOf, parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { partitionOfResource } from '../resources/status.ts'
 import { serverHost } from '../settings.ts'
-import { injectPod } from './inject-pod.ts'
+import { injectPod, type InjectOptions } from './inject-pod.ts'
+import { PodNames } from './pod-names.ts'
 
 const maxBytes = 4 * 1024 * 1024
-const Review = z.object({ request: z.object({ uid: z.string(), namespace: z.string().regex(/^[a-z0-9-]{1,63}$/), object: z.unknown() }) })
+const Review = z.object({
+  request: z.object({
+    uid: z.string(),
+    namespace: z.string().regex(/^[a-z0-9-]{1,63}$/),
+    object: z.unknown(),
+    dryRun: z.boolean().default(false),
+  }),
+})
 
 /** Also serves the server's readiness probe. Returns the port. */
 export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () => boolean, closing: Closing): Promise<number> {
@@ -31,10 +39,11 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
   const issue = () => ca.issueServerCertificate([serverHost(cluster.settings)])
   const contextOf = ({ certPem, privateKeyPem }: ServerCertificate) => ({ cert: certPem, key: privateKeyPem })
   const first = await issue()
+  const podNames = new PodNames(cluster)
   // The API server must be the one that closes an idle connection: it does not repeat a review.
   const server = createServer({ ...contextOf(first), requestTimeout: 10_000, keepAliveTimeout: 120_000 }, (request, response) => {
     if (request.method !== 'POST') return void response.writeHead(isReady() ? 200 : 503).end()
-    review(request, cluster).then(
+    review(request, cluster, podNames).then(
       body => response.writeHead(200, { 'content-type': 'application/json' }).end(JSON.stringify(body)),
       () => response.writeHead(400).end('send an AdmissionReview of a pod\n'),
     )
@@ -47,10 +56,12 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
   return (server.address() as AddressInfo).port
 }
 
-async function review(message: IncomingMessage, cluster: Cluster): Promise<object> {
-  const { uid, namespace, object } = Review.parse(JSON.parse((await readLimited(message, maxBytes)).toString())).request
+async function review(message: IncomingMessage, cluster: Cluster, podNames: PodNames): Promise<object> {
+  const { uid, namespace, object, dryRun } = Review.parse(JSON.parse((await readLimited(message, maxBytes)).toString())).request
   const decide = async () =>
-    message.url!.startsWith('/validate') ? validate(object as CustomResource, cluster) : admit(object as PodTemplate, namespace, cluster)
+    message.url!.startsWith('/validate')
+      ? validate(object as CustomResource, cluster)
+      : admit(object as PodTemplate, namespace, cluster, wanted => podNames.choose(wanted, namespace, dryRun))
   const response = await decide().catch((error: unknown) => ({
     allowed: false,
     status: { code: 403, message: messageOf(error) },
@@ -66,10 +77,11 @@ function validate(resource: CustomResource, { settings }: Cluster): object {
   return { allowed: true }
 }
 
-async function admit(pod: PodTemplate, name: string, cluster: Cluster): Promise<object> {
+async function admit(pod: PodTemplate, name: string, cluster: Cluster, chooseName: Required<InjectOptions>['chooseName']): Promise<object> {
   const { settings, names, rootsPem: ca } = cluster
   const { metadata: namespace } = await cluster.meshNamespace(name)
-  const { service, patch, warnings } = injectPod(pod, { settings, ca, namespace, probeKey: randomUUID() })
+  const resourceRules = cluster.resourceRules(name)
+  const { service, patch, warnings } = injectPod(pod, { settings, ca, namespace, resourceRules, chooseName, probeKey: randomUUID() })
   if (service === undefined) return { allowed: true, warnings }
   names.check(service, name)
   return { allowed: true, warnings, patchType: 'JSONPatch', patch: Buffer.from(JSON.stringify(patch)).toString('base64') }

@@ -24,6 +24,8 @@ const Upstream = z.object({
 export const PodConfig = z.object({
   mode: z.enum(['transparent', 'explicit', 'gateway']),
   service: z.string(),
+  /** Why `service` is a qualified name. */
+  notice: z.string().optional(),
   server: z.string(),
   partition: z.string().optional(),
   port: port.optional(),

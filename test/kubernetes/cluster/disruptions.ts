@@ -98,7 +98,7 @@ t.test('helm upgrade to another image, after which injection works (linkerd2#189
     const next = `${image}-${Date.now()}`
     await sh(`ctr -n k8s.io images tag ${image} ${next}`)
     await t.rejects(sh(`helm upgrade ${chart} --set image=${next}`), /peers know it as east/)
-    await sh(`helm upgrade ${chart} --reuse-values --set image=${next},partitions.staging=staging --wait`)
+    await sh(`helm upgrade ${chart} --reset-then-reuse-values --set image=${next},partitions.staging=staging --wait`)
     await injects()
     t.match(await dryRun('shop', pod('api')), next)
     t.equal(await sh("kubectl get -n isthmus configmap/isthmus-names -o jsonpath='{.data.api}'"), 'shop')

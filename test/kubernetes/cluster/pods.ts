@@ -60,10 +60,19 @@ t.test('a pod outside the mesh is refused, and can be called', async t => {
   await sh('kubectl delete -n outside pod/client')
 })
 
-t.test('the same account name in another namespace is refused at admission and at login', async t => {
+t.test('the same account name in another namespace gets a qualified name, and is refused at login', async t => {
   await namespace('staging', enabled)
   await apply('staging', account('api'))
-  await t.rejects(dryRun('staging', pod('api')), /the service name api belongs to the namespace shop/)
+  const rules = { apiVersion: 'v1', metadata: { name: 'rules' } }
+  const limits = [{ type: 'Container', max: { cpu: '1', memory: '400Mi' }, min: { cpu: '30m' }, defaultRequest: { cpu: '30m' } }]
+  await apply('staging', { ...rules, kind: 'LimitRange', spec: { limits } })
+  await wait('the rules accept a pod', () => dryRun('staging', pod('api')))
+  await apply('staging', pod('api'))
+  await t.resolves(sh('kubectl wait -n staging --for condition=Ready --timeout 180s pod/api'), 'it runs within a LimitRange')
+  const event = () =>
+    sh('kubectl get events -n staging | grep "as api-in-ns-staging, because the service name api belongs to the namespace shop"')
+  await t.resolves(wait('its event', event), 'an event says why')
+  await sh('kubectl delete -n staging pod/api limitrange/rules')
   await namespace('staging', { 'isthmus.mesh/inject': 'opt-in' })
   await sh('kubectl get configmap isthmus -n isthmus -o yaml > mesh.yaml')
   const inject = (to: string, app: string) =>

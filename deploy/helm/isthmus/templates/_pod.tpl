@@ -8,9 +8,11 @@ nodeSelector: {{ toJson $values.nodeSelector }}
 tolerations: {{ toJson $values.tolerations }}
 securityContext:
   runAsNonRoot: true
+  {{- if not $root.Values.assignedUids }}
   runAsUser: 5995
   runAsGroup: 5995
   fsGroup: 5995
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 topologySpreadConstraints:

@@ -8,10 +8,11 @@
 {{- if ne $installed .Values.datacenter }}
 {{- fail (printf "the datacenter cannot be renamed, because peers know it as %s: add --reuse-values, or --set datacenter=%s" $installed $installed) }}
 {{- end }}
-{{- $settings := merge (pick .Values "image" "imagePullPolicy" "clusterDomain" "partitions") (dict "namespace" .Release.Namespace) }}
+{{- $settings := merge (pick .Values "image" "imagePullPolicy" "clusterDomain" "partitions" "assignedUids") (dict "namespace" .Release.Namespace) }}
 {{- $_ := set $settings "meshGateway" .Values.meshGateway.enabled }}
 {{- $_ = set $settings "transparentProxy" .Values.sidecar.transparentProxy }}
 {{- $_ = set $settings "resources" (.Values.sidecar.resources | default dict) }}
+{{- $_ = set $settings "webhookPort" (.Values.server.webhookPort | default 9443) }}
 {{- $config := deepCopy .Values.server.config }}
 {{- if (.Values.ca).existingSecret }}
 {{- $files := dict "anchor_file" "/etc/isthmus-ca/ca.crt" "cert_file" "/etc/isthmus-ca/tls.crt" "key_file" "/etc/isthmus-ca/tls.key" }}

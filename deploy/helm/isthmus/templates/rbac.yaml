@@ -8,6 +8,8 @@ kind: ClusterRole
 metadata: { name: isthmus }
 rules:
   - { apiGroups: [''], resources: [pods, services, namespaces], verbs: [get, list, watch] }
+  - { apiGroups: [''], resources: [limitranges, resourcequotas], verbs: [list, watch] }
+  - { apiGroups: [''], resources: [events], verbs: [create] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
   - { apiGroups: [isthmus.mesh], resources: ['*'], verbs: [list, watch] }
   - { apiGroups: [isthmus.mesh], resources: ['*/status'], verbs: [patch] }

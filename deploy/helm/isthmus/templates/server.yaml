@@ -67,7 +67,7 @@ spec:
             {{- end }}
           ports:
             - { name: https, containerPort: 8501 }
-            - { name: webhook, containerPort: 9443 }
+            - { name: webhook, containerPort: {{ $server.webhookPort | default 9443 }} }
           readinessProbe:
             httpGet: { scheme: HTTPS, port: webhook, path: /ready }
             periodSeconds: 2

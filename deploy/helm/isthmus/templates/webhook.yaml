@@ -8,6 +8,8 @@ webhooks:
     admissionReviewVersions: [v1]
     sideEffects: None
     failurePolicy: Fail
+    # For the probes of containers that other webhooks add.
+    reinvocationPolicy: IfNeeded
     clientConfig:
       service: { name: isthmus, namespace: {{ $.Release.Namespace | quote }}, port: 443, path: /inject }
     rules:

@@ -1,0 +1,63 @@
+/** Finds what the catalog and the config entries already use a service name for, before a namespace gets it. */
+import type { Tables } from '../agent/catalog/tables.ts'
+import { isObject } from '../lib/shape.ts'
+import { configEntryName } from '../mesh/config/config-entry-check.ts'
+import { podMeta } from '../mesh/kubernetes.ts'
+import { isSameName } from '../mesh/service-name.ts'
+import { sourceMeta } from './resources/status.ts'
+
+/** True for a service on a host of this cluster, a gateway, an external service behind one, and an alias of other services. */
+export function isUsedElsewhere(tables: Tables, service: string, namespace: string): boolean {
+  const instances = [...tables.instances(service).value, ...tables.connectInstances(service).value]
+  return (
+    instances.some(each => each.service.meta?.[podMeta.namespace] !== namespace) ||
+    tables.configEntry('service-defaults', service).value?.destination !== undefined ||
+    (['ingress-gateway', 'api-gateway', 'terminating-gateway'] as const).some(kind => tables.configEntry(kind, service).value) ||
+    isAlias(tables, service)
+  )
+}
+
+/** An alias sends all calls to other services. Whoever got its name could delete those entries, and receive the calls. */
+function isAlias(tables: Tables, name: string): boolean {
+  const isOther = (to: { service?: string | undefined; peer?: string | undefined; partition?: string | undefined } = {}) =>
+    Boolean(to.peer) || (to.partition || tables.partitionName) !== tables.partitionName || !isSameName(to.service || name, name)
+  const splits = tables.configEntry('service-splitter', name).value?.splits
+  const routes = tables.configEntry('service-router', name).value?.routes
+  return (
+    isOther(tables.configEntry('service-resolver', name).value?.redirect) ||
+    splits?.every(isOther) === true ||
+    routes?.some(({ match, destination }) => isOther(destination) && matchesAll(match?.http ?? {})) === true
+  )
+}
+
+function matchesAll(match: object): boolean {
+  return Object.entries(match).every(
+    ([field, value]) => (field === 'pathPrefix' && value === '/') || !(value as { length?: number } | undefined)?.length,
+  )
+}
+
+/** Names a rule for this name that the namespace has not written: an entry of any kind, or a share of a peer. */
+export function foreignRuleFor(tables: Tables, service: string, namespace: string): string | undefined {
+  const entry = tables.configEntries().value.find(each => !each.meta?.[sourceMeta]?.startsWith(`${namespace}/`) && mentions(each, service))
+  if (entry) return `${entry.kind}/${configEntryName(entry)}`
+  const peering = tables.peerings().value.find(each => each.terms?.grants.some(({ caller }) => isSameName(caller, service)))
+  return peering && `a share of the peer ${peering.name}`
+}
+
+/** Every field counts, so that a new one is not overlooked. Those beside a `peer` name that peer's services. */
+function mentions(value: unknown, service: string): boolean {
+  if (typeof value === 'string') return isSameName(value, service)
+  if (Array.isArray(value)) return value.some(each => mentions(each, service))
+  return isObject(value) && !value['peer'] && Object.values(value).some(each => mentions(each, service))
+}
+
+/** The services whose intentions deny this local caller all or some requests. */
+export function denialsOf(tables: Tables, caller: string): string[] {
+  const denies = ({ action }: { action?: string | undefined }) => action === 'deny'
+  return tables
+    .configEntries('service-intentions')
+    .value.filter(({ sources }) =>
+      sources.some(each => !each.peer && isSameName(each.name, caller) && (denies(each) || each.permissions?.some(denies))),
+    )
+    .map(each => each.name)
+}

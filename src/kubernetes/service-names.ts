@@ -1,0 +1,50 @@
+/** The rules for the mesh names of pods: which are valid, how one is derived from a workload, and the qualified form that only one namespace can use. */
+import { hash } from 'node:crypto'
+import { MeshError } from '../lib/errors.ts'
+import type { PodTemplate } from './api/objects.ts'
+
+/** A qualified name must also be valid for a custom resource and in a URL. It has no "--", which separates a service from the rest of a node name. */
+const marker = '-in-ns-'
+const maxLength = 63
+const hashLength = 32
+
+/** A service's token may also write NAME-sidecar-proxy, and a mesh gateway speaks for the callers of peers. */
+export function nameProblem(name: string): string | undefined {
+  if (!/^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/.test(name))
+    return `${JSON.stringify(name)} is not a service name; use up to 63 lowercase letters, digits, "-" and "_"`
+  return /^(?:consul|mesh-gateway)$|-sidecar-proxy$/.test(name) ? `the service name ${name} is reserved; choose another` : undefined
+}
+
+export function checkServiceName(name: string): void {
+  const problem = nameProblem(name)
+  if (problem !== undefined) throw new MeshError('invalid', problem)
+}
+
+/** Such as `cache-in-ns-staging`. It depends only on its arguments, so it is the same after every restart. */
+export function qualifiedName(name: string, namespace: string): string {
+  const suffix = marker + labelOf(namespace)
+  const room = maxLength - suffix.length
+  const isPlain = name.length <= room && /^[a-z0-9]+(?:-[a-z0-9]+)*$/.test(name) && (name + marker).indexOf(marker) === name.length
+  return (isPlain ? name : `${name.replaceAll(/[^a-z0-9]/g, '').slice(0, room - 9)}x${hash('sha256', name).slice(0, 8)}`) + suffix
+}
+
+export function isQualifiedForAnother(name: string, namespace: string): boolean {
+  const at = name.indexOf(marker)
+  return at >= 0 && name.slice(at + marker.length) !== labelOf(namespace)
+}
+
+/** A namespace that is as long as a hash is hashed, too, so that it cannot pose as another. */
+function labelOf(namespace: string): string {
+  const isPlain = namespace.length < hashLength && !/--|(?:^|-)sidecar-proxy$/.test(namespace)
+  return isPlain ? namespace : hash('sha256', namespace).slice(0, hashLength)
+}
+
+/** The name of the pod's Deployment, StatefulSet, CronJob or other owner, or else its own. */
+export function workloadOf({ metadata = {} }: PodTemplate): string | undefined {
+  const owner = metadata.ownerReferences?.find(each => each.controller)
+  if (!owner) return metadata.name ?? metadata.generateName?.replace(/-+$/, '')
+  // A Deployment appends the hash of its template, and a CronJob the scheduled minute.
+  if (owner.kind === 'Job') return owner.name.replace(/-\d{8,}$/, '')
+  const revision = Object.entries(metadata.labels ?? {}).find(([key]) => key.endsWith('pod-template-hash'))?.[1]
+  return revision && owner.name.endsWith(`-${revision}`) ? owner.name.slice(0, -revision.length - 1) : owner.name
+}

@@ -160,7 +160,8 @@ export function termsText(terms: KnownTerms | undefined, service: string, caller
   if (share === undefined) return terms && !terms.isPartial ? `its terms list no share of ${service} for ${caller}` : undefined
   if ('how' in share) return undefined
   const parts = [requestsText(share), quotaText(share.limits), share.expiresAt && `until ${share.expiresAt}`]
-  return `its terms for ${caller}: ${parts.filter(Boolean).join('; ')}`
+  const whom = share.caller === '*' ? `all our services, unless it denies ${caller}` : caller
+  return `its terms for ${whom}: ${parts.filter(Boolean).join('; ')}`
 }
 
 /** Which requests a grant allows, in a few words. The peer has written the paths, so their control characters are escaped. */

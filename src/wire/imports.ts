@@ -15,6 +15,8 @@ export interface ImportRow {
   Hosts: string[]
   /** `none`: the peer does not share the service with this caller. `unknown`: it exports the service and sends no terms, or is not connected yet. */
   Share: 'active' | 'expired' | 'withdrawn' | 'none' | 'unknown'
+  /** The active share is one with all services of this cluster. The peer may still deny this caller. */
+  IsForAll?: boolean
   /** The allowed requests of an active share: `all`, or methods and paths. */
   Access: string
   /** For each instance of the service. */

@@ -162,10 +162,15 @@ await t.test('a program under run --as confirms, and is named if it does not', a
 
 await t.test('nothing opens silently', async t => {
   await run('import', 'a*@west', '--for', '*')
+  const covered = await east.cli('unimport', 'api@west', '--for', 'shop')
+  t.match(covered.stdout + covered.stderr, /Still open: every local service may call a\*@west/, 'a wider import is named')
+  t.match(covered, { code: 1, stderr: /A wider import still lets shop call api@west/ }, 'and the command fails')
+  t.match(await east.cli('unimport', '--peer', 'wset'), { code: 1, stderr: /no peering wset/ }, 'a mistyped peer is an error')
+  t.match(await run('import', 'apj@west', '--for', 'web'), /does not share apj .*did you mean api/, 'a mistyped service gets a note')
   t.match(
-    await run('unimport', 'api@west', '--for', 'shop'),
-    /Still open: every local service may call a\*@west/,
-    'a wider import is named',
+    await east.cli('import', 'db@west', '--host', 'https://db.west.example', '--dry-run'),
+    { code: 1, stderr: /without a scheme/ },
+    'a dry run refuses what a write would',
   )
   t.match((await east.cli('unimport', 'api@west', '--for', 'shpo')).stderr, /no such caller shpo/, 'a mistyped caller is an error')
   await run('unimport', '--peer', 'west')

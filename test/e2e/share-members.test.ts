@@ -73,6 +73,7 @@ await t.test('check warns of an instance that is not a shared member, and of a m
 await t.test('an expiry and unshare remove the exports of the members, and only a renewal restores them', async t => {
   await share('kafka --for 1s')
   await until('nothing is exported', async () => (await exported()).length === 0)
+  t.match((await cli(`why web@${eastName} kafka-0`)).stdout, /expired at/, 'why explains a member by the expiry of its service')
   await share('kafka --for 1h')
   t.strictSame(await exported(), ['kafka', 'kafka-0', 'kafka-1'])
   await cli('unshare kafka')

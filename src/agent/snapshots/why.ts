@@ -3,6 +3,7 @@
  * with the registrations, entries and peers they came from. Read-only.
  */
 import { encode } from '../../lib/shape.ts'
+import { membersOf } from '../../mesh/config/share-members.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from '../../mesh/config/shares.ts'
@@ -179,8 +180,10 @@ function intentionsEntry({ tables }: SnapshotContext, service: string): Intentio
 }
 
 function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {
-  // By descending precedence, like the sources of an entry.
-  for (const name of [service, '*']) {
+  const resolver = (name: string) => tables.configEntry('service-resolver', name).value
+  const main = resolver(service)?.redirect?.service ?? ''
+  // By descending precedence, like the sources of an entry. A member has the share of its service.
+  for (const name of [membersOf({ resolver }, main).includes(service) ? main : service, '*']) {
     const entry = tables.configEntry('service-intentions', name).value
     const source = entry?.sources.find(each => isCaller(each, caller) || isCaller(each, { ...caller, name: '*' }))
     if (entry && source)

@@ -2,6 +2,7 @@
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/escaped-text.ts'
+import { nearName } from '../../lib/near-name.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import { coversService } from '../../mesh/imported-hosts.ts'
 import { nameKey } from '../../mesh/service-name.ts'
@@ -38,12 +39,31 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
   ])
   say(context, table([['Service', 'Caller', 'Hosts', 'Access', 'Limits per instance', 'Ends'], ...cells.map(row => row.map(visible))]))
   const peersWith = (test: (row: ImportRow) => boolean) => [...new Set(rows.filter(test).map(row => row.Peer))]
+  const peerings = await client.json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const isDisconnected = (peer: string) => peerings.some(({ Name, State }) => Name === peer && State !== 'ACTIVE')
   printNotes(context, [
+    ...peersWith(row => row.Share === 'active' && isDisconnected(row.Peer)).map(
+      peer => `${peer} is not connected, so these are the last terms that it has sent; see: isthmus check`,
+    ),
+    ...peersWith(row => row.IsForAll === true).map(
+      peer => `where ${peer} shares with all your services, it may still deny single ones, which its terms never show`,
+    ),
     ...peersWith(row => row.Consent === 'open').map(peer => `${peer} has no imports, so every local service may call what it shares`),
     ...peersWith(row => row.Share === 'unknown' && row.Peer !== '*').map(
       peer => `${peer} has sent no terms: it is not connected, runs Consul or an earlier release, or hides them`,
     ),
   ])
+}
+
+/** For services that were just imported. The peer may share them later, so a mistyped name is no error. */
+export async function unsharedNotes(client: AgentClient, peer: string, services: readonly string[]): Promise<string[]> {
+  const rows = (await readImports(client)).filter(row => row.Peer === peer)
+  const shared = rows.flatMap(row => (row.Share === 'active' || row.Share === 'unknown' ? row.Service : []))
+  return services.flatMap(name => {
+    if (rows.length === 0 || shared.some(each => coversService(name, each))) return []
+    const near = nearName(name, shared)
+    return visible(`${peer} does not share ${name} with this cluster yet${near === undefined ? '' : `; did you mean ${near}?`}`)
+  })
 }
 
 /** Empty if the server is of an earlier release, or the token may not read them. */
@@ -77,9 +97,10 @@ export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] 
       return [{ State: 'warning', Text: `${names}: imported, but not shared`, Next: `ask the operator of ${Peer} to share it, ${remove}` }]
     if (Share !== 'expired' && Share !== 'withdrawn') return []
     const Text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
-    // Unless an import names it, nothing says that the share is still wanted, and nothing could end the warning.
+    if (Consent === 'listed') return [{ State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` }]
+    // Without an import of its own, no command could end the warning, so it ends by itself.
     return [
-      Consent !== 'listed' ? { State: 'ok', Text } : { State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` },
+      nowMs - Date.parse(EndsAt) < warnsMs ? { State: 'warning', Text, Next: endAdvice({ how: Share }, Peer) } : { State: 'ok', Text },
     ]
   })
 }

@@ -2,7 +2,9 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
+import { checkImportedServices, type ImportedServices } from '../../mesh/config/imported-services.ts'
 import { hostKey } from '../../mesh/imported-hosts.ts'
+import { hostConflict, mayImport } from '../../mesh/imports.ts'
 import { isSameName, nameKey } from '../../mesh/service-name.ts'
 import { readAccessHeader } from '../../wire/access-report.ts'
 import { printAccessHeaders } from '../access-report.ts'
@@ -10,7 +12,7 @@ import { agentCommand, commaSeparated, say, withFormat, type AgentCall } from '.
 import type { CliContext } from '../context.ts'
 import { editEntry } from '../edit-entry.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
-import { listImports } from './import-list.ts'
+import { listImports, unsharedNotes } from './import-list.ts'
 
 interface Flags {
   for?: string[]
@@ -44,6 +46,7 @@ export function registerImport(program: Command, context: CliContext): void {
     const known = new KnownNames(client)
     const peers = [...targets.keys()].filter(each => each !== '*')
     printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
+    for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
   })
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
@@ -71,7 +74,12 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   if (args.length > 0 === (flags.peer !== undefined) || [flags.for, flags.host, flags.peer].some(each => each?.length === 0))
     throw new UserError('Write it as: isthmus unimport SERVICE@PEER... [--for SERVICE] [--host HOST], or: isthmus unimport --peer PEER')
   const targets = flags.peer ? new Map(flags.peer.map(peer => [nameKey(peer), []])) : byPeer(args)
+  const known = new KnownNames(client)
+  const peerings = await known.peerings()
+  const stillAllowed = new Map<string, string[]>()
   const diff = await change(call, targets, (items, services, peer) => {
+    if (items === undefined && peer !== '*' && peerings?.includes(peer) === false)
+      throw new UserError(`There is no peering ${peer}, so nothing was withdrawn; "isthmus peering list" shows the names`)
     if (items === undefined && (!flags.peer || flags.for || flags.host))
       throw new UserError(
         `${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. ` +
@@ -79,14 +87,35 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
       )
     const chosen = (items ?? []).filter(item => flags.peer ?? services.some(name => isSameName(name, item.Name)))
     demandListed(chosen, services, peer, flags)
-    return (items ?? []).flatMap(item => (chosen.includes(item) ? withoutParts(item, flags) : item))
+    const kept = (items ?? []).flatMap(item => (chosen.includes(item) ? withoutParts(item, flags) : item))
+    stillAllowed.set(peer, coveredBy(kept, chosen, peer))
+    return kept
   })
   if (diff.length === 0 && flags.format !== 'json')
     say(call.context, 'Nothing is imported from that peer, so no local service may call it.')
-  printNotes(call.context, await new KnownNames(client).peeringNotes([...targets.keys()].filter(each => each !== '*')))
-  if (client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)) return
+  printNotes(call.context, await known.peeringNotes([...targets.keys()].filter(each => each !== '*')))
+  const isEnforced = client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)
+  const open = [...stillAllowed.values()].flat()
+  if (isEnforced && open.length === 0) return
   printAccessHeaders(call, client.accessHeaders.splice(0))
+  if (isEnforced)
+    throw new UserError(`A wider import still lets ${open.join(', and ')}. Replace it with narrower ones; "isthmus import" lists them.`)
   throw new UserError('The change is stored, but a proxy named above does not enforce it, so its calls may still pass. Stop that proxy.')
+}
+
+/** The removed pairs of a caller and a service that the kept items still allow. */
+function coveredBy(kept: readonly Item[], changed: readonly Item[], peer: string): string[] {
+  const entries = [entryOf(peer, kept)]
+  return changed.flatMap(({ Name, Callers }) =>
+    Callers.filter(caller => !kept.some(each => each.Name === Name && each.Callers.includes(caller)))
+      .filter(caller => mayImport(entries, caller, Name, peer))
+      .map(caller => `${caller} call ${Name}@${peer}`),
+  )
+}
+
+function entryOf(name: string, items: readonly Partial<Item>[] | null): ImportedServices {
+  const services = (items ?? []).map(({ Name = '', Callers, Hosts }) => ({ name: Name, callers: Callers ?? [], hosts: Hosts ?? [] }))
+  return { kind: 'imported-services', name, services, createIndex: 0, modifyIndex: 0 }
 }
 
 /** A mistyped name must not look like a revocation. */
@@ -129,12 +158,18 @@ function withoutParts(item: Item, flags: Flags): Item[] {
 /** Edits the entry of each peer, prints the differences, and returns them. */
 async function change({ client, flags, context }: AgentCall<Flags>, targets: Map<string, string[]>, edit: Edit): Promise<string[]> {
   const Diff: string[] = []
+  const listing = client.json<{ Name: string; Services: Partial<Item>[] | null }[]>('GET', '/v1/config/imported-services')
+  const entries = (await doing('reading the imports', listing)).map(each => entryOf(each.Name, each.Services))
   for (const [peer, services] of targets) {
     let lines: string[] = []
     const write = editEntry<{ Services: Partial<Item>[] | null }>(client, 'imported-services', peer, entry => {
       const stored = (entry.Services ?? []).map(({ Name = '', Callers, Hosts }) => ({ Name, Callers: Callers ?? [], Hosts: Hosts ?? [] }))
       const before = 'ModifyIndex' in entry ? stored : undefined
       const Services = edit(before, services, peer)
+      // The agent checks the same, but a dry run never reaches it.
+      const next = entryOf(peer, Services)
+      const problem = checkImportedServices(next) ?? hostConflict([...entries.filter(each => each.name !== peer), next], [])
+      if (problem !== undefined) throw new UserError(`Nothing was changed: ${problem.replace(/^Services\[\d+\]\./, '')}`)
       const [was, is] = [linesOf(before, peer), linesOf(Services, peer)]
       lines = [
         ...was.filter(each => !is.includes(each)).map(each => `- ${each}`),

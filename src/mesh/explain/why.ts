@@ -217,7 +217,7 @@ class Explanation {
     const { service } = this.#question.source
     if (missing === 'gateway') {
       const kind = this.#scene.indexOf('ingress-gateway', service) === undefined ? 'api' : 'ingress'
-      const next = `check the name, or start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
+      const next = `check the host of the URL, which "isthmus import" lists; if ${service} is a gateway, start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
       const text = `no ingress or API gateway ${service} is registered, and the URL has no mesh name such as api.virtual.consul, nor an imported host`
       const details = [`if ${service} is an app, give the called service instead of the URL: isthmus why ${shellWord(service)} SERVICE`]
       return this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, details, next })
@@ -489,10 +489,10 @@ class Explanation {
     return { step: 'intentions', state: 'unknown', code: 'exporter-decides', text, ...(terms && { details: [terms] }), next }
   }
 
-  #probeAt(name: string, { upstreams, chains }: SidecarPlan, targets: readonly ReachedTarget[]): void {
+  #probeAt(name: string, { self, upstreams, chains }: SidecarPlan, targets: readonly ReachedTarget[]): void {
     const resource = chains.get(name)?.resource ?? upstreams.get(name)?.resource
     const { caller } = this.#scene
-    if (resource === undefined || !(resource.listen || this.#question.isByName) || (caller && 'edge' in caller)) return
+    if (resource === undefined || !(resource.listen || this.#question.isByName || self.transparent) || (caller && 'edge' in caller)) return
     const { address = '127.0.0.1', port = 0, socketPath } = resource.listen ?? {}
     this.probe = {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },

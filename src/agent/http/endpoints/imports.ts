@@ -62,13 +62,19 @@ function termsOfRow(
   service: string,
   caller: string,
   isKnown: boolean,
-): Pick<ImportRow, 'Share' | 'Access' | 'Limits' | 'EndsAt'> {
+): Pick<ImportRow, 'Share' | 'IsForAll' | 'Access' | 'Limits' | 'EndsAt'> {
   const share = shareOf(terms, service, caller)
   if (share === undefined) return { Share: isKnown ? 'none' : 'unknown', Access: '', Limits: '', EndsAt: '' }
   if ('how' in share) return { Share: share.how, Access: '', Limits: '', EndsAt: share.at }
   // The peer enforces an expiry also while its stream is down.
   const Share = Date.parse(share.expiresAt ?? '') <= Date.now() ? 'expired' : 'active'
-  return { Share, Access: requestsText(share), Limits: quotaText(share.limits), EndsAt: share.expiresAt ?? '' }
+  return {
+    Share,
+    ...(Share === 'active' && share.caller === '*' && { IsForAll: true }),
+    Access: requestsText(share),
+    Limits: quotaText(share.limits),
+    EndsAt: share.expiresAt ?? '',
+  }
 }
 
 function groupedByService(terms: KnownTerms | undefined): Map<string, KnownTerms> {

@@ -15,7 +15,7 @@ import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/endpoint-probe.ts'
 import { Causes } from './causes.ts'
-import { pathResults, type ServiceProbe } from './peer-paths.ts'
+import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 
 const dayMs = 86_400_000
@@ -67,7 +67,9 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
     const imports = await checkImports(client, each.peer, rows, summary, causes).catch(unchecked)
     const silent = problems(/^peer-/, each.peer)
-    const own = each.state === 'ACTIVE' ? [ok(state)] : silent.length > 0 ? [] : [warning(state, next)]
+    const isNeeded = hasEnded(each) && rows.some(({ Consent }) => Consent === 'listed' || Consent === 'wildcard')
+    const inactive = isNeeded ? failed(`${state}, so the calls that its imports allow fail`, next) : warning(state, next)
+    const own = each.state === 'ACTIVE' ? [ok(state)] : silent.length > 0 && !isNeeded ? [] : [inactive]
     yield [`peer ${each.peer}`, [...own, ...silent, ...problems(/^gateway-/, each.peer), ...imports, ...checkTerms(rows, nowMs)]]
   }
   yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes).catch(unchecked)), ...problems(/^member-/)]]
@@ -181,7 +183,8 @@ async function checkImports(
       noGateway?.advice ?? group[0].report.next,
     ),
   )
-  return [...results, ...lines, ...pathResults(peer, probes, summary, causes)]
+  const passing = await passingDespite(probes, peer, summary, async () => (await completeSummary(client, { limit: 1000 })).summary)
+  return [...results, ...lines, ...pathResults(peer, probes, passing, causes)]
 }
 
 interface Unreachable {

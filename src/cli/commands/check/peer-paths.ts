@@ -1,18 +1,20 @@
 /** Turns the handshakes with a peer's gateways into lines of `check`: one for each fault, however many services it concerns. */
+import { setTimeout as delay } from 'node:timers/promises'
 import type { WhyCode } from '../../../mesh/failure-reasons.ts'
 import type { TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import { trafficWindowMs } from '../../../wire/traffic-report.ts'
 import type { EndpointProbe } from '../why/endpoint-probe.ts'
 import type { Causes } from './causes.ts'
 import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 
 export type ServiceProbe = EndpointProbe & { service: string }
 
-export function pathResults(peer: string, probes: readonly ServiceProbe[], summary: TrafficSummary, causes: Causes): Result[] {
+/** `passing` is the result of `passingDespite`. */
+export function pathResults(peer: string, probes: readonly ServiceProbe[], passing: ReadonlySet<string>, causes: Causes): Result[] {
   // Large packets are tried for one service, and are lost for all.
   const narrow = new Map(probes.filter(each => each.code === 'path-mtu').map(each => [each.at, each]))
   const all = probes.map(each => (narrow.has(each.at) && !each.code ? { ...narrow.get(each.at)!, service: each.service } : each))
   const reachable = new Set(all.flatMap(each => (each.code ? [] : each.service)))
-  const passing = passingServices(peer, summary)
   const faults = groupsOf(
     all.filter(each => each.code),
     each => `${each.at} ${each.fault ?? each.text}`,
@@ -30,6 +32,19 @@ export function pathResults(peer: string, probes: readonly ServiceProbe[], summa
     return failed(line, advice)
   })
   return [...all.flatMap(each => (each.code ? [] : ok(`${each.service}@${peer} is reachable through ${each.at}`))), ...faults]
+}
+
+/** The services whose calls pass although this host cannot reach a gateway. Calls in `before` may precede the fault, so it waits for later ones. */
+export async function passingDespite(
+  probes: readonly ServiceProbe[],
+  peer: string,
+  before: TrafficSummary,
+  readSummary: () => Promise<TrafficSummary>,
+): Promise<Set<string>> {
+  const passed = passingServices(peer, before)
+  if (!probes.some(({ code, service }) => code && isOfThisHost(code) && passed.has(service))) return new Set()
+  await delay(1.5 * trafficWindowMs)
+  return passingServices(peer, await readSummary())
 }
 
 /** Firewalls and egress proxies may treat this host differently from those of the sidecars. */

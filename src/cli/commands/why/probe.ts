@@ -53,7 +53,10 @@ const stillWaiting: Outcome = { verdict: 'unknown', text: `no answer yet after $
 export async function probe(report: WhyReport, path: string, headers: readonly string[]): Promise<ProbeReport> {
   const { probe: facts, request } = report
   const sent = `${request.method} ${path}`
-  const notSent: Outcome = { verdict: 'unknown', text: 'not sent: the source has no upstream listener here' }
+  const notSent: Outcome = {
+    verdict: 'unknown',
+    text: 'not sent: the source has no upstream listener here; send it with curl, under "isthmus run --as SRC" for a mesh name',
+  }
   if (facts === undefined) return { sent, outcome: notSent.text, verdict: 'unknown', agrees: false, differs: '', endpoints: [] }
   const hasListener = facts.listen.port !== 0 || facts.listen.socketPath !== undefined
   const [answer, endpoints] = await Promise.all([hasListener ? send(facts, request.method, path, headers) : notSent, probeEndpoints(facts)])

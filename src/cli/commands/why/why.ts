@@ -26,10 +26,6 @@ export function registerWhy(program: Command, context: CliContext): void {
     const { flags, client } = call
     const format = checkFormat(flags.format)
     const url = urlQuestionOf(call.args)
-    if (url && flags.live)
-      throw new UserError(
-        '--live sends through a sidecar only: send the request to the gateway with curl, or to a mesh name with: isthmus run --as SRC -- curl URL',
-      )
     const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
     const answer = await doing('asking why', client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query }))
     const decoded = decode(WhyReport, answer)
@@ -42,6 +38,8 @@ export function registerWhy(program: Command, context: CliContext): void {
     say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
     for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))
       if (name) context.stderr.write(`Note: a service of the partition ${partition} is written ${partition}/default/${service}\n`)
+    const host = url ? undefined : /^[\w-]+(?:\.[\w-]+)+$/.exec(decoded.value.destination)?.[0]
+    if (host && decoded.value.verdict === 'unreachable') context.stderr.write(`Note: a host name is written as a URL: http://${host}/\n`)
     await warnOfDetached(call, [decoded.value.source, decoded.value.destination])
     if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live, recent)}`)

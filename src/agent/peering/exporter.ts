@@ -76,7 +76,7 @@ export class Exporter {
   #exported: ExportedResources | undefined
   /** The peer of the present stream has shown the mark of an isthmus. */
   isMarked = false
-  /** It has asked for the terms of its shares. */
+  /** The peer has asked for the terms of its shares. */
   sendsTerms = false
   #made = new Map<string, Made>()
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }

@@ -43,7 +43,7 @@ export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tabl
   return Boolean(id) && aggregateStatus(tables.checksOfInstance(node.node, id!)) === 'critical'
 }
 
-/** What a failing check of the app has found on its port. */
+/** The other address at which a failing check of the app has found its port open. */
 export function listensElsewhere({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): string | undefined {
   return tables
     .checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')

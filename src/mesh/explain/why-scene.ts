@@ -75,7 +75,7 @@ export interface WhyScene {
   imported(service: string, peer: string): ImportedFacts | undefined
   /** The name of the `imported-services` entry that applies to a peer; undefined if none does. */
   importEntry(peer: string): string | undefined
-  /** What a peer has sent about the share of a local caller, as a sentence. */
+  /** The terms that a peer has sent for a local caller, as a sentence. */
   terms(service: string, peer: string, caller: string): string | undefined
   /** Peers to which a name is exported. */
   consumers(service: string): readonly string[]

@@ -94,7 +94,7 @@ export const Self = z.object({
   localHosts: z.array(z.string()).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
-  /** What this service may call in peers (mesh/imports.ts), so that it also closes the draining connections to a target that has left the plan. */
+  /** The imports of this service (mesh/imports.ts), so that its proxy also closes the draining connections to a target that has left the plan. */
   imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),

@@ -20,7 +20,7 @@ export interface EndpointProbe {
   target: string
   code?: WhyCode
   text: string
-  /** What to do about it. */
+  /** The next step for the operator. */
   next?: string
   /** `text` without the server name, so that it is the same for all services with this fault. */
   fault?: string

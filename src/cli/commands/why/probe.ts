@@ -36,7 +36,7 @@ export interface ProbeReport {
   /** What to do about the cause. */
   next?: string
   endpoints: EndpointProbe[]
-  /** What the handshakes or the second request show beyond the outcome. */
+  /** A finding of the handshakes or the second request that the outcome does not show. */
   note?: string
 }
 

@@ -60,7 +60,7 @@ export function registerWhy(program: Command, context: CliContext): void {
     .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")
 }
 
-/** What the proxies of this cluster report of such calls. It shows faults that a test request cannot, such as a caller that speaks TLS. */
+/** The problems that this cluster's proxies report for such calls. They show faults that a test request cannot, such as a caller that speaks TLS. */
 async function recentProblems(client: AgentClient, { source, destination }: WhyReport): Promise<Problem[]> {
   const answer = await completeSummary(client, { limit: 1000 }).catch(() => undefined)
   return (answer?.summary.problems ?? []).filter(each =>

@@ -1,5 +1,6 @@
 /** The flags that enrol a proxy and define its service without a file. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
+import { apiPath } from '../api-client/api-path.ts'
 import { doing } from '../api-client/errors.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -8,7 +9,7 @@ import { parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/service-name.ts'
-import { isSourceAddress, sourceAddressKey } from '../mesh/config/source-address.ts'
+import { isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/config/source-address.ts'
 
 export interface ServiceFlags {
   service?: string
@@ -69,8 +70,29 @@ export function serviceSource({ service, as: name, port, protocol, member, sourc
   return service
 }
 
+/** Writes the flags that apply to the whole service into its service-defaults. */
+export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promise<void> {
+  await applyProtocol(call)
+  // The registration has the address, too, so the sidecar need not wait for this.
+  void rememberSourceAddress(call).catch((error: unknown) =>
+    call.context.stderr.write(`The source address applies only to this sidecar, because it cannot be stored: ${messageOf(error)}\n`),
+  )
+}
+
+/** A sidecar that is later started without the flag must not connect from 127.0.0.1, which the app may trust. */
+async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
+  if (sourceAddress === undefined) return
+  // A new entry without a protocol would make the service tcp.
+  const { Chain } = await client.json<{ Chain: { Protocol: string } }>('GET', apiPath`/v1/discovery-chain/${name!}`)
+  await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>
+    Meta?.[sourceAddressMeta] === sourceAddress
+      ? undefined
+      : { Protocol: Protocol ?? Chain.Protocol, Meta: { ...Meta, [sourceAddressMeta]: sourceAddress } },
+  )
+}
+
 /** A proxy that has run before starts from its cache without a server. */
-export async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>): Promise<void> {
+async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>): Promise<void> {
   const { as: name, protocol: Protocol, cacheDir } = flags
   if (Protocol === undefined) return
   const { cachedProxies } = await import('../proxy/control/cache.ts')

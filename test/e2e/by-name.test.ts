@@ -220,7 +220,9 @@ t.test('used names survive a restart of the sidecar without its agent', async t 
 t.test('a deny holds on every path', async t => {
   for (const name of ['api', 'db', 'plain']) await scene.allow('other', name)
   await until('http', async () => (await get('http://api.virtual.west.consul/')).text === 'RBAC: access denied')
-  await until('tcp', async () => /its intentions deny this caller/.test((await get('http://plain.virtual.west.consul/')).text))
+  await until('tcp', async () =>
+    /closed the connection without a response: west withdrew the share/.test((await get('http://plain.virtual.west.consul/')).text),
+  )
   await until('a local port', async () => (await exchange(localPort, 'x').catch(() => '')) === '')
   t.match(await raw('CONNECT api.virtual.west.consul:80 HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n'), /403 Forbidden/)
   const { output } = await runAs(['job'], calls)

@@ -184,6 +184,13 @@ await t.test('nothing opens silently', async t => {
   t.equal(await status(apiPort), 403, 'an empty * makes consent mandatory')
 })
 
+await t.test('why and check understand an import whose caller or peer is not registered', async t => {
+  await run('import', 'api@west', 'api@wset', '--for', 'nightly')
+  t.match((await east.cli('why', 'nightly', 'api@west')).stdout, 'lets nightly call api@west', 'why knows a caller under run --as')
+  t.match((await east.cli('check')).stdout, /peer wset\n.*no such peering/, 'check names a mistyped peer')
+  for (const name of ['west', 'wset']) await run('config', 'delete', '--kind', 'imported-services', '--name', name)
+})
+
 await t.test('a connection that stays allowed survives a new entry, the withdrawal of another import, and the deletion', async t => {
   const remove = (name: string) => run('config', 'delete', '--kind', 'imported-services', '--name', name)
   await remove('*')

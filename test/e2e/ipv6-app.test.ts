@@ -14,7 +14,7 @@ if (!(await canListen('::1', 0))) {
 
 const cluster = await ClusterProcess.start('dc1')
 t.teardown(() => cluster.stop())
-const names = ['vite', 'restarting', 'claimed', 'sourced'] as const
+const names = ['vite', 'restarting', 'claimed', 'sourced', 'forgotten'] as const
 const [exposed, ...free] = await freePorts(1 + 2 * names.length)
 const appPort = (name: (typeof names)[number]) => free[2 * names.indexOf(name)]!
 const upstreamPort = (name: (typeof names)[number]) => free[2 * names.indexOf(name) + 1]!
@@ -81,4 +81,17 @@ await t.test('with a source address, neither the check nor the sidecar uses ::1'
   await cluster.api('PUT', '/v1/agent/check/deregister/service:sourced', undefined, true)
   await fails('sourced')
   t.equal((await call(upstreamPort('sourced'), '/')).status, 503)
+})
+
+await t.test('a sidecar that is started without the flag keeps the source address of its service', async t => {
+  const server = createServer(({ socket }, response) => response.end(socket.remoteAddress))
+  await once(server.listen(appPort('forgotten'), '127.0.0.1').unref(), 'listening')
+  const flags = ['sidecar', '--as', 'forgotten', '--port', String(appPort('forgotten'))] as const
+  await cluster.proxy('forgotten', ...flags, '--source-address', '127.0.0.6')
+  const entry = await until('it is stored', () => cluster.api('GET', '/v1/config/service-defaults/forgotten'))
+  t.match(entry.json, { Protocol: 'http' }, 'the new entry keeps the protocol of proxy-defaults')
+  await cluster.proxies.get('forgotten')!.stop()
+  await cluster.proxy('forgotten', ...flags)
+  const seen = await until('a call passes', () => call(upstreamPort('forgotten'), '/').then(each => each.status === 200 && each.text))
+  t.equal(seen, '127.0.0.6')
 })

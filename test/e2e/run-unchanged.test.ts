@@ -113,6 +113,21 @@ t.test('a client that leaves TLS to its proxy is served', async t => {
   t.equal(await sh(get('https://outside.example/a'), { http_proxy: `http://127.0.0.1:${echo}` }), 'https://outside.example/a')
 })
 
+t.test('a call to another host keeps its Host header, and fails if that host does', needs('curl'), async t => {
+  const echo = await listen(createServer(({ headers }, response) => response.end(headers.host)))
+  const silent = await listen(createTcpServer(socket => socket.on('error', () => {}).once('data', () => socket.end())))
+  const curl = (rest: string, env = {}) => sh(`$RUN curl -s --noproxy '' ${rest}; echo " $?"`, env)
+  t.equal(await curl(`-H 'Host: other.example' http://127.0.0.1:${echo}/`), 'other.example 0\n', 'the virtual host')
+  t.match(await curl('http://127.0.0.1:1/'), /cannot connect to 127.0.0.1:1: .*ECONNREFUSED[^]* 5[256]\n$/, 'a refused connection')
+  t.match(await curl(`http://127.0.0.1:${silent}/`), /^ 5[256]\n$/, 'a server that closes without a response')
+  t.match(await curl('http://outside.example/', { http_proxy: 'http://127.0.0.1:1' }), / 5[256]\n$/, "a company's proxy that is down")
+})
+
+t.test('a background job outlives its script', needs('mkfifo'), async t => {
+  const job = 'mkfifo go done; $RUN sh -c "(cat go >done) >/dev/null 2>&1 &"; echo alive >go & timeout 60 cat done'
+  t.match(await sh(job), /left processes in the background.*\nalive\n$/)
+})
+
 t.test('a Node program sees no new https_proxy, but its children do', async t => {
   const script = `const show = 'echo \${https_proxy:-none}'
     console.log(process.env.https_proxy ?? 'none')

@@ -69,7 +69,7 @@ export class OwnHost {
       ? isDraining(instance, self.service, new SnapshotBuilder(), this.#tables)
       : aggregateStatus(instance.checks) === 'maintenance'
     // A proxy of this host may still be running for an earlier registration of the id.
-    const app = isSidecar && !instance.service.runsElsewhere ? appOf(instance.service) : self.app
+    const app = isSidecar && !instance.service.runsElsewhere ? appOf(instance.service, self.app?.sourceAddress) : self.app
     const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
     const health: Pick<Self, (typeof hostHealthFields.self)[number]> = {

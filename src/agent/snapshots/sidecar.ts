@@ -32,7 +32,7 @@ import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
-import { sourceAddressOf } from '../../mesh/config/source-address.ts'
+import { sourceAddressMeta, sourceAddressOf } from '../../mesh/config/source-address.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
@@ -116,7 +116,7 @@ function sidecarSelf(
     protocol: builder.read(tables.protocol(service)),
     listen: listenAddress(instance),
     lanNamesOnWan: false,
-    app: appOf(instance.service),
+    app: appOf(instance.service, defaults?.meta?.[sourceAddressMeta]),
     ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
     ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
     expose,
@@ -157,10 +157,10 @@ function exposedChecksOf(sidecar: CheckServiceNode, apps: readonly CheckServiceN
   return { paths: exposedPaths(checks.filter(each => each.serviceId === id)), sources: [...sources].filter(each => isIP(each) !== 0) }
 }
 
-export function appOf({ proxy }: NodeService): NonNullable<Self['app']> {
+export function appOf({ proxy }: NodeService, serviceSourceAddress: string | undefined): NonNullable<Self['app']> {
   const app = { address: proxy.localServiceAddress || '127.0.0.1', port: proxy.localServicePort ?? 0 }
   if (proxy.localServiceSocketPath) return { ...app, socketPath: proxy.localServiceSocketPath }
-  const sourceAddress = sourceAddressOf(proxy)
+  const sourceAddress = sourceAddressOf(proxy, serviceSourceAddress)
   return sourceAddress ? { ...app, sourceAddress } : app
 }
 

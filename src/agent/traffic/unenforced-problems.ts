@@ -7,7 +7,7 @@ import { customLogNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
 import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { unenforcedOfProxy, type Unenforced } from '../../mesh/config/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
-import { sourceAddressKey, sourceAddressOf } from '../../mesh/config/source-address.ts'
+import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../mesh/config/source-address.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { importedHosts } from '../../mesh/imports.ts'
 import { isHttpLike } from '../../mesh/protocol.ts'
@@ -93,7 +93,8 @@ function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySe
       .value.flatMap(({ node, service }) => (lacking.has(proxyKey(node.node, service.id)) ? service : []))
     if (proxies.length === 0 || !by.allows('service', 'read', name)) continue
     const earlier = `an instance of ${name} or its client agent runs an earlier release`
-    if (proxies.some(each => sourceAddressOf(each.proxy)))
+    const metaOf = (service = '') => tables.configEntry('service-defaults', service).value?.meta
+    if (proxies.some(({ proxy }) => sourceAddressOf(proxy, metaOf(proxy.destinationServiceName)?.[sourceAddressMeta])))
       yield problemOf(`the registration of ${name}`, {
         text: `${earlier}, which ignores ${sourceAddressKey}, so the app sees callers as 127.0.0.1`,
         advice: 'upgrade and restart both',

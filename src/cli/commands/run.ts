@@ -27,7 +27,7 @@ import { portVariable, proxyEnvironment, proxyPorts } from '../process/child-env
 import { GroupSignals, hasTerminal } from '../process/group-signals.ts'
 import { withShellSetUp } from '../process/shell-set-up.ts'
 import { withPlaceFlags } from '../place-flags.ts'
-import { applyProtocol, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
+import { applyServiceDefaults, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
 import { proxyNodeVariable } from '../../registration/node-registration.ts'
 import type { Registration, PlaceFlags } from '../../registration/registration.ts'
 import { canListen } from '../../registration/service-file.ts'
@@ -73,7 +73,7 @@ export function registerRun(program: Command, context: CliContext): void {
         `${hostPort(app.host, app.port)}, the port of the service, is in use: another program would get its calls; stop that first`,
       )
     if (app !== undefined && !(await canListen('::1', app.port))) noteForeignListener(app.port)
-    await applyProtocol(call)
+    await applyServiceDefaults(call)
     const code = await whileAlive(new Run(registration, { ...flags, as }, args, context).end())
     // A shell stops its loop or script only if the command itself has died of the signal.
     if (as !== undefined && code === exitCode('SIGINT')) process.removeAllListeners('SIGINT').kill(process.pid, 'SIGINT')
@@ -109,6 +109,7 @@ class Run {
   /** Set if a program without callers shares the process group, and so the terminal, of this process. */
   #groupSignals: GroupSignals | undefined
   #signal: NodeJS.Signals | undefined
+  #wasSignalled = false
   #deregistered: Promise<unknown> | undefined
 
   constructor(registration: Registration, flags: RunFlags, args: readonly string[], context: CliContext) {
@@ -121,6 +122,7 @@ class Run {
       for (const signal of endSignals) {
         process.on(signal, () => {
           if (flags.as !== undefined && this.#child) {
+            this.#wasSignalled = true
             // There are no callers to wait for.
             return void this.#forwardOnce(signal, this.#child)
           }
@@ -202,8 +204,12 @@ class Run {
     child.guard()
     if (this.#flags.as === undefined) await this.#serve(sidecar, child)
     const end = await child.exited
-    // What it started and left behind.
-    await child.stop()
+    // A script's background jobs outlive it, unless a signal has ended it. Those of a service would keep its port.
+    if (this.#flags.as === undefined || this.#wasSignalled) await child.stop()
+    else if (child.hasLeftProcesses)
+      this.#say(
+        'the program has left processes in the background. Their calls through its proxy settings will fail; to avoid that, end it with "wait"',
+      )
     await sidecar.idle(this.#flags.drainTime)
     if (child.pid === undefined) this.#say(end.problem!)
     return end.code
@@ -247,8 +253,12 @@ class Run {
   async #ready(sidecar: RunningSidecar): Promise<undefined> {
     await sidecar.ready().catch(async (error: unknown) => {
       if (this.#signal !== undefined) return
-      if (this.#flags.as !== undefined)
-        throw new UserError(`isthmus: cannot call as ${this.#flags.as}: ${(await this.#registration.problem()) ?? messageOf(error)}`)
+      if (this.#flags.as !== undefined) {
+        const problem = await this.#registration.problem()
+        const advice =
+          problem && !this.#flags.cacheDir ? '\nWith --cache-dir, a program that has run before also starts during an outage.' : ''
+        throw new UserError(`isthmus: cannot call as ${this.#flags.as}: ${problem ?? messageOf(error)}${advice}`)
+      }
       this.#say(`the program starts when its sidecar is ready: ${messageOf(error)}`)
       return sidecar.serving()
     })

@@ -13,7 +13,7 @@ import type { CliContext } from '../context.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
 import { withNameFlags, type NameFlags } from '../name-flags.ts'
 import { withPlaceFlags } from '../place-flags.ts'
-import { applyProtocol, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
+import { applyServiceDefaults, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
 import type { ServiceSource } from '../../registration/service-file.ts'
 import { sidecarsOf, type ServiceView } from '../../registration/sidecars-of.ts'
 
@@ -45,7 +45,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
       registration?.proxyId ??
       (await withStartingAgent(() => proxyIdOf(client, flags), { cacheDir, say: text => context.stderr.write(`${text}\n`) }))
     // Workers and successors leave that to the first process.
-    if (!process.connected || !inheritsSockets()) await applyProtocol(call)
+    if (!process.connected || !inheritsSockets()) await applyServiceDefaults(call)
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,
       registration,

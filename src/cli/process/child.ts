@@ -83,6 +83,11 @@ export class Child {
     return this.#process.pid
   }
 
+  /** Call it after the program has exited. Without a group of its own, this is unknown, and false. */
+  get hasLeftProcesses(): boolean {
+    return this.#hasGroup && groupRuns(this.pid)
+  }
+
   /** Ends the program, with its group if it has one, if this process is killed: a shell waits for the end of its input, which only this process can write. */
   guard(): void {
     const { pid } = this.#process

@@ -5,6 +5,9 @@ import type { Unenforced } from './unenforced-extension.ts'
 /** A key of a sidecar's `Config`. */
 export const sourceAddressKey = 'isthmus_source_address'
 
+/** A key in the `Meta` of service-defaults, with the address for the sidecars whose registration has none. */
+export const sourceAddressMeta = 'isthmus-source-address'
+
 const byte = String.raw`(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)`
 const loopback = new RegExp(String.raw`^127(?:\.${byte}){3}$`)
 
@@ -12,8 +15,9 @@ export function isSourceAddress(value: unknown): value is string {
   return typeof value === 'string' && loopback.test(value) && value !== '127.0.0.0' && value !== '127.255.255.255'
 }
 
-export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>): string | undefined {
-  const value = config?.[sourceAddressKey]
+/** `ofService` is the value of `sourceAddressMeta`. */
+export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofService?: string): string | undefined {
+  const value = config?.[sourceAddressKey] ?? ofService
   return isSourceAddress(value) ? value : undefined
 }
 

@@ -91,7 +91,14 @@ export class NameListeners {
 
   #serveProxyClient(socket: ClientSocket, former: FormerProxy | undefined): void {
     const { resolver, outbound, outside } = this.#parts
-    outbound.track(socket, serveHttp1(socket, new ProxyRequests(socket, resolver, outside, former), defaultHttp1Limits))
+    outbound.track(
+      socket,
+      serveHttp1(
+        socket,
+        new ProxyRequests(socket, resolver, outside, former, this.#options.formerProxies !== undefined),
+        defaultHttp1Limits,
+      ),
+    )
   }
 }
 

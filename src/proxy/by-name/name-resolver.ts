@@ -85,7 +85,7 @@ export class NameResolver {
     if (client) this.recorded(key, client).refused('no-route', text)
   }
 
-  /** For a CONNECT to a host outside the mesh, because most clients show only the status of the response. */
+  /** For a call to a host outside the mesh whose client shows only a status or a reset. */
   logOutsideFailure(body: string): void {
     this.#failures.report('warn', '', body.replace(/^isthmus: |\n$/g, ''))
   }

@@ -29,20 +29,28 @@ export function readFormerProxy(env: NodeJS.ProcessEnv, variables: readonly stri
   return { ...settings, isSocks: url !== given }
 }
 
-/** `isTls`: the request has an https URL. Some clients, such as BusyBox's wget, leave TLS to their proxy instead of sending CONNECT. */
+/**
+ * `isTls`: the request has an https URL. Some clients, such as BusyBox's wget, leave TLS to their proxy instead of sending CONNECT.
+ * `report` is set if the client was written to call the host itself: a failure then resets its connection, and is reported.
+ */
 export function passRequests(
   to: HostPort & { isTls: boolean },
   former: FormerProxy | undefined,
   outside: RevocableSockets,
+  report?: (failure: string) => void,
 ): RequestHandler & { close(): void } {
   const server = httpProxyFor(to, former)
-  if (server === undefined) {
-    const open = async () => withTls(await reach(to, former, outside), to)
-    return new PlainHttp1({ dial: () => open().catch(error => failureOf(to, error)) })
+  const open = async () => (server ? dial(server, outside) : withTls(await reach(to, former, outside), to))
+  const failed = (error: unknown) => {
+    const failure = failureOf(to, error, server && former)
+    report?.(failure.body!)
+    return failure
   }
   return new PlainHttp1({
-    dial: () => dial(server, outside).catch(error => failureOf(to, error, former)),
+    dial: () => open().catch(failed),
+    resetsOnFailure: report !== undefined,
     edit(head) {
+      if (!server) return
       head.retarget(`${to.isTls ? 'https' : 'http'}://${head.host}${head.target === '*' ? '' : head.target}`)
       const authorization = credentialsLine.exec(head.text)?.[1] ?? server.authorization
       if (authorization) head.append('proxy-authorization', authorization)

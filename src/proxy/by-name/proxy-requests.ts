@@ -49,6 +49,7 @@ export class ProxyRequests implements RequestHandler {
   readonly #resolver: NameResolver
   readonly #outside: RevocableSockets
   readonly #formerProxy: FormerProxy | undefined
+  readonly #isHidden: boolean
   readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
   /** Of the last request, so that the next one to the same host parses nothing. */
   #authority = ''
@@ -59,7 +60,15 @@ export class ProxyRequests implements RequestHandler {
   #resolved: UpstreamPort | NameRefusal | undefined
   #current: RequestHandler | undefined
 
-  constructor(socket: ClientSocket, resolver: NameResolver, outside: RevocableSockets, formerProxy: FormerProxy | undefined) {
+  /** `isHidden`: `isthmus run` has set this proxy, so the client does not expect one. */
+  constructor(
+    socket: ClientSocket,
+    resolver: NameResolver,
+    outside: RevocableSockets,
+    formerProxy: FormerProxy | undefined,
+    isHidden: boolean,
+  ) {
+    this.#isHidden = isHidden
     this.#socket = socket
     this.#resolver = resolver
     this.#outside = outside
@@ -161,8 +170,19 @@ export class ProxyRequests implements RequestHandler {
     if (refused) return refused
     const origin = `${this.#scheme}://${head.host}`
     const to = { ...address, isTls: this.#scheme === 'https' }
-    this.#current = this.#handlers.get(origin) ?? this.#keep(origin, passRequests(to, this.#formerProxy, this.#outside))
-    return this.#current.open(head, startedMs)
+    const report = this.#isHidden ? (failure: string) => this.#resolver.logOutsideFailure(failure) : undefined
+    this.#current = this.#handlers.get(origin) ?? this.#keep(origin, passRequests(to, this.#formerProxy, this.#outside, report))
+    const opened = this.#current.open(head, startedMs)
+    if (this.#isHidden) this.#restoreHost(head)
+    return opened
+  }
+
+  /** The parser has replaced the Host by that of the URL, as a proxy does. A client that addresses the proxy by hand sends the proxy's own. */
+  #restoreHost(head: RequestHead): void {
+    const sent = /\r\nhost:([^\r\n]*)/i.exec(head.text)?.[1]?.trim()
+    if (!sent || sent === head.host || splitHostPort(sent)?.port === this.#socket.localPort) return
+    head.remove('host')
+    head.append('host', sent)
   }
 
   #keep(destination: UpstreamPort | string, handler: ClientHandler): ClientHandler {

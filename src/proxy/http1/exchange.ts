@@ -401,12 +401,13 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   /** Answers the client with an error if nothing was sent yet. Otherwise, aborts its connection. */
   private fail(status: number, body: string, source: Outcome['source'], reason: string, headers?: readonly string[]): void {
     this.dropUpstream()
-    if (!this.relay.headDone) {
+    const resets = this.opened?.resetsOnFailure === true
+    if (!this.relay.headDone && !resets) {
       this.sendLocalReply(status, body, source, reason, headers)
       return
     }
     this.abort(source, reason)
-    this.owner.abort(this.relay.endsWithConnection)
+    this.owner.abort(resets || this.relay.endsWithConnection)
   }
 
   private dropUpstream(): void {

@@ -48,6 +48,8 @@ export interface Opened {
   reportUnreached?: boolean | undefined
   /** Replaces the body of the 503 for a connection that closes without a response. */
   unansweredBody?: string | undefined
+  /** A failure resets the client's connection. A client that does not know of the proxy would take an error response for the server's. */
+  resetsOnFailure?: boolean | undefined
 }
 
 export interface Refused {

@@ -9,6 +9,7 @@ export interface PlainHttp1Options {
   edit?(head: RequestHead): void
   /** See `Opened`. */
   unansweredBody?: string
+  resetsOnFailure?: boolean
 }
 
 /** Shorter than the keep-alive time of common servers, so that no request meets a closing connection. */
@@ -18,6 +19,7 @@ export class PlainHttp1 implements RequestHandler, Opened {
   readonly ok = true
   readonly attempts = new RequestAttempts()
   readonly unansweredBody: string | undefined
+  readonly resetsOnFailure: boolean | undefined
   readonly #options: PlainHttp1Options
   #last: UpstreamStream | undefined
   #releasedMs = -Infinity
@@ -25,6 +27,7 @@ export class PlainHttp1 implements RequestHandler, Opened {
   constructor(options: PlainHttp1Options) {
     this.#options = options
     this.unansweredBody = options.unansweredBody
+    this.resetsOnFailure = options.resetsOnFailure
   }
 
   open(head: RequestHead): Opened {

@@ -21,7 +21,7 @@ import {
   type ShareEntry,
 } from '../../../mesh/config/shares.ts'
 import { memberNamesOf } from '../../../mesh/config/share-members.ts'
-import { sourceAddressKey, sourceAddressOf } from '../../../mesh/config/source-address.ts'
+import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../../mesh/config/source-address.ts'
 import { hostHeaderOf, isHostHeader } from '../../../mesh/match/host-rewrite.ts'
 import { parseServiceName } from '../../../mesh/explain/why-report.ts'
 import { isHttpLike } from '../../../mesh/protocol.ts'
@@ -144,7 +144,8 @@ async function put(call: Call): Promise<Reply> {
 /** True if every sidecar of the service connects from another address than 127.0.0.1. `check` reports those that cannot. */
 function hasSourceAddress(service: string, { unfiltered }: Call): boolean {
   const sidecars = unfiltered.connectInstances(service).value
-  return sidecars.length > 0 && sidecars.every(each => (sourceAddressOf(each.service.proxy) ?? ipv4Loopback) !== ipv4Loopback)
+  const ofService = unfiltered.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
+  return sidecars.length > 0 && sidecars.every(each => (sourceAddressOf(each.service.proxy, ofService) ?? ipv4Loopback) !== ipv4Loopback)
 }
 
 function targetsOf(service: string, { unfiltered, agent, caller }: Call): string[] {

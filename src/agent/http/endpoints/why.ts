@@ -38,10 +38,19 @@ export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfil
   // The report has the routes of such a gateway.
   if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
     caller.demand('mesh', 'read')
-  const question = agent.snapshots.asRegistered(query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source))
+  const asked = query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source)
+  const question = agent.snapshots.asRegistered(isUnregisteredImporter(asked, call.unfiltered) ? { ...asked, isByName: true } : asked)
   return explain(
     question,
     agent.snapshots.why(question, agent.peerings, name => (token === undefined ? undefined : tablesShown({ agent, token }, name))),
+  )
+}
+
+/** A caller that an import names, and that is not registered, runs under `isthmus run --as`. */
+function isUnregisteredImporter({ source, destination }: Question, tables: Tables): boolean {
+  if (source.peer !== '' || source.partition || tables.instances(source.service).value.length > 0) return false
+  return (
+    tables.configEntry('imported-services', destination.peer).value?.services.some(each => each.callers.includes(source.service)) === true
   )
 }
 

@@ -72,6 +72,18 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
     const own = each.state === 'ACTIVE' ? [ok(state)] : silent.length > 0 && !isNeeded ? [] : [inactive]
     yield [`peer ${each.peer}`, [...own, ...silent, ...problems(/^gateway-/, each.peer), ...imports, ...checkTerms(rows, nowMs)]]
   }
+  const unknown = new Set(allImports.flatMap(({ Peer, Consent }) => (Consent === 'listed' && Peer !== '*' ? Peer : [])))
+  for (const peer of unknown)
+    if (!client.wasFiltered && !summary.peers.some(each => each.peer === peer))
+      yield [
+        `peer ${peer}`,
+        [
+          warning(
+            'it has imports, but there is no such peering',
+            `establish it, or run: isthmus config delete --kind imported-services --name ${shellWord(peer)}`,
+          ),
+        ],
+      ]
   yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes).catch(unchecked)), ...problems(/^member-/)]]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }

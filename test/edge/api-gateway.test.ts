@@ -248,10 +248,10 @@ t.test('conditions and notes say why a route is not served; invalid entries are 
 
 t.test('a service with the wrong protocol fails alone, and its host falls to no other route', async t => {
   const { port, write } = await startSimple(t)
-  const Filters = { Headers: [{ Set: { Host: 'inner' } }] }
+  const Filters = { Headers: [{ Set: { 'Content-Length': '1' } }] }
   const Rules = [to('mistyped'), to('api', { Matches: [path('/api')], Filters })]
   const { headers } = await write({ Kind: 'http-route', Name: 'admin', Parents, Hostnames: ['admin.test'], Rules })
-  t.match(headers['x-isthmus-note'], /"mistyped" has tcp, so calls to it fail.*the header "Host" is not changed/)
+  t.match(headers['x-isthmus-note'], /"mistyped" has tcp, so calls to it fail.*the header "Content-Length" is not changed/)
   await until('the route is in use', async () => (await ask1(port, 'admin.test')).status === 503)
   t.equal((await ask1(port, 'admin.test', '/api')).status, 200)
 })

@@ -84,7 +84,7 @@ t.test('changes of the exporter reach the importer', async t => {
     await Promise.all([
       until('gone from the API', async () => (await imported(east, 'api')).length === 0, withinMs, 10),
       until('gone from DNS', async () => (await addresses(east, name)).length === 0, withinMs, 10),
-      until('gone from routing', async () => (await get().catch(() => ({ status: 503 }))).status === 503, withinMs, 10),
+      until('the call learns of the withdrawal', async () => (await get()).status === 403, withinMs, 10),
     ])
     await scene.export(['api', 'db'])
     await until('back in routing', async () => (await get().catch(() => ({ status: 0 }))).status === 200, 2 * withinMs, 10)

@@ -144,7 +144,8 @@ t.test('inherited descriptors pass through, and no others', needs('ls'), async t
     'secret\n',
     'also under lock',
   )
-  const list = "sh -c 'ls /proc/$$/fd'"
+  // Some builds of OpenSSL leave /dev/urandom open in every child of Node.
+  const list = `sh -c 'find /proc/$$/fd -type l ! -lname /dev/urandom -printf "%f "; true'`
   for (const given of ['', '5</dev/null 8<secret'])
     t.equal(await sh(`$RUN ${list} ${given}`), await sh(`${list} ${given}`), given || 'none')
   t.equal(

@@ -1,4 +1,7 @@
-/** The upstreams of a sidecar for which it opens no port, because their peer has told no address. The app's calls to them reach no proxy, so none counts them. */
+/**
+ * The upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without an address the
+ * sidecar opens no port, so no proxy counts the app's calls.
+ */
 import type { Explained } from '../../mesh/failure-reasons.ts'
 import { importCommand, mayImport } from '../../mesh/imports.ts'
 import { hasEnded, type Peering } from '../../mesh/peering.ts'
@@ -23,28 +26,22 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
     .filter(leadsToService)
     .flatMap(({ destinationName: service, destinationPeer: peer }): ClosedUpstream[] => {
       if (!peer) return []
-      const refusal = refusalOf(instance.service.proxy.destinationServiceName ?? '', service, peer, tables)
+      const caller = instance.service.proxy.destinationServiceName ?? ''
+      const hasAddress = tables.connectInstances(service, peer).value.length > 0
+      const refusal = hasAddress ? missingImport(caller, service, peer, tables) : endedShare(caller, service, peer, tables)
       if (refusal) return [{ service, peer, reason: 'refused', refusal }]
-      if (tables.connectInstances(service, peer).value.length > 0) return []
-      return [
-        {
-          service,
-          peer,
-          reason: reasonOf(
-            service,
-            peerings.find(({ name }) => isSameName(name, peer)),
-            tables,
-          ),
-        },
-      ]
+      if (hasAddress) return []
+      const peering = peerings.find(({ name }) => isSameName(name, peer))
+      return [{ service, peer, reason: reasonOf(service, peering, tables) }]
     })
 }
 
-function refusalOf(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
-  if (tables.connectInstances(service, peer).value.length > 0) {
-    if (mayImport(tables.configEntries('imported-services').value, caller, service, peer)) return undefined
-    return { cause: 'no import allows it', advice: `Remove the upstream, or allow it: ${importCommand(caller, { service, peer })}` }
-  }
+function missingImport(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
+  if (mayImport(tables.configEntries('imported-services').value, caller, service, peer)) return undefined
+  return { cause: 'no import allows it', advice: `Remove the upstream, or allow it: ${importCommand(caller, { service, peer })}` }
+}
+
+function endedShare(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
   const peering = tables.peering(peer).value
   const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, caller) : undefined
   return ended && { cause: endText(ended, peer), advice: `Remove the upstream, or ${endAdvice(ended, peer)}.` }

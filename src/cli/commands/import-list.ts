@@ -10,10 +10,9 @@ import { endAdvice, endText } from '../../mesh/terms.ts'
 import { importsPath, type ImportRow } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
-import type { Result } from './check/result.ts'
+import { groupsOf, listed, ok, warning, type Result } from './check/result.ts'
 
 const warnsMs = 7 * 86_400_000
-const maxNamed = 5
 
 const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
@@ -81,26 +80,20 @@ export function allowedCaller(rows: readonly ImportRow[], service: string, usual
 
 /** For the rows of one peer. Shares that end together, such as the members of a cluster, are one finding. */
 export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] {
-  const groups = new Map<string, ImportRow[]>()
-  for (const row of rows.filter(each => each.Consent !== 'refused')) {
-    const key = `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`
-    groups.set(key, [...(groups.get(key) ?? []), row])
-  }
-  return [...groups.values()].flatMap((group): Result[] => {
-    const { Service, Peer, Caller, Consent, Share, EndsAt } = group[0]!
-    const named = group.slice(0, maxNamed).map(row => `${row.Service}@${Peer} for ${row.Caller}`)
-    const names = visible(`${named.join(', ')}${group.length > maxNamed ? ` and ${group.length - maxNamed} more` : ''}`)
+  const allowed = rows.filter(each => each.Consent !== 'refused')
+  return groupsOf(allowed, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).flatMap(group => {
+    const { Service, Peer, Caller, Consent, Share, EndsAt } = group[0]
+    const names = visible(listed(group.map(row => `${row.Service}@${Peer} for ${row.Caller}`)))
     const remove = visible(`or remove the import: isthmus unimport ${shellWord(`${Service}@${Peer}`)} --for ${shellWord(Caller)}`)
     if (Share === 'active' && Date.parse(EndsAt) - nowMs < warnsMs)
-      return [{ State: 'warning', Text: `${names}: the share expires at ${EndsAt}`, Next: `ask the operator of ${Peer} to extend it` }]
+      return warning(`${names}: the share expires at ${EndsAt}`, `ask the operator of ${Peer} to extend it`)
     if (Share === 'none' && Consent === 'listed')
-      return [{ State: 'warning', Text: `${names}: imported, but not shared`, Next: `ask the operator of ${Peer} to share it, ${remove}` }]
+      return warning(`${names}: imported, but not shared`, `ask the operator of ${Peer} to share it, ${remove}`)
     if (Share !== 'expired' && Share !== 'withdrawn') return []
-    const Text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
-    if (Consent === 'listed') return [{ State: 'warning', Text, Next: `${endAdvice({ how: Share }, Peer)}, ${remove}` }]
+    const text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
+    const advice = endAdvice({ how: Share }, Peer)
+    if (Consent === 'listed') return warning(text, `${advice}, ${remove}`)
     // Without an import of its own, no command could end the warning, so it ends by itself.
-    return [
-      nowMs - Date.parse(EndsAt) < warnsMs ? { State: 'warning', Text, Next: endAdvice({ how: Share }, Peer) } : { State: 'ok', Text },
-    ]
+    return nowMs - Date.parse(EndsAt) < warnsMs ? warning(text, advice) : ok(text)
   })
 }

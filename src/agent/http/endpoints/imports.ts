@@ -36,17 +36,16 @@ function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: 
     // If the peer names its callers, an import for all adds none.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
+    const consentOf = (caller: string): ImportRow['Consent'] => {
+      if (!entry) return 'open'
+      if (item?.callers.includes(caller)) return 'listed'
+      return mayImport(entries, caller, service, peer) ? 'wildcard' : 'refused'
+    }
     return (callers.size > 0 ? [...callers].sort(compareText) : [entry ? '' : '*']).map((caller): ImportRow => ({
       Service: service,
       Peer: peer,
       Caller: caller,
-      Consent: !entry
-        ? 'open'
-        : item?.callers.includes(caller)
-          ? 'listed'
-          : mayImport(entries, caller, service, peer)
-            ? 'wildcard'
-            : 'refused',
+      Consent: consentOf(caller),
       Hosts: hosts
         .filter(each => coversService(each.service, service))
         .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service))),

@@ -10,7 +10,7 @@ import { expiryOf, grantsAccess, hasExpired, pathText } from './config/shares.ts
 import { isSameName, nameKey } from './service-name.ts'
 
 export const termsLimits = {
-  /** Of the JSON. It is stored in the record of the peering. */
+  /** The size of one peer's terms as JSON, which the importer stores in the record of the peering. */
   bytes: 256 * 1024,
   /** Ended shares that the importer remembers, and for how long. */
   ended: 500,

@@ -19,9 +19,9 @@ export interface ImportRow {
   IsForAll?: boolean
   /** The allowed requests of an active share: `all`, or methods and paths. */
   Access: string
-  /** For each instance of the service. */
+  /** The caller's quota at each instance of the service. */
   Limits: string
-  /** Of all callers of this cluster together. */
+  /** The peer's limits for all callers of this cluster together. */
   PeerLimits: string
   /** RFC 3339: when an active share expires, or when it ended. Empty for never. */
   EndsAt: string

@@ -200,7 +200,7 @@ async function checkImports(
 }
 
 interface Unreachable {
-  /** Of the share or the import. */
+  /** The share or the import, as its line of the report names it. */
   name: string
   report: WhyReport
 }

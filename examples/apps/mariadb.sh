@@ -3,8 +3,8 @@
 source "$(dirname "$0")/lab.sh"
 
 export MYSQL_PWD=$RANDOM$RANDOM$RANDOM
-mariadb-install-db --no-defaults --datadir="$PWD/db" --user=root >install.log
-on app-0 mariadbd --no-defaults --datadir="$PWD/db" --user=root --socket="$PWD/db/socket" --max-connect-errors=2 2>mariadb.log &
+mariadb-install-db --no-defaults --datadir="$PWD/db" --tmpdir="$PWD" --user=root >install.log
+on app-0 mariadbd --no-defaults --datadir="$PWD/db" --tmpdir="$PWD" --user=root --socket="$PWD/db/socket" --max-connect-errors=2 2>mariadb.log &
 await mariadb -S db/socket -e "create user shop@'127.0.0.6' identified by '$MYSQL_PWD'"
 sidecar app-0 db --port 3306 --source-address 127.0.0.6
 

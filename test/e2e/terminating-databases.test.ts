@@ -75,7 +75,8 @@ const databases: Database[] = [
     name: 'mysql',
     programs: isMariadb ? ['mariadb-install-db', 'mariadb'] : ['mysqld', 'mysql'],
     commands: ({ label, folder, host, port }) => {
-      const data = ['--no-defaults', `--datadir=${folder}/data`]
+      // A server that starts deletes the temporary tables in its tmpdir, also those of another server.
+      const data = ['--no-defaults', `--datadir=${folder}/data`, `--tmpdir=${folder}`]
       const flags = `--bind-address=${host} --port=${port} --socket=${folder}/socket --report-host=${label} --performance-schema=0 --ssl-cert=${folder}/cert.pem --ssl-key=${folder}/key.pem`
       return [
         isMariadb

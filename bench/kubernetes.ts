@@ -1,6 +1,5 @@
 // `npm run bench:kubernetes`: what one readiness change costs a server with 200 and with 2,000 pods, from the watch event to the stored check. Each service has
 // ten pods and a Service. The API server is a stand-in in this process, so its CPU is included. The sizes take turns, and the median round counts.
-import { corePath } from '../src/kubernetes/api/objects.ts'
 import { Closing } from '../src/lib/closing.ts'
 import { startScene } from '../test/kubernetes/scene.ts'
 import { eventually } from '../test/support/until.ts'
@@ -9,13 +8,10 @@ const [rounds, changes] = [5, 1000]
 
 async function measure(size: number): Promise<Record<string, number>> {
   const closing = new Closing()
-  const { api, parts, addPod } = await startScene({ teardown: close => closing.keep(undefined, close) })
+  const { api, parts, addPod, addService } = await startScene({ teardown: close => closing.keep(undefined, close) })
   const { tables } = parts
   const pods = Array.from({ length: size }, (_, i) => addPod('shop', `app-${i % (size / 10)}`))
-  for (let i = 0; i < size / 10; i += 1)
-    api.put(corePath('shop', 'services', `app-${i}`), {
-      spec: { selector: { app: `app-${i}` }, ports: [{ port: 8080 }], clusterIPs: [`127.2.0.${i}`] },
-    })
+  for (let i = 0; i < size / 10; i += 1) addService('shop', `app-${i}`)
   for (let i = 0; i < size; i += 20) await Promise.all(pods.slice(i, i + 20).map(each => each.register()))
   for (const each of pods) each.setReady(true)
   await eventually(() => pods.every(each => each.status() === 'passing') && tables.clusterIps().value.length === size / 10)

@@ -5,11 +5,12 @@ import type { Logger } from '../lib/log.ts'
 import type { KubeClient } from './api/client.ts'
 import { Informer, type Mirror } from './api/informer.ts'
 import { corePath, type ConfigMap, type CustomResource, type KubeObject, type Pod, type ResourceRule, type Service } from './api/objects.ts'
-import { labels } from './conventions.ts'
+import { injectValues, labels } from './conventions.ts'
+import { EndpointIndex, sliceOf, type Slice } from './endpoint-index.ts'
 import { meshPodOf, type MeshPod } from './mesh-pod.ts'
 import { NameOwners, namesConfigMap } from './name-owners.ts'
 import { resourceKinds, resourcePath, type ResourceKind } from './resources/kinds.ts'
-import type { Settings } from './settings.ts'
+import { partitionOfNamespace, type Settings } from './settings.ts'
 
 export class Cluster {
   readonly client: KubeClient
@@ -18,6 +19,8 @@ export class Cluster {
   readonly logger: Logger
   readonly pods: Mirror<MeshPod>
   readonly services: Mirror<Service>
+  readonly slices: Mirror<Slice>
+  readonly endpoints: EndpointIndex
   readonly namespaces: Mirror<KubeObject>
   readonly configMaps: Mirror<ConfigMap>
   readonly resources: ReadonlyMap<ResourceKind, Mirror<CustomResource>>
@@ -31,6 +34,8 @@ export class Cluster {
     this.logger = logger
     this.pods = new Informer(client, { path: '/api/v1/pods', query: { labelSelector: labels.service }, project: meshPodOf }, logger)
     this.services = this.mirror('/api/v1/services')
+    this.slices = new Informer(client, { path: '/apis/discovery.k8s.io/v1/endpointslices', project: sliceOf }, logger)
+    this.endpoints = new EndpointIndex(this.pods, this.slices)
     this.namespaces = this.mirror('/api/v1/namespaces', { labelSelector: labels.inject })
     this.configMaps = this.mirror(corePath(settings.namespace, 'configmaps'))
     this.resources = new Map(resourceKinds.map(kind => [kind, this.mirror(resourcePath(kind))]))
@@ -64,13 +69,32 @@ export class Cluster {
     return pod?.metadata?.uid === uid ? meshPodOf(pod) : undefined
   }
 
+  injectLabel(namespace: string): string | undefined {
+    return this.namespaces.items.get(namespace)?.metadata.labels?.[labels.inject]
+  }
+
+  isSamePartition(namespace: string, other: string): boolean {
+    return partitionOfNamespace(this.settings, namespace) === partitionOfNamespace(this.settings, other)
+  }
+
   /** Throws for a namespace outside the mesh. */
   async meshNamespace(name: string): Promise<KubeObject> {
     const found = this.namespaces.items.get(name) ?? (await this.client.find<KubeObject>(`/api/v1/namespaces/${encodeURIComponent(name)}`))
-    if (found && ['enabled', 'opt-in'].includes(found.metadata.labels?.[labels.inject] ?? '')) return found
-    throw new MeshError(
-      'permission-denied',
-      `the namespace ${name} is not in the mesh; run: kubectl label namespace ${name} ${labels.inject}=enabled`,
-    )
+    this.checkInjectLabel(name, found?.metadata.labels?.[labels.inject])
+    return found!
+  }
+
+  /** Throws unless this value of the label admits the namespace to the mesh. */
+  checkInjectLabel(namespace: string, value = ''): void {
+    if (value === 'observe' && !this.settings.allowObserve)
+      throw new MeshError(
+        'permission-denied',
+        `the namespace ${namespace} cannot be in the mode observe, which accepts plaintext, without the operator's consent; upgrade the Helm release with --reuse-values --set allowObserve=true`,
+      )
+    if (!injectValues.includes(value))
+      throw new MeshError(
+        'permission-denied',
+        `the namespace ${namespace} is not in the mesh; label it ${labels.inject}=enabled, or with another of the values ${injectValues.join(', ')}`,
+      )
   }
 }

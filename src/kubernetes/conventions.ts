@@ -4,14 +4,17 @@ export const apiGroup = 'isthmus.mesh'
 export const apiVersion = 'v1alpha1'
 
 export const labels = {
-  /** Of a namespace: `enabled` or `opt-in`. */
+  /** Of a namespace: one of `injectValues`, or `disabled`. */
   inject: `${apiGroup}/inject`,
   /** Of each pod with a proxy. */
   service: `${apiGroup}/service`,
 } as const
 
+export const injectValues = ['observe', 'enforce', 'enabled', 'opt-in']
+
 export const proxyContainer = 'isthmus-proxy'
 export const proxyUid = 5995
+/** The sidecars of further names listen at the ports after `public`. */
 export const ports = { public: 20_000, probes: 20_200, httpProxy: 15_002 } as const
 
 const stateDir = '/run/isthmus/state'

@@ -1,7 +1,7 @@
 /** What a server keeps of a pod with a proxy. */
-import type { Labels, Pod } from './api/objects.ts'
-import { labels as ownLabels, nodeName } from './conventions.ts'
-import { podConfigOf } from './pod/pod-config.ts'
+import { tcpPorts, type Labels, type Pod } from './api/objects.ts'
+import { labels as ownLabels, nodeName, proxyContainer } from './conventions.ts'
+import { namesOf, podConfigOf, type PodConfig } from './pod/pod-config.ts'
 import { workloadOf } from './service-names.ts'
 
 export interface MeshPod {
@@ -14,21 +14,28 @@ export interface MeshPod {
   /** Why it has a qualified name. */
   notice: string | undefined
   node: string
+  /** The first is `service` with its `node`. `port` is the one that the injector has chosen. */
+  names: { service: string; node: string; port: number | undefined; sidecarPort: number }[]
   address: string | undefined
-  /** The number and the names of the app's port; empty if it has none. */
-  port: (number | string)[]
+  /** `address`, and that of the other IP version. */
+  addresses: string[]
+  /** Its Kubernetes node. */
+  host: string | undefined
+  createdAt: string
+  /** The TCP ports that the app's containers declare. */
+  declaredPorts: number[]
+  config: Pick<PodConfig, 'mode' | 'isPortChosen' | 'openPorts' | 'routesByPort' | 'isAdopted'>
   state: 'ready' | 'not ready' | 'terminating'
 }
 
 /** Undefined for a pod outside the mesh, and for one that has completed. */
 export function meshPodOf(pod: Pod): MeshPod | undefined {
-  const { namespace = '', name, uid = '', labels = {}, deletionTimestamp } = pod.metadata
-  const { phase, podIP: address, conditions = [] } = pod.status ?? {}
+  const { namespace = '', name, uid = '', labels = {}, creationTimestamp = '', deletionTimestamp } = pod.metadata
+  const { phase, podIP: address, podIPs, conditions = [] } = pod.status ?? {}
   const config = podConfigOf(pod)
   if (!config || labels[ownLabels.service] === undefined || phase === 'Succeeded' || phase === 'Failed') return undefined
-  const { service, notice } = config
-  const declared = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].flatMap(each => each.ports ?? [])
-  const port = [config.port ?? [], declared.flatMap(each => (each.containerPort === config.port && each.name) || [])].flat()
+  const { service, notice, mode, isPortChosen, openPorts, routesByPort, isAdopted } = config
+  const apps = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].filter(each => each.name !== proxyContainer)
   const isReady = conditions.some(each => each.type === 'Ready' && each.status === 'True')
   const state = deletionTimestamp ? 'terminating' : isReady ? 'ready' : 'not ready'
   return {
@@ -40,8 +47,13 @@ export function meshPodOf(pod: Pod): MeshPod | undefined {
     workload: workloadOf(pod),
     notice,
     node: nodeName(service, name, uid),
+    names: namesOf(config).map(each => Object.assign(each, { node: nodeName(each.service, name, uid) })),
     address,
-    port,
+    addresses: podIPs?.map(each => each.ip) ?? (address ? [address] : []),
+    host: pod.spec.nodeName,
+    createdAt: creationTimestamp,
+    declaredPorts: tcpPorts(apps),
+    config: { mode, isPortChosen, openPorts, routesByPort, isAdopted },
     state,
   }
 }

@@ -30,15 +30,16 @@ export class PodLogin implements Authenticator {
     return Promise.resolve()
   }
 
-  identify(token: string): Promise<Identity> {
-    return this.#identify(token).catch((error: unknown) => {
+  /** A pod with several names logs in once for each, and says which in `meta`. */
+  identify(token: string, meta: Record<string, string>): Promise<Identity> {
+    return this.#identify(token, meta['service']).catch((error: unknown) => {
       throw error instanceof MeshError && error.code !== 'unavailable'
         ? denied(`Permission denied: login refused: ${error.message}`)
         : error
     })
   }
 
-  async #identify(token: string): Promise<Identity> {
+  async #identify(token: string, wanted: string | undefined): Promise<Identity> {
     const { client, settings, names, configMaps, namespaces } = this.#cluster
     if (parseToken(token, tokenLimits.loginLength) === undefined) throw denied('the token is not a JWT')
     if (!configMaps.isCurrent || !namespaces.isCurrent)
@@ -51,8 +52,10 @@ export class PodLogin implements Authenticator {
     const [name, uid] = ['name', 'uid'].map(field => status.user?.extra?.[`authentication.kubernetes.io/pod-${field}`]?.[0])
     if (!namespace || !serviceaccount || !name || !uid) throw denied('the token is not bound to a pod')
     if (partitionOfNamespace(settings, namespace) !== this.#partition) throw denied(`the namespace ${namespace} is in another partition`)
-    const service = (await this.#cluster.livePod(namespace, name, uid))?.service
-    if (service === undefined) throw denied(`the pod ${namespace}/${name} has no sidecar, or has completed`)
+    const pod = await this.#cluster.livePod(namespace, name, uid)
+    if (!pod) throw denied(`the pod ${namespace}/${name} has no sidecar, or has completed`)
+    const service = wanted ?? pod.service
+    if (!pod.names.some(each => each.service === service)) throw denied(`the pod ${namespace}/${name} does not have the requested name`)
     if (namespace !== settings.namespace || serviceaccount !== 'isthmus-mesh-gateway' || service !== 'mesh-gateway') {
       await this.#cluster.meshNamespace(namespace)
       await names.claim(service, namespace)

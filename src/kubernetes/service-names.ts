@@ -28,6 +28,11 @@ export function qualifiedName(name: string, namespace: string): string {
   return (isPlain ? name : `${name.replaceAll(/[^a-z0-9]/g, '').slice(0, room - 9)}x${hash('sha256', name).slice(0, 8)}`) + suffix
 }
 
+/** The name that `qualifiedName` was given, unless it was hashed. Any other name is returned as it is. */
+export function plainName(name: string): string {
+  return name.split(marker)[0]!
+}
+
 export function isQualifiedForAnother(name: string, namespace: string): boolean {
   const at = name.indexOf(marker)
   return at >= 0 && name.slice(at + marker.length) !== labelOf(namespace)

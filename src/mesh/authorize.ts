@@ -52,6 +52,8 @@ export interface AuthorizeContext {
   /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
   peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
   defaultAction: 'allow' | 'deny'
+  /** Local callers for which the default is `deny` in any case. */
+  deniedByDefault?: readonly string[] | undefined
   /** The service's protocol has requests. Otherwise, a source with L7 permissions denies. */
   httpLike: boolean
 }
@@ -132,6 +134,8 @@ interface Side {
   /** Cached decisions by the exact name of the caller. */
   known: Map<string, Rule>
   otherwise: Rule
+  /** The rules for the callers that are denied by default, by their folded names. */
+  strict?: { callers: ReadonlySet<string>; side: Side }
 }
 
 const foreignDefault: Decision = { allow: false, reason: 'peer-default', rule: '' }
@@ -167,6 +171,16 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
   for (const [peer, list] of groupByPeer(sources)) {
     const side = sides.get(peer)
     if (side !== undefined) compileSide(side, list, context)
+  }
+  if (context.deniedByDefault) {
+    const own = sides.get('')!
+    const side: Side = { ...own, named: new Map(), known: new Map(), otherwise: plainRule({ ...localDefault, allow: false }) }
+    compileSide(
+      side,
+      sources.filter(each => !each.peer),
+      context,
+    )
+    own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side }
   }
   return new CompiledAuthorizer([...sides.values()])
 }
@@ -205,7 +219,9 @@ function expiryOf(source: Source): Rule['expiry'] {
 function ruleFor(caller: string, side: Side): Rule {
   const known = side.known.get(caller)
   if (known !== undefined) return known
-  const rule = namedRule(caller, side.named.get(nameKey(caller)) ?? [], side) ?? side.otherwise
+  const rule = side.strict?.callers.has(nameKey(caller))
+    ? ruleFor(caller, side.strict.side)
+    : (namedRule(caller, side.named.get(nameKey(caller)) ?? [], side) ?? side.otherwise)
   if (side.known.size >= authorizerLimits.maxKnownCallers) side.known.clear()
   side.known.set(caller, rule)
   return rule

@@ -14,6 +14,113 @@ export interface ClusterIp {
   addresses: string[]
   /** Its DNS names in all namespaces. */
   hosts: string[]
-  /** `instances`: the addresses of the selected pods, if those are not all of the service. */
-  ports: { port: number; service: string; instances?: string[] }[]
+  /** A port leads to the mesh name `service`, unless it has a `ServiceRoute`. Sidecars get this list, so it must not change with the endpoints. */
+  ports: ClusterPort[]
 }
+
+export interface ClusterPort {
+  port: number
+  service: string
+  /** Set if the port does not stand for the mesh name. Format 5 listed the selected pods here; now the route has them, and the list is empty. */
+  instances?: string[]
+  /** The Service targets another port than that of the mesh name. */
+  isFurther?: true
+}
+
+/** The steps of adoption. Pods of namespaces labelled `enabled` or `opt-in` have neither. */
+export const podModes = ['observe', 'enforce'] as const
+export type PodMode = (typeof podModes)[number]
+
+/** A pod with a sidecar, stored under each of its addresses. Readiness is no part of it. */
+export interface PodRecord {
+  namespace: string
+  name: string
+  uid: string
+  /** Its Kubernetes node. */
+  host?: string | undefined
+  zone?: string | undefined
+  mode?: PodMode | undefined
+  /** Without capture, the sidecar holds the app's ports on the pod's address, and the app listens on loopback. */
+  isCaptured: boolean
+  /** The sidecar takes the app's port from the server name (`podSni`). Those of earlier releases serve only the port of their name. */
+  routesByPort?: true | undefined
+  /** Only the first name makes calls. */
+  names: PodName[]
+  /** Further ports in the mesh: TCP tunnels under the first name, for callers of the same partition. */
+  ports: number[]
+}
+
+export interface PodName {
+  service: string
+  /** The app's port to which the name leads. Absent for a pod that only makes calls. */
+  port?: number | undefined
+  sidecarPort: number
+  /** False if a Service of this name exists and does not select the pod. Calls to the name then go elsewhere. */
+  isSelected: boolean
+}
+
+/** The sidecar through which one port of a pod is reached. */
+export interface PodTarget extends Pick<PodName, 'service' | 'sidecarPort'>, Pick<PodRecord, 'routesByPort'> {
+  /** Not the port of the mesh name. */
+  isFurther?: true
+}
+
+/** Undefined if the port is outside the mesh: closed, or open without mTLS. */
+export function targetAt({ names, ports, routesByPort }: PodRecord, port: number): PodTarget | undefined {
+  const named = names.find(each => each.port === port)
+  if (!named && !ports.includes(port)) return undefined
+  const { service, sidecarPort } = named ?? names[0]!
+  return { service, sidecarPort, ...(routesByPort && { routesByPort }), ...(!named && { isFurther: true }) }
+}
+
+/** The endpoints that get the calls to one port of a Service. It is stored only while they differ from the instances of one mesh name. */
+export interface ServiceRoute {
+  endpoints: RouteEndpoint[]
+  /** Mesh names whose instances are exactly their endpoints here, so that their routes and failover can apply. */
+  whole: string[]
+  /** The Service chooses among its endpoints in a way that the mesh name does not. */
+  hasOwnRules?: true | undefined
+  /** `sessionAffinity: ClientIP` */
+  affinityMs?: number | undefined
+  /** `internalTrafficPolicy: Local` */
+  isNodeLocal?: true | undefined
+}
+
+export interface RouteEndpoint {
+  address: string
+  port: number
+  /** Absent for an endpoint that is called without mTLS. */
+  target?: PodTarget | undefined
+  isTerminating?: true | undefined
+  host?: string | undefined
+  /** The hints of topology-aware routing. */
+  forNodes?: string[] | undefined
+  forZones?: string[] | undefined
+}
+
+/**
+ * The /24 or /64 of an address, as its leading digits. A sidecar knows the networks that contain pods of the mesh, and asks about an address in one of them at
+ * its first use. A list of all addresses would change in every sidecar with every pod.
+ */
+export function podNetworkOf(address: string): string {
+  if (!address.includes(':')) return address.slice(0, address.lastIndexOf('.'))
+  const [head = [], tail = []] = address.split('::').map(part => part.split(':').filter(Boolean))
+  return [...head, ...Array<string>(8 - head.length - tail.length).fill('0'), ...tail].slice(0, 4).join(':')
+}
+
+/**
+ * The server name for one port of a pod's app. `pod`: the caller has chosen this pod, which serves it even while it terminates. `port`: any pod of a group will
+ * do, so a terminating one refuses the handshake.
+ */
+export function podSni(port: number, kind: 'pod' | 'port', serviceSni: string): string {
+  return `${port}.${kind}.${serviceSni}`
+}
+
+/** Undefined for the server name of a service, a subset or an export. */
+export function parsePodSni(sni: string): { port: number; isPinned: boolean } | undefined {
+  const [, port, kind] = /^(\d{1,5})\.(pod|port)\.[^.]+\.default\./.exec(sni) ?? []
+  return port === undefined ? undefined : { port: Number(port), isPinned: kind === 'pod' }
+}
+
+/** A sidecar in a pod with a mode connects from this address to an app that listens only on loopback. */
+export const podSourceAddress = '127.0.0.6'

@@ -34,6 +34,8 @@ export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
   limits?: Partial<Http1Limits & Http2Limits>
   /** While this returns true, new connections are refused, so that callers try other instances. */
   refusesCallers?: (() => boolean) | undefined
+  /** Set by the proxy of a Kubernetes pod. */
+  isInPod?: boolean | undefined
 }
 
 export interface RunningSidecar extends RunningProxy {
@@ -103,6 +105,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ledger: this.ledger,
       earliestMs: () => this.control.earliestMs(),
       refusesCallers: options.refusesCallers,
+      isInPod: options.isInPod,
       callerShare: newShare(),
       appShare: newShare(),
       dialApp: link?.dialApp,
@@ -168,12 +171,19 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     return this.#outbound.ports
   }
 
-  /** Like `drainInbound`, and closes the public port, so that callers who were not told of the end try other instances. */
+  /**
+   * Like `drainInbound`, and closes the public port, so that callers who were not told of the end try other instances. In a pod it stays open for plaintext
+   * and for calls to the pod's address, which have no other instance to try.
+   */
   endInbound(limitMs: number): Promise<void> {
     this.#awaitsKeys = false
     this.#inbound.drain()
     this.connections.drain(doorsToApp)
-    return this.stopAccepting(() => this.#publicListener.close(), limitMs, doorsToApp)
+    return this.stopAccepting(
+      () => (this.#binding?.plan.self.pod ? this.#inbound.refuseOthers() : this.#publicListener.close()),
+      limitMs,
+      doorsToApp,
+    )
   }
 
   protected view(): unknown {

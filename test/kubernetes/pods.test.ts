@@ -1,10 +1,10 @@
-// A server follows pods: logins, name ownership, readiness, deletion, Services and admission, also while its watches fail.
+// A server follows pods: logins, name ownership, readiness, deletion and admission, also while its watches fail.
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import { request } from 'node:https'
 import { text } from 'node:stream/consumers'
 import t from 'tap'
-import { corePath, type KubeObject } from '../../src/kubernetes/api/objects.ts'
+import type { KubeObject } from '../../src/kubernetes/api/objects.ts'
 import { NameOwners } from '../../src/kubernetes/name-owners.ts'
 import { eventually, until } from '../support/until.ts'
 import { namesPath, startScene } from './scene.ts'
@@ -31,6 +31,13 @@ t.test('a login needs our audience, a live pod, a namespace in the mesh and a na
     await t.rejects(addPod(namespace, name).login(), { code: 'permission-denied', message })
   await addPod('staging', 'constructor').login()
   t.same(api.objects.get(namesPath)!['data'], { api: 'shop', constructor: 'staging' })
+  const twoNames = addPod('shop', 'web', { port: 8080, furtherNames: [{ service: 'web-admin', port: 9090 }] })
+  t.same(
+    (await twoNames.login({}, { service: 'web-admin' })).serviceIdentities!.map(each => each.serviceName),
+    ['web-admin'],
+    'a further name has its own token',
+  )
+  await t.rejects(twoNames.login({}, { service: 'api' }), /does not have the requested name/)
   api.put(pod.path, { metadata: { uid: 'of its successor' } })
   await t.rejects(pod.login(), /has no sidecar, or has completed/)
 })
@@ -138,40 +145,6 @@ t.test('a watch waits for Retry-After and then resumes, but lists again after a 
     eventually(() => !mirror.items.has('late')),
     'the mirror follows a restored API server',
   )
-})
-
-t.test('a Service joins the mesh with its first ready pod, honors its selector, and stays without pods', async t => {
-  const { api, parts, addPod } = await startScene(t)
-  const [first, second] = [addPod('shop', 'api'), addPod('shop', 'api')]
-  addPod('shop', 'api', {})
-  const ports = [{ port: 80, targetPort: 8080 }, { port: 9090 }, { port: 8080, protocol: 'UDP' }]
-  const add = (namespace: string, name: string, selector: object, address = '127.2.0.1') =>
-    api.put(corePath(namespace, 'services', name), { spec: { selector, ports, clusterIPs: [address] } })
-  const shows = (expected: object) =>
-    eventually(
-      () =>
-        JSON.stringify(
-          Object.fromEntries(parts.tables.clusterIps().value.flatMap(each => (each.ports.length > 0 ? [[each.name, each.ports]] : []))),
-        ) === JSON.stringify(expected),
-    )
-  add('staging', 'foreign', { app: 'api' })
-  add('shop', 'headless', { app: 'api' }, 'None')
-  add('shop', 'one', { name: second.name })
-  add('shop', 'all', { app: 'api' })
-  const port = { port: 80, service: 'api' }
-  first.setReady(true)
-  await shows({ all: [port] })
-  const headless = parts.tables.clusterIps().value.find(each => each.name === 'headless')
-  t.ok(headless?.hosts.includes('headless.shop.svc.cluster.local'), 'the names of a Service outside the mesh are stored, too')
-  second.setReady(true)
-  await shows({ all: [port], one: [{ ...port, instances: [second.address] }] })
-  api.delete(second.path)
-  await shows({ all: [port], one: [{ ...port, instances: [] }] })
-  api.delete(first.path)
-  await shows({ all: [port], one: [port] })
-  api.delete(corePath('shop', 'services', 'one'))
-  api.put(corePath('shop', 'services', 'all'), { metadata: { labels: { 'consul.hashicorp.com/service-ignore': 'true' } } })
-  await t.resolves(shows({}))
 })
 
 t.test('the webhook claims nothing, refuses what it cannot inject, and renews its certificate', async t => {

@@ -14,6 +14,7 @@ import { ProxyConfig } from '../../src/mesh/service.ts'
 import { agentParts } from '../support/agent-parts.ts'
 import { eventually } from '../support/until.ts'
 import { FakeApi } from './fake-api.ts'
+import { FakeSlices } from './fake-slices.ts'
 
 export const namesPath = corePath('isthmus', 'configmaps', 'isthmus-names')
 export const customPath = (namespace: string, rest: string) => `/apis/isthmus.mesh/v1alpha1/namespaces/${namespace}/${rest}`
@@ -21,7 +22,7 @@ export const customPath = (namespace: string, rest: string) => `/apis/isthmus.me
 export async function startScene(t: { teardown(close: () => Promise<void>): void }, more: Partial<Settings> = {}, datacenter = 'east') {
   const closing = new Closing()
   t.teardown(() => closing.close())
-  const agent = closing.keep(await agentParts({ acl: {}, datacenter }), each => each.close())
+  const agent = closing.keep(await agentParts({ acl: {}, datacenter, defaultAction: 'deny' }), each => each.close())
   const { parts } = agent
   const api = await new FakeApi().start(agent, closing)
   api.put(namesPath)
@@ -29,41 +30,74 @@ export async function startScene(t: { teardown(close: () => Promise<void>): void
     api.put(`/api/v1/namespaces/${name}`, { metadata: { labels: { 'isthmus.mesh/inject': 'enabled' } } })
   const cluster = new Cluster(api.client(), Settings.parse({ namespace: 'isthmus', image: 'isthmus', ...more }), parts, silentLogger())
   const webhookPort = await startControlPlane(cluster, { host: '127.0.0.1', port: 0 }, closing)
-  const mirrors = [cluster.pods, cluster.configMaps, cluster.namespaces, cluster.services, ...cluster.resources.values()]
+  const mirrors = [cluster.pods, cluster.configMaps, cluster.namespaces, cluster.services, cluster.slices, ...cluster.resources.values()]
   await eventually(() => mirrors.every(each => each.isCurrent) && parts.acl.logins.rules(authMethod).value.length > 0)
-  let count = 0
+  const slices = new FakeSlices(api)
+  let [count, serviceCount] = [0, 0]
+
+  /** By default it selects the pods of the mesh service of its name. Target ports are numbers. Returns its ClusterIP. */
+  function addService(namespace: string, name: string, spec: object = {}): string {
+    serviceCount += 1
+    const address = `127.2.${serviceCount >> 8}.${serviceCount & 255}`
+    slices.putService(namespace, name, { selector: { app: name }, ports: [{ port: 80, targetPort: 8080 }], clusterIPs: [address], ...spec })
+    return address
+  }
 
   function addPod(namespace: string, service: string, config: object = { port: 8080 }) {
     count += 1
     const [name, address] = [`${service}-${count}`, `127.1.${count >> 8}.${count & 255}`]
     const path = corePath(namespace, 'pods', name)
-    const env = [{ name: 'ISTHMUS_POD', value: JSON.stringify({ mode: 'transparent', service, server: '', ...config }) }]
+    const env = [
+      { name: 'ISTHMUS_POD', value: JSON.stringify({ mode: 'transparent', service, server: '', routesByPort: true, ...config }) },
+    ]
     const object = api.put(path, {
       metadata: { labels: { 'isthmus.mesh/service': service, app: service, name } },
       spec: { containers: [{ name: 'isthmus-proxy', env }] },
       status: { podIP: address },
     })
-    const { node, uid } = meshPodOf(object as unknown as Pod)!
+    const { node, uid, names } = meshPodOf(object as unknown as Pod)!
+    slices.podChanged(path)
+    const change = (patch: object) => {
+      api.put(path, patch)
+      slices.podChanged(path)
+    }
     return {
       name,
       path,
       node,
       address,
       status: () => parts.tables.checkOf(node, podCheck.checkId)?.status,
-      setReady: (isReady: boolean) => api.put(path, { status: { conditions: [{ type: 'Ready', status: isReady ? 'True' : 'False' }] } }),
-      login(review: object = {}) {
+      change,
+      setReady(isReady: boolean) {
+        api.put(path, { status: { conditions: [{ type: 'Ready', status: isReady ? 'True' : 'False' }] } })
+        slices.stateChanged(path)
+      },
+      remove() {
+        api.delete(path)
+        slices.podChanged(path)
+      },
+      login(review: object = {}, meta: object = {}) {
         const bearerToken = [{ alg: 'RS256' }, { jti: randomUUID() }, {}]
           .map(each => Buffer.from(JSON.stringify(each)).toString('base64url'))
           .join('.')
         const extra = { 'authentication.kubernetes.io/pod-name': [name], 'authentication.kubernetes.io/pod-uid': [uid] }
         const user = { username: `system:serviceaccount:${namespace}:${service}`, extra }
         api.reviews.set(bearerToken, { authenticated: true, audiences: ['isthmus'], user, ...review })
-        return parts.acl.logins.login({ authMethod, bearerToken, meta: { pod: 'forged/name' } })
+        return parts.acl.logins.login({ authMethod, bearerToken, meta: { pod: 'forged/name', ...meta } })
       },
       register() {
         const meta = { [podMeta.name]: name, [podMeta.namespace]: namespace, [podMeta.uid]: uid }
-        const proxy = ProxyConfig.parse({ destinationServiceName: service, mode: 'transparent' })
-        const services = [checkedService({ kind: 'connect-proxy', service: `${service}-sidecar-proxy`, port: 20_000, meta, proxy })]
+        const proxy = ProxyConfig.parse({ destinationServiceName: service, localServicePort: names[0]!.port, mode: 'transparent' })
+        const services = [
+          checkedService({
+            kind: 'connect-proxy',
+            service: `${service}-sidecar-proxy`,
+            port: 20_000,
+            weights: { passing: 1, warning: 0 },
+            meta,
+            proxy,
+          }),
+        ]
         return parts.proxyNodes.report({ node: checkedNode({ id: uid, node, address }, datacenter), services, checks: [] })
       },
     }
@@ -83,5 +117,5 @@ export async function startScene(t: { teardown(close: () => Promise<void>): void
     return synced(path)!
   }
 
-  return { api, parts, cluster, webhookPort, addPod, apply, synced }
+  return { api, parts, cluster, webhookPort, addPod, addService, slices, apply, synced }
 }

@@ -9,6 +9,8 @@ datacenter: dc1
 clusterDomain: cluster.local
 # Admin partitions by namespace, for namespaces that repeat service names: {staging: staging}
 partitions: {}
+# Your consent to the label isthmus.mesh/inject=observe. Pods in such a namespace accept plaintext, which bypasses all intentions.
+allowObserve: false
 # true on OpenShift, which assigns each namespace its users. Sidecars with capture still need their own.
 assignedUids: false
 # true in a cluster that denies traffic by default: creates NetworkPolicies for the servers and gateways.

@@ -28,7 +28,8 @@ import { tokenTtl, type Tokens } from './tokens.ts'
 export interface Authenticator extends IdentityShape {
   /** Throws if no login could succeed. */
   check(): Promise<void>
-  identify(token: string): Promise<Identity>
+  /** `meta` is that of the request, and is not authenticated. */
+  identify(token: string, meta: LoginRequest['meta']): Promise<Identity>
   close?(): void
 }
 
@@ -162,7 +163,7 @@ export class Logins {
     if (!method && records !== records.cluster) throw unknownLogin()
     if (!method) throw new MeshError('permission-denied', `ACL not found: auth method ${JSON.stringify(authMethod)} not found`)
     const authenticator = this.#authenticator(method)
-    const identity = await authenticator.identify(bearerToken.trim())
+    const identity = await authenticator.identify(bearerToken.trim(), given)
     // The login may have waited for keys that the method no longer trusts.
     if (!this.#isCurrent(method)) throw new MeshError('permission-denied', 'Permission denied: the auth method has changed; log in again')
     const bound = bindingsOf(this.rules(method.name).value, authenticator, identity)

@@ -60,6 +60,12 @@ export const keys = {
   virtualAddress: (address: string) => `virtual-address/${address}`,
   /** -> ClusterIp, of a Kubernetes Service. */
   clusterIp: (namespace: string, name: string) => `cluster-ip/${part(namespace)}/${part(name)}`,
+  /** -> ServiceRoute, of one of its ports. */
+  serviceRoute: (namespace: string, name: string, port: number) => `service-route/${part(namespace)}/${part(name)}/${port}`,
+  /** -> PodRecord, with its address. */
+  pod: (address: string) => `pod/${part(address)}`,
+  /** -> { network }: see `podNetworkOf`. */
+  podNetwork: (network: string) => `pod-network/${part(network)}`,
   /** -> Partition, for each but the default one. */
   partition: (name: string) => `partitions/${part(name)}`,
   /** -> CaConfiguration. */

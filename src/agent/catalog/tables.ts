@@ -5,7 +5,7 @@
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/protocol.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
-import type { ClusterIp } from '../../mesh/kubernetes.ts'
+import type { ClusterIp, PodRecord, ServiceRoute } from '../../mesh/kubernetes.ts'
 import { restartsOf } from '../../mesh/gateway-restarts.ts'
 import type { Node } from '../../mesh/node.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -65,6 +65,9 @@ export class Tables {
   readonly #trustBundles: RecordTable<TrustBundle>
   readonly #virtualIps: RecordTable<{ address: string }>
   readonly #clusterIps: RecordTable<ClusterIp>
+  readonly #serviceRoutes: RecordTable<ServiceRoute>
+  readonly #pods: RecordTable<PodRecord & { address: string }>
+  readonly #podNetworks: RecordTable<{ network: string }>
   readonly #partitions: RecordTable<Partition>
   /** The holder of each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
@@ -83,6 +86,9 @@ export class Tables {
     { prefix: 'trust-bundle/', apply: change => this.#trustBundles.apply(change) },
     { prefix: 'virtual-ip/', apply: change => this.#applyVirtualIp(change) },
     { prefix: 'cluster-ip/', apply: change => this.#clusterIps.apply(change) },
+    { prefix: 'service-route/', apply: change => this.#serviceRoutes.apply(change) },
+    { prefix: 'pod/', apply: change => this.#pods.apply(change) },
+    { prefix: 'pod-network/', apply: change => this.#podNetworks.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
     {
@@ -122,6 +128,9 @@ export class Tables {
     this.#trustBundles = new RecordTable(topics, 'trust-bundle')
     this.#virtualIps = new RecordTable(topics, 'virtual-ip')
     this.#clusterIps = new RecordTable(topics, 'cluster-ip')
+    this.#serviceRoutes = new RecordTable(topics, 'service-route')
+    this.#pods = new RecordTable(topics, 'pod')
+    this.#podNetworks = new RecordTable(topics, 'pod-network')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
     this.#private = ownTables(topics, this)
@@ -392,6 +401,26 @@ export class Tables {
     return this.#clusterIps.list()
   }
 
+  clusterIp(namespace: string, name: string): Reading<ClusterIp | undefined> {
+    return this.#clusterIps.get(namespace, name)
+  }
+
+  serviceRoute(namespace: string, name: string, port: number): Reading<ServiceRoute | undefined> {
+    return this.#serviceRoutes.get(namespace, name, String(port))
+  }
+
+  pod(address: string): Reading<(PodRecord & { address: string }) | undefined> {
+    return this.#pods.get(address)
+  }
+
+  pods(): Reading<(PodRecord & { address: string })[]> {
+    return this.#pods.list()
+  }
+
+  podNetworks(): Reading<{ network: string }[]> {
+    return this.#podNetworks.list()
+  }
+
   kv(key: string): Reading<KvRecord | undefined> {
     return this.#kv.get(key)
   }
@@ -483,6 +512,9 @@ export class Tables {
       this.#trustBundles,
       this.#virtualIps,
       this.#clusterIps,
+      this.#serviceRoutes,
+      this.#pods,
+      this.#podNetworks,
       this.#caRoots,
       this.#partitions,
       ...this.#private,

@@ -5,7 +5,7 @@
 import { isIPv6, SocketAddress } from 'node:net'
 import { hostPort } from '../../lib/address.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
-import { names } from '../../mesh/plan/snapshot.ts'
+import { names, type Endpoint } from '../../mesh/plan/snapshot.ts'
 import { lanAddress, type CheckServiceNode } from '../../mesh/service.ts'
 import { destinationSni, internalSni } from '../../mesh/sni.ts'
 import { serviceId } from '../../mesh/spiffe.ts'
@@ -20,8 +20,6 @@ export interface CapturedAddress {
   service: string
   /** As a Destination has it. Absent for an instance. */
   external?: string
-  /** Of a Kubernetes Service: the addresses of the instances that it selects. */
-  instances?: string[]
 }
 
 const withSettings = new WeakMap<readonly ServiceDefaults[], ServiceDefaults[]>()
@@ -67,34 +65,66 @@ export function capturedAddresses(builder: SnapshotBuilder, { tables }: Snapshot
   return captured
 }
 
-/** Returns the name of the upstream. Routes and failover do not apply, because the app has chosen the address. */
+/** Returns the name of the upstream. */
 export function addCaptured(
   key: string,
-  { service, external, instances: selected }: CapturedAddress,
+  { service, external }: CapturedAddress,
   caller: string,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): string {
   const { tables, datacenter, ca } = context
   const { spelling = service, instances } = nameOwner(builder.read(tables.connectInstances(service)))
-  const name = names.target(spelling, key)
   const sni = internalSni(spelling, datacenter, ca.trustDomain, tables.partitionName)
-  const isChosen = (each: CheckServiceNode) => selected?.includes(lanAddress(each).address) ?? addressOfApp(each) === key
-  const { endpoints } = lanEndpoints(instances.filter(each => (external ? isTerminating(each) : isChosen(each))))
-  // Members of a database cluster dial each other before they pass their checks.
-  builder.add('endpoints', name, {
-    endpoints: external || selected ? endpoints : endpoints.map(each => Object.assign({}, each, { healthy: true })),
-  })
-  const upstream = { destinationType: 'service', destinationName: spelling, meshGateway: {} }
+  const { endpoints } = lanEndpoints(instances.filter(each => (external ? isTerminating(each) : addressOfApp(each) === key)))
+  const direct = {
+    id: key,
+    service: spelling,
+    partition: tables.partitionName,
+    sni: external ? destinationSni(external, sni) : sni,
+    protocol: builder.read(tables.protocol(service)),
+    // Members of a database cluster dial each other before they pass their checks.
+    endpoints: external ? endpoints : endpoints.map(each => Object.assign({}, each, { healthy: true })),
+  }
+  return addDirectUpstream(direct, caller, builder, context)
+}
+
+interface DirectTarget {
+  /** Distinguishes the upstreams of one service. */
+  id: string
+  service: string
+  partition: string
+  sni: string
+  protocol: string
+  endpoints: Endpoint[]
+}
+
+/** Returns the name of the upstream. Routes and failover do not apply, because the app has chosen the address. */
+export function addDirectUpstream(
+  { id, service, partition, sni, protocol, endpoints }: DirectTarget,
+  caller: string,
+  builder: SnapshotBuilder,
+  { tables, datacenter, ca }: SnapshotContext,
+): string {
+  const name = names.target(service, id)
+  const isLocal = partition === tables.partitionName
+  const upstream = {
+    destinationType: 'service',
+    destinationName: service,
+    meshGateway: {},
+    ...(!isLocal && { destinationPartition: partition }),
+  }
   const client = builder.read(tables.configEntry('service-defaults', caller))
-  const resolver = builder.read(tables.configEntry('service-resolver', service))
+  const resolver = isLocal ? builder.read(tables.configEntry('service-resolver', service)) : undefined
+  builder.add('endpoints', name, { endpoints })
   builder.add('upstream', name, {
     ...(resolver?.requestTimeoutMs ? { requestTimeoutMs: Math.max(0, resolver.requestTimeoutMs) } : {}),
-    service: spelling,
+    service,
     peer: '',
-    protocol: builder.read(tables.protocol(service)),
-    sni: external ? destinationSni(external, sni) : sni,
-    spiffeIds: [serviceId(ca.trustDomain, datacenter, spelling, tables.partitionName)],
+    ...(!isLocal && { partition }),
+    protocol,
+    sni,
+    spiffeIds: [serviceId(ca.trustDomain, datacenter, service, partition)],
     endpoints: name,
     ...trafficOf({ upstream, client, resolver, peered: false, locality: undefined }),
   })

@@ -28,6 +28,7 @@ import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { hostNamesOf } from './host-names.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
+import { withPod } from './pod-self.ts'
 import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
@@ -38,7 +39,10 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   const service = instance.service.proxy.destinationServiceName ?? ''
   const inboundPeers = builder.part(part => callersOf(service, part, context)).filter(peer => rootsOfPeer(peer, builder, context))
   localRoots(builder, context)
-  builder.part(part => part.add('self', instance.service.id, sidecarSelf(instance, service, inboundPeers, part, context)))
+  builder.part(part => {
+    const self = sidecarSelf(instance, service, inboundPeers, part, context)
+    part.add('self', instance.service.id, withPod(self, instance, part, context.tables))
+  })
   builder.part(part => {
     const intentions = intentionsOf(service, part, context)
     part.add('intentions', service, intentions)

@@ -35,6 +35,7 @@ export type SnapshotTables = Pick<
   | 'virtualIpOwner'
   | 'virtualIpOwners'
   | 'clusterIps'
+  | 'pod'
 >
 
 /** Values shared by all proxies of this agent. */

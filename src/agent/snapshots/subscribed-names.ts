@@ -4,27 +4,27 @@ import { hostOf } from '../../mesh/mesh-names.ts'
 import { hasEnded } from '../../mesh/peering.ts'
 import { names, type NameResource, type UpstreamName } from '../../mesh/plan/snapshot.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
-import { leadsToService, type NodeService, type Upstream } from '../../mesh/service.ts'
+import { leadsToService, type CheckServiceNode, type Upstream } from '../../mesh/service.ts'
 import { captureSettings } from '../../mesh/transparent.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
-import { clusterAddresses } from './cluster-ips.ts'
 import { endedShare } from './consent.ts'
 import { derivedAddress, derivedOwner } from './derived-addresses.ts'
+import { addPodAddress, addServicePort, clusterAddresses } from './pod-calls.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
 /** A name that is also `listed` keeps the settings of the registration. */
 export function addSubscribedNames(
-  instance: NodeService,
+  instance: CheckServiceNode,
   listed: readonly Upstream[],
   add: AddUpstream,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): void {
-  const { kind, proxy, meta } = instance
+  const { kind, proxy } = instance.service
   if (kind !== 'connect-proxy') return
   const { tables, names: subscribed = [] } = context
   const caller = proxy.destinationServiceName ?? ''
@@ -34,22 +34,25 @@ export function addSubscribedNames(
   })
   const captured =
     isTransparent || subscribed.includes(names.captured) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
-  const ofCluster = builder.part(part => clusterAddresses(meta, isTransparent, part, context))
-  if (captured.size + ofCluster.size > 0) builder.add('captured', caller, { addresses: [...captured.keys(), ...ofCluster.keys()] })
+  const { ports, podNetworks } = builder.part(part => clusterAddresses(instance, isTransparent, part, context))
+  if (captured.size + ports.size + podNetworks.length > 0)
+    builder.add('captured', caller, { addresses: [...captured.keys(), ...ports.keys()], ...(podNetworks.length > 0 && { podNetworks }) })
   if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {
-    const port = ofCluster.get(key)
-    if (port && !port.instances) return resolve(names.upstream(port.service, ''), part)
-    const real = port ?? captured.get(key)
-    if (real) return { upstream: addCaptured(key, real, caller, part, context) }
+    const podCaller = { instance, resolve: (name: string) => resolve(name, part), builder: part, context }
+    const [port, real] = [ports.get(key), captured.get(key)]
+    if (port) return addServicePort(key, port, podCaller)
+    const ofPod = podNetworks.length > 0 ? addPodAddress(key, podCaller) : undefined
+    if (real && !ofPod?.upstream) return { upstream: addCaptured(key, real, caller, part, context) }
+    if (ofPod) return ofPod
     const name: UpstreamName | undefined =
       isIP(key) === 0 ? names.parse(key) : (derivedOwner(key, part, context) ?? part.read(tables.virtualIpOwner(key)))
     if (name === undefined) return refused('unknown', `${key} is not the virtual address of a service`)
     const given = listedByName.get(nameKey(names.of(name)))
     const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)
-    const ended = refusal?.refusal && name.peer !== '' && endedShare(instance, name.service, name.peer, part, context)
+    const ended = refusal?.refusal && name.peer !== '' && endedShare(instance.service, name.service, name.peer, part, context)
     if (ended) return refused('unexported', `${refusal.refusal!.text}: ${ended.text}`)
     if (refusal) return refusal
     const upstream = given ?? upstreamTo(name, part, context)

@@ -57,6 +57,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     preparedQueries: () => tables.preparedQueries(),
     virtualIp: (service, peer?: string) => ifVisible(tables.virtualIp(service, peer), { service, peer: peer ?? '' }),
     clusterIps: () => tables.clusterIps(),
+    pod: address => tables.pod(address),
     virtualIpOwners: () => tables.virtualIpOwners(),
     virtualIpOwner(address) {
       const owner = tables.virtualIpOwner(address)

@@ -33,7 +33,7 @@ export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilde
     add({ upstream, proxy, client, locality, isOnDemand: !isListed.has(upstream) }, part, context)
   }
   for (const upstream of listed) builder.part(part => addUpstream(upstream, part))
-  addSubscribedNames(proxy, listed, addUpstream, builder, context)
+  addSubscribedNames(instance, listed, addUpstream, builder, context)
 }
 
 /** Where an upstream leads, and whose settings apply. */

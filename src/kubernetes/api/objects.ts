@@ -60,13 +60,14 @@ export interface PodTemplate {
     initContainers?: Container[]
     volumes?: object[]
     serviceAccountName?: string
+    nodeName?: string
     hostNetwork?: boolean
     securityContext?: { runAsUser?: number }
   }
 }
 
 export interface Pod extends KubeObject, Pick<PodTemplate, 'spec'> {
-  status?: { phase?: string; podIP?: string; conditions?: Condition[] }
+  status?: { phase?: string; podIP?: string; podIPs?: { ip: string }[]; conditions?: Condition[] }
 }
 
 export interface Service extends KubeObject {
@@ -74,9 +75,29 @@ export interface Service extends KubeObject {
     type?: string
     selector?: Labels
     clusterIPs?: string[]
-    ports?: { port: number; targetPort?: number | string; protocol?: string }[]
+    ipFamilies?: string[]
+    ports?: { name?: string; port: number; targetPort?: number | string; protocol?: string }[]
+    sessionAffinity?: string
+    sessionAffinityConfig?: { clientIP?: { timeoutSeconds?: number } }
+    internalTrafficPolicy?: string
+    publishNotReadyAddresses?: boolean
   }
   status?: { loadBalancer?: { ingress?: { ip?: string; hostname?: string }[] } }
+}
+
+export interface EndpointSlice extends KubeObject {
+  addressType: string
+  ports?: { name?: string; port?: number; protocol?: string }[] | null
+  endpoints?:
+    | {
+        addresses: string[]
+        /** An absent `ready` means true. */
+        conditions?: { ready?: boolean; serving?: boolean; terminating?: boolean }
+        nodeName?: string
+        zone?: string
+        hints?: { forNodes?: { name: string }[]; forZones?: { name: string }[] }
+      }[]
+    | null
 }
 
 /** A LimitRange or a ResourceQuota. */
@@ -101,4 +122,8 @@ export function keyOf({ metadata: { namespace, name } }: KubeObject): string {
 
 export function corePath(namespace: string, plural: string, name?: string): string {
   return `/api/v1/namespaces/${[namespace, plural, name ?? []].flat().map(encodeURIComponent).join('/')}`
+}
+
+export function tcpPorts(containers: readonly Container[]): number[] {
+  return containers.flatMap(each => each.ports ?? []).flatMap(each => ((each.protocol ?? 'TCP') === 'TCP' ? each.containerPort : []))
 }

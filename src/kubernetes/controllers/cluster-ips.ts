@@ -1,81 +1,86 @@
 /**
- * Maps the ports of Kubernetes Services to mesh services, by the pods that they select. A port joins the mesh with its first ready pod, and stays there
- * without pods, so that calls fail over or fail instead of leaving in plaintext.
+ * Follows the EndpointSlices of Services, and stores where each port of a ClusterIP leads. A port joins the mesh when it has a ready endpoint with a sidecar. It
+ * stays when the pods go, so that calls fail over or fail instead of leaving in plaintext.
  */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { isSameJson } from '../../lib/same-json.ts'
+import type { Op } from '../../agent/store/store.ts'
 import type { ClusterIp } from '../../mesh/kubernetes.ts'
-import type { Service } from '../api/objects.ts'
-import { Annotations } from '../inject/annotations.ts'
+import { keyOf, type Service } from '../api/objects.ts'
 import type { MeshPod } from '../mesh-pod.ts'
+import { isFollowed } from '../pod-records.ts'
+import { routeOf } from '../service-routes.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 export function followServices(scope: Scope): void {
-  const { pods, services, namespaces } = scope.cluster
-  const seenReady = new Set<string>()
-  const queue = new WorkQueue(scope, {
+  const { pods, services, slices, namespaces, configMaps, endpoints } = scope.cluster
+  const stored = () => scope.parts.tables.clusterIps().value.map(each => `${each.namespace}/${each.name}`)
+  const inNamespace = (name: string) => [...services.items.keys()].filter(key => key.startsWith(`${name}/`))
+  const selecting = (addresses: string[]) => addresses.flatMap(endpoints.slicesAt).map(each => each.service)
+  // Whether a Service stands for a mesh name depends on all pods of that name.
+  const aroundPod = ({ namespace, names }: MeshPod) =>
+    selecting(names.flatMap(each => endpoints.podsOf(`${namespace}/${each.service}`)).flatMap(each => each.addresses))
+  new WorkQueue(scope, {
     name: 'Services',
-    needs: [pods, services, namespaces],
-    keys: () => [...namespaces.items.keys(), ...scope.parts.tables.clusterIps().value.map(each => each.namespace)],
-    reconcile: namespace => reconcile(scope, namespace),
+    needs: [pods, services, slices, namespaces, configMaps],
+    keys: () => [...services.items.keys(), ...stored()],
+    reconcile: key => reconcile(scope, key),
   })
-  queue.follow(services, (service, former) => (service ?? former)!.metadata.namespace)
-  queue.follow(pods, (pod, former) => {
-    if (former && former.uid !== pod?.uid) seenReady.delete(former.uid)
-    const isFirstReady = pod?.state === 'ready' && !seenReady.has(pod.uid)
-    if (isFirstReady) seenReady.add(pod.uid)
-    const isSame = isSameJson({ ...pod, state: '' }, { ...former, state: '' })
-    return isSame && !isFirstReady ? undefined : (pod ?? former)!.namespace
-  })
+    .follow(services, (service, former) => inNamespace((service ?? former)!.metadata.namespace!).concat(keyOf((service ?? former)!)))
+    .follow(namespaces, (namespace, former) => inNamespace((namespace ?? former)!.metadata.name))
+    .follow(slices, (slice, former) => [slice, former].flatMap(each => each?.service ?? []))
+    .follow(pods, (pod, former) =>
+      isSameIdentity(pod, former) ? [] : [...selecting(former?.addresses ?? []), ...aroundPod((pod ?? former)!)],
+    )
 }
 
-async function reconcile({ cluster, parts: { tables, catalog } }: Scope, namespace: string): Promise<void> {
-  const { settings, names } = cluster
-  const stored = new Map(tables.clusterIps().value.flatMap(each => (each.namespace === namespace ? [[each.name, each]] : [])))
+/** Readiness arrives with the EndpointSlices. */
+function isSameIdentity(pod: MeshPod | undefined, former: MeshPod | undefined): boolean {
+  return JSON.stringify([pod?.uid, pod?.addresses, pod?.labels]) === JSON.stringify([former?.uid, former?.addresses, former?.labels])
+}
+
+async function reconcile({ cluster, parts: { tables, catalog } }: Scope, key: string): Promise<void> {
+  const [namespace, name] = key.split('/') as [string, string]
+  const { settings } = cluster
   const isOwn = namespace !== settings.namespace && partitionOfNamespace(settings, namespace) === tables.partitionName
-  const pods = [...cluster.pods.items.values()].filter(
-    each => each.namespace === namespace && !names.belongsToAnother(each.service, namespace),
+  const service = isOwn ? cluster.services.items.get(key) : undefined
+  const stored = tables.clusterIp(namespace, name).value
+  const former = stored?.uid === service?.metadata.uid ? stored?.ports : undefined
+  const routed = (service ? portsOf(service) : []).flatMap(
+    port =>
+      routeOf(
+        cluster,
+        service!,
+        port,
+        former?.find(each => each.port === port.port),
+      ) ?? [],
   )
-  const services = isOwn ? [...cluster.services.items.values()].filter(each => each.metadata.namespace === namespace) : []
-  for (const service of services) {
-    const { name } = service.metadata
-    const former = stored.get(name)
-    const next = clusterIpOf(service, pods, former, settings.clusterDomain)
-    stored.delete(name)
-    if (!isSameRecord(former, next)) await catalog.change({ ops: [putRecord(keys.clusterIp(namespace, name), next)] })
+  const ops: Op[] = []
+  const store = (at: string, current: object | undefined, next: object | undefined) => {
+    if (next ? !isSameRecord(current, next) : current) ops.push(next ? putRecord(at, next) : { op: 'delete', key: at })
   }
-  for (const name of stored.keys()) await catalog.change({ ops: [{ op: 'delete', key: keys.clusterIp(namespace, name) }] })
+  const ports = routed.map(each => each.port)
+  for (const port of new Set([...ports, ...(stored?.ports ?? [])].map(each => each.port))) {
+    const next = routed.find(each => each.port.port === port)?.route
+    store(keys.serviceRoute(namespace, name, port), tables.serviceRoute(namespace, name, port).value, next)
+  }
+  store(keys.clusterIp(namespace, name), stored, service && clusterIpOf(service, ports, settings.clusterDomain))
+  if (ops.length > 0) await catalog.change({ ops })
 }
 
-/** `pods`: those of the Service's namespace. */
-export function clusterIpOf(
-  { metadata, spec }: Service,
-  pods: readonly MeshPod[],
-  former: ClusterIp | undefined,
-  domain: string,
-): ClusterIp {
-  const { namespace = '', name, uid = '' } = metadata
-  const addresses = (spec.clusterIPs ?? []).filter(each => each !== 'None')
-  const selector = Object.entries(spec.selector ?? {})
+function addressesOf({ spec }: Service): string[] {
+  return (spec.clusterIPs ?? []).filter(each => each !== 'None')
+}
+
+/** Neither `externalIPs` nor a load balancer's address is captured: any namespace could claim one that is not its own. */
+function portsOf(service: Service): { name?: string; port: number }[] {
+  const hasPorts = addressesOf(service).length > 0 && isFollowed(service)
+  return hasPorts ? (service.spec.ports ?? []).filter(({ protocol = 'TCP' }) => protocol === 'TCP') : []
+}
+
+function clusterIpOf(service: Service, ports: ClusterIp['ports'], domain: string): ClusterIp {
+  const { namespace = '', name, uid = '' } = service.metadata
   const hosts = ['', '.svc', `.svc.${domain}`].map(suffix => `${name}.${namespace}${suffix}`)
-  const outside = { namespace, name, uid, addresses: [], hosts, ports: [] }
-  if (addresses.length === 0 || selector.length === 0 || new Annotations(metadata.labels).text('service-ignore') === 'true') return outside
-  const selected = pods.filter(pod => selector.every(([key, value]) => pod.labels[key] === value))
-  const ports = (spec.ports ?? []).flatMap(({ port, targetPort = port, protocol = 'TCP' }) => {
-    const serving = selected.filter(pod => pod.port.includes(targetPort))
-    const service = chooseService(name, serving, former?.uid === uid ? former.ports.find(each => each.port === port)?.service : undefined)
-    if (protocol !== 'TCP' || service === undefined) return []
-    const chosen = serving.filter(pod => pod.service === service)
-    const isWhole = chosen.length === pods.filter(pod => pod.service === service && pod.port.length > 0).length
-    return { port, service, ...(!isWhole && { instances: chosen.flatMap(pod => pod.address ?? []).sort() }) }
-  })
-  return ports.length === 0 ? outside : { ...outside, addresses, ports }
-}
-
-/** Of several, the one with the Service's name is preferred, and then the former one. */
-function chooseService(name: string, pods: readonly MeshPod[], former: string | undefined): string | undefined {
-  const candidates = pods.filter(pod => pod.state === 'ready' || pod.service === former).map(pod => pod.service)
-  return [name, former].find(each => candidates.includes(each ?? '')) ?? candidates.sort()[0] ?? former
+  return { namespace, name, uid, addresses: ports.length > 0 ? addressesOf(service) : [], hosts, ports }
 }

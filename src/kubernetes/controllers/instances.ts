@@ -1,12 +1,17 @@
 /**
- * Makes instances and ACL tokens follow their pods. A readiness change touches only that pod's check. Nothing is deleted because the mirror lacks a pod:
- * the API server must confirm it.
+ * Makes the records, instances and ACL tokens of pods follow them. A readiness change touches only that pod's check. No instance or token is deleted because
+ * the mirror lacks its pod: the API server must confirm it.
  */
+import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
+import { keys } from '../../agent/catalog/keys.ts'
 import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
-import { podCheck, podMeta } from '../../mesh/kubernetes.ts'
+import { podCheck, podMeta, podNetworkOf, type PodName } from '../../mesh/kubernetes.ts'
 import { authMethod } from '../conventions.ts'
+import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podOfToken } from '../pod-login.ts'
+import { hasLostName, podRecordOf } from '../pod-records.ts'
+import { plainName } from '../service-names.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
@@ -15,38 +20,90 @@ type PodId = Pick<MeshPod, 'namespace' | 'name' | 'uid'>
 const keyOf = ({ namespace, name }: PodId) => `${namespace}/${name}`
 
 export function followPods(scope: Scope): void {
-  const { pods, configMaps } = scope.cluster
-  const readiness = new WorkQueue(scope, { name: 'pod readiness', needs: [pods], reconcile: key => writeChecks(scope, key) })
-  readiness.follow(pods, pod => pod && keyOf(pod)).followTopics('nodes')
+  const { pods, services, slices, namespaces, configMaps } = scope.cluster
+  const { tables } = scope.parts
+  const inNamespace = (name?: string) =>
+    [...pods.items.values()].flatMap(pod => ((name ?? pod.namespace) === pod.namespace ? pod.addresses : []))
+  /** By address. A sidecar that registers again gets a critical check, which has to be corrected. */
+  const watches = new Map<string, { uid: string; close(): void }>()
+  const watchNodes = (address: string, pod: MeshPod | undefined) => {
+    if (watches.get(address)?.uid === pod?.uid) return
+    watches.get(address)?.close()
+    if (!pod) return void watches.delete(address)
+    const topics = pod.names.flatMap(each => tables.node(each.node).topics)
+    const watch = tables.subscribe(
+      () => topics,
+      () => queue.add(address),
+    )
+    watches.set(address, { uid: pod.uid, close: () => watch.close() })
+  }
+  scope.closing.keep(watches, all => all.forEach(each => each.close()))
+  const queue = new WorkQueue(scope, {
+    name: 'pods',
+    needs: [pods, services, slices, namespaces, configMaps],
+    keys: () => [...inNamespace(), ...tables.pods().value.map(each => each.address), ...watches.keys()],
+    reconcile(address) {
+      const pod = scope.cluster.endpoints.podAt(address)
+      const own = pod && partitionOfNamespace(scope.cluster.settings, pod.namespace) === tables.partitionName ? pod : undefined
+      watchNodes(address, own)
+      return reconcile(scope, address, own)
+    },
+  })
+    .follow(pods, (pod, former) => [pod, former].flatMap(each => each?.addresses ?? []))
+    .follow(slices, (slice, former) => [slice, former].flatMap(addressesOf))
+    .follow(services, (service, former) => inNamespace((service ?? former)!.metadata.namespace))
+    .follow(namespaces, (namespace, former) => inNamespace((namespace ?? former)!.metadata.name))
   new WorkQueue(scope, { name: 'deleted pods', needs: [pods, configMaps], reconcile: () => collect(scope) })
     .follow(pods, (pod, former) => (former && former.uid !== pod?.uid ? '' : undefined))
     .follow(configMaps)
 }
 
-/** The empty key stands for all pods. */
-async function writeChecks({ cluster: { pods }, parts: { tables, catalog } }: Scope, key: string): Promise<void> {
-  const writes: Promise<void>[] = []
-  for (const pod of key === '' ? pods.items.values() : [pods.items.get(key)]) {
-    const stored = pod && tables.checkOf(pod.node, podCheck.checkId)
-    if (!stored) continue
-    const check = { ...podCheck, ...healthOf(pod), notes: pod.address ?? '' }
-    if (stored.status === check.status && stored.output === check.output && stored.notes === check.notes) continue
-    const { node } = pod
-    // The write must not recreate the node of a proxy that has just left.
-    const hasLeft = () => !tables.node(node).value
-    const compare = () => {
-      if (hasLeft()) throw new Error(`the node ${node} has left`)
-      return []
-    }
-    const write = catalog.change({ register: [{ node, skipNodeUpdate: true, check }], compare })
-    writes.push(write.catch((error: unknown) => (hasLeft() ? undefined : Promise.reject(error))))
-  }
-  await Promise.all(writes)
+/** The record comes first, so that a sidecar knows its ports before it gets calls. */
+async function reconcile(scope: Scope, address: string, pod: MeshPod | undefined): Promise<void> {
+  const { tables, catalog } = scope.parts
+  const record = pod && podRecordOf(scope.cluster, pod)
+  const stored = tables.pod(address).value
+  if (record && !isSameRecord(stored, { ...record, address })) {
+    const network = podNetworkOf(address)
+    const isKnown = tables.podNetworks().value.some(each => each.network === network)
+    const ops = [
+      putRecord(keys.pod(address), { ...record, address }),
+      ...(isKnown ? [] : [putRecord(keys.podNetwork(network), { network })]),
+    ]
+    await catalog.change({ ops })
+  } else if (!record && stored) await catalog.change({ ops: [{ op: 'delete', key: keys.pod(address) }] })
+  for (const [i, { node }] of pod?.names.entries() ?? [])
+    await writeCheck(scope, node, { ...healthOf(pod!, record?.names[i]), notes: pod!.address ?? '' })
 }
 
-function healthOf({ state, port }: MeshPod): { status: string; output: string } {
-  if (state === 'ready' && port.length === 0) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }
-  return { status: state === 'ready' ? 'passing' : 'critical', output: `The pod is ${state}` }
+async function writeCheck(
+  { parts: { tables, catalog } }: Scope,
+  node: string,
+  next: Record<'status' | 'output' | 'notes', string>,
+): Promise<void> {
+  const stored = tables.checkOf(node, podCheck.checkId)
+  if (!stored || (stored.status === next.status && stored.output === next.output && stored.notes === next.notes)) return
+  // The write must not recreate the node of a proxy that has just left.
+  const hasLeft = () => !tables.node(node).value
+  const compare = () => {
+    if (hasLeft()) throw new Error(`the node ${node} has left`)
+    return []
+  }
+  await catalog.change({ register: [{ node, skipNodeUpdate: true, check: { ...podCheck, ...next } }], compare }).catch((error: unknown) => {
+    if (!hasLeft()) throw error
+  })
+}
+
+/** The sidecar of a pod has no weight while its status is warning. A mesh gateway has no `name`. */
+function healthOf({ state, namespace }: MeshPod, name: PodName | undefined): { status: string; output: string } {
+  if (state !== 'ready') return { status: 'critical', output: `The pod is ${state}` }
+  if (name && name.port === undefined) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }
+  if (name?.isSelected === false)
+    return {
+      status: 'warning',
+      output: `The Service ${namespace}/${plainName(name.service)} does not select the pod, so it gets no calls to this name`,
+    }
+  return { status: 'passing', output: 'The pod is ready' }
 }
 
 /** Tokens first, so that a proxy that still runs cannot register again. */
@@ -75,5 +132,5 @@ async function isMember({ cluster, parts }: Scope, id: PodId): Promise<boolean> 
   if (partitionOfNamespace(cluster.settings, namespace) !== parts.tables.partitionName) return false
   const known = cluster.pods.items.get(keyOf(id))
   const pod = known?.uid === uid ? known : await cluster.livePod(namespace, name, uid)
-  return pod !== undefined && !cluster.names.belongsToAnother(pod.service, namespace)
+  return pod !== undefined && !hasLostName(cluster, pod)
 }

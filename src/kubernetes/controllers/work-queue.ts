@@ -52,11 +52,13 @@ export class WorkQueue {
     this.#running ??= this.#drain()
   }
 
-  /** Adds the key that `keyOf` returns for a change. */
-  follow<T>(mirror: Mirror<T>, keyOf: (current: T | undefined, former: T | undefined) => string | undefined = () => ''): this {
+  /** Adds the keys that `keysOf` returns for a change. */
+  follow<T>(
+    mirror: Mirror<T>,
+    keysOf: (current: T | undefined, former: T | undefined) => string | readonly string[] | undefined = () => '',
+  ): this {
     const subscription = mirror.onChange((current, former) => {
-      const key = keyOf(current, former)
-      if (key !== undefined) this.add(key)
+      if (this.#isActive()) for (const key of [keysOf(current, former) ?? []].flat()) this.add(key)
     })
     this.#scope.closing.keep(subscription, each => each.close())
     return this

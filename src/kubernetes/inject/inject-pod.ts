@@ -1,10 +1,11 @@
 /** Decides how a pod joins the mesh, as a JSON patch. It is pure, and serves both the webhook and `isthmus inject`. A pod that cannot be protected is refused. */
 import { MeshError } from '../../lib/errors.ts'
+import { podModes } from '../../mesh/kubernetes.ts'
 import { checkMeta } from '../../mesh/registration.ts'
 import { capturePorts } from '../../mesh/transparent.ts'
-import type { Container, Labels, PodTemplate, ResourceRule } from '../api/objects.ts'
+import { tcpPorts, type Container, type Labels, type PodTemplate, type ResourceRule } from '../api/objects.ts'
 import { apiGroup, labels, ports, proxyContainer, proxyUid } from '../conventions.ts'
-import { podConfigOf, type PodConfig } from '../pod/pod-config.ts'
+import { namesOf, podConfigOf, type PodConfig } from '../pod/pod-config.ts'
 import { checkServiceName, nameProblem, qualifiedName, workloadOf } from '../service-names.ts'
 import { partitionOfNamespace, serverHost, type Settings } from '../settings.ts'
 import { Annotations, portOf, upstreamOf } from './annotations.ts'
@@ -35,12 +36,16 @@ export type ChosenName = Pick<PodConfig, 'service' | 'notice'>
 export interface Injection {
   /** Absent for a pod that stays outside the mesh. */
   service?: string
+  /** All its mesh names, for a new pod. */
+  names?: string[]
   patch: { op: 'add'; path: string; value: unknown }[]
   warnings: string[]
 }
 
 const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
 const proxyPorts = new Set<number>([...Object.values(ports), ...Object.values(capturePorts)])
+
+const maxNames = 16
 
 const refused = (text: string) => new MeshError('invalid', text)
 
@@ -58,17 +63,23 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   const { containers, initContainers = [], volumes = [] } = JSON.parse(JSON.stringify(pod.spec)) as PodTemplate['spec']
   const apps = [...containers, ...initContainers]
   const config = configOf(pod, apps, annotations, options)
-  const openPorts = annotations.list(openPortsAnnotation, 'numbers or names of ports', text => portOf(text, apps))
-  const appPorts = [...new Set([config.port ?? [], tcpPorts(apps)].flat())]
+  const { openPorts } = config
+  const appPorts = [...new Set([...namesOf(config).flatMap(each => each.port ?? []), ...tcpPorts(apps)])]
   const closedPorts = appPorts.filter(port => !openPorts.includes(port))
-  checkPorts([...appPorts, ...config.upstreams.map(each => each.localBindPort)])
+  checkPorts([
+    ...namesOf(config)
+      .slice(1)
+      .map(each => each.sidecarPort),
+    ...appPorts,
+    ...config.upstreams.map(each => each.localBindPort),
+  ])
   const isTransparent = config.mode === 'transparent'
   if (isTransparent) checkCapture(pod, apps, options.namespace)
   else config.reservedPorts = closedPorts
 
   for (const each of apps) redirectProbes(each, config, openPorts)
   const variableWarnings = apps.flatMap(each => addVariables(each, config))
-  if (config.port !== undefined) for (const each of containers) awaitDrain(each, config)
+  if (config.port !== undefined || config.isAdopted) for (const each of containers) awaitDrain(each, config)
   const shared = sharedFields(options.settings, annotations, options.resourceRules)
   const udpPorts = apps.flatMap(each => each.ports ?? []).flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
   const open = { tcp: openPorts, udp: [...new Set([...udpPorts, ...openPorts])] }
@@ -79,6 +90,7 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   const spec = { containers, initContainers: [...added, ...initContainers], volumes: [...volumes, ...proxyVolumes] }
   return {
     service: config.service,
+    names: namesOf(config).map(each => each.service),
     patch: [labelPatch(pod, config.service), ...Object.entries(spec).map(([name, value]) => add(`/spec/${name}`, value))],
     warnings: [
       ...(config.notice ? [config.notice] : []),
@@ -108,8 +120,7 @@ function adaptAddedContainers(pod: PodTemplate, config: PodConfig, annotations: 
   return { service: config.service, patch, warnings: [] }
 }
 
-function nameOf(pod: PodTemplate, annotations: Annotations, options: InjectOptions): ChosenName {
-  const annotated = annotations.text('connect-service')
+function nameOf(pod: PodTemplate, annotated: string | undefined, options: InjectOptions): ChosenName {
   if (annotated !== undefined) checkServiceName(annotated)
   const given = annotated ?? (pod.spec.serviceAccountName || 'default')
   const isDerived = given === 'default'
@@ -128,12 +139,23 @@ function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations,
   if (problem !== undefined) throw refused(`correct the service-meta annotations: ${problem}`)
   const isTransparent =
     annotations.flag('transparent-proxy') ?? new Annotations(namespace.labels).flag('transparent-proxy') ?? settings.transparentProxy
+  const given = annotations.list('connect-service', 'names', text => text)
+  const chosenPorts = annotations.list('connect-service-port', 'numbers or names of ports', text => portOf(text, apps))
+  checkFurtherNames(given, chosenPorts)
+  const [first, ...further] = (given.length > 0 ? given : [undefined]).map(each => nameOf(pod, each, options))
+  const notice = [first!, ...further].flatMap(each => each.notice ?? []).join('; ')
   return {
     mode: isTransparent ? 'transparent' : 'explicit',
-    ...nameOf(pod, annotations, options),
+    service: first!.service,
+    ...(notice && { notice }),
     server: `https://${serverHost(settings)}:8501`,
     partition: partitionOfNamespace(settings, namespace.name),
-    port: annotations.one('connect-service-port', 'the number or name of one port', text => portOf(text, apps)) ?? tcpPorts(apps)[0],
+    port: chosenPorts[0] ?? tcpPorts(apps)[0],
+    ...(chosenPorts.length > 0 && { isPortChosen: true }),
+    furtherNames: further.map(({ service }, i) => ({ service, port: chosenPorts[i + 1]! })),
+    openPorts: annotations.list(openPortsAnnotation, 'numbers or names of ports', text => portOf(text, apps)),
+    routesByPort: true,
+    ...(podModes.some(each => each === namespace.labels?.[labels.inject]) && { isAdopted: true }),
     tags: annotations.list('service-tags', 'tags', text => text),
     meta,
     upstreams: annotations.list(
@@ -147,8 +169,14 @@ function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations,
   }
 }
 
-function tcpPorts(containers: readonly Container[]): number[] {
-  return containers.flatMap(each => each.ports ?? []).flatMap(each => ((each.protocol ?? 'TCP') === 'TCP' ? each.containerPort : []))
+function checkFurtherNames(names: readonly string[], namedPorts: readonly number[]): void {
+  if (names.length <= 1 && namedPorts.length <= 1) return
+  const isPaired =
+    new Set(names).size === namedPorts.length && new Set(namedPorts).size === names.length && names.length === namedPorts.length
+  if (!isPaired || names.length > maxNames)
+    throw refused(
+      `list up to ${maxNames} different names in ${apiGroup}/connect-service, and a different port for each in ${apiGroup}/connect-service-port`,
+    )
 }
 
 function checkPorts(used: readonly number[]): void {
@@ -166,10 +194,12 @@ function checkCapture({ spec }: PodTemplate, apps: readonly Container[], namespa
     )
 }
 
-function portWarnings({ mode, port }: PodConfig, closedPorts: readonly number[]): string[] {
+/** In the modes `observe` and `enforce`, the Services decide which ports are closed. */
+function portWarnings(config: PodConfig, closedPorts: readonly number[]): string[] {
   const toOpen = `to open it without mTLS, list it in ${apiGroup}/${openPortsAnnotation}`
-  if (mode === 'explicit') return closedPorts.map(each => `the app must bind port ${each} on 127.0.0.1 only; ${toOpen}`)
-  return closedPorts.filter(each => each !== port).map(each => `port ${each} is closed, because the mesh serves port ${port}; ${toOpen}`)
+  if (config.mode === 'explicit') return closedPorts.map(each => `the app must bind port ${each} on 127.0.0.1 only; ${toOpen}`)
+  const unnamed = config.isAdopted ? [] : closedPorts.filter(port => !namesOf(config).some(each => each.port === port))
+  return unnamed.map(each => `port ${each} is closed, because the mesh serves port ${config.port}; ${toOpen}`)
 }
 
 function labelWarnings({ metadata }: PodTemplate): string[] {

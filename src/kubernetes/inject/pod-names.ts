@@ -37,7 +37,9 @@ export class PodNames {
     if (refusal) return `the service name ${name} ${refusal}`
     const [key, isOwner] = [this.#key(name, namespace), names.owns(name, namespace)]
     if (isOwner && !isDerived) return undefined
-    const namesakes = [...pods.items.values()].filter(each => each.service === name && this.#key(name, each.namespace) === key)
+    const namesakes = [...pods.items.values()].filter(
+      each => each.names.some(own => own.service === name) && this.#key(name, each.namespace) === key,
+    )
     const rival = [this.#admitted.get(key), ...namesakes.map(each => each.namespace)].find(each => each && each !== namespace)
     if (!isOwner && rival) return `a pod of the namespace ${rival} already has the name ${name}`
     if (!isDerived) return undefined

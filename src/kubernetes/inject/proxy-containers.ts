@@ -2,7 +2,7 @@
 import { hash } from 'node:crypto'
 import type { Container, ResourceRule } from '../api/objects.ts'
 import { audience, paths, ports, proxyContainer, proxyUid } from '../conventions.ts'
-import type { PodConfig } from '../pod/pod-config.ts'
+import { namesOf, type PodConfig } from '../pod/pod-config.ts'
 import type { Settings } from '../settings.ts'
 import { networkOf, portOf, type Annotations } from './annotations.ts'
 import { fitResources } from './fit-resources.ts'
@@ -41,7 +41,13 @@ export function captureContainer(
     'proxy-uid': [proxyUid],
     'proxy-gid': [groupOf(config)],
     'proxy-inbound-port': [ports.public],
-    'exclude-inbound-port': [ports.probes, ...open.tcp],
+    'exclude-inbound-port': [
+      ports.probes,
+      ...namesOf(config)
+        .slice(1)
+        .map(each => each.sidecarPort),
+      ...open.tcp,
+    ],
     'open-udp-port': open.udp,
     'exclude-outbound-port': annotations.list('transparent-proxy-exclude-outbound-ports', 'port numbers', portOf),
     'exclude-outbound-cidr': annotations.list('transparent-proxy-exclude-outbound-cidrs', 'networks such as 10.0.0.0/8', networkOf),

@@ -14,8 +14,9 @@ import { systemClock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { readLimited } from '../../lib/read-limited.ts'
-import type { CustomResource, PodTemplate } from '../api/objects.ts'
+import type { CustomResource, KubeObject, PodTemplate } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
+import { labels } from '../conventions.ts'
 import { resourceKinds } from '../resources/kinds.ts'
 import { entryOf, parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { partitionOfResource } from '../resources/status.ts'
@@ -58,10 +59,11 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
 
 async function review(message: IncomingMessage, cluster: Cluster, podNames: PodNames): Promise<object> {
   const { uid, namespace, object, dryRun } = Review.parse(JSON.parse((await readLimited(message, maxBytes)).toString())).request
-  const decide = async () =>
-    message.url!.startsWith('/validate')
-      ? validate(object as CustomResource, cluster)
-      : admit(object as PodTemplate, namespace, cluster, wanted => podNames.choose(wanted, namespace, dryRun))
+  const decide = async () => {
+    if (message.url!.startsWith('/validate')) return validate(object as CustomResource, cluster)
+    if (message.url!.startsWith('/namespace')) return validateLabel(object as KubeObject, cluster)
+    return admit(object as PodTemplate, namespace, cluster, wanted => podNames.choose(wanted, namespace, dryRun))
+  }
   const response = await decide().catch((error: unknown) => ({
     allowed: false,
     status: { code: 403, message: messageOf(error) },
@@ -77,12 +79,23 @@ function validate(resource: CustomResource, { settings }: Cluster): object {
   return { allowed: true }
 }
 
+/** A wrong label would otherwise show only when a pod is deleted and its successor is refused. */
+function validateLabel({ metadata }: KubeObject, cluster: Cluster): object {
+  cluster.checkInjectLabel(metadata.name, metadata.labels?.[labels.inject])
+  return { allowed: true }
+}
+
 async function admit(pod: PodTemplate, name: string, cluster: Cluster, chooseName: Required<InjectOptions>['chooseName']): Promise<object> {
   const { settings, names, rootsPem: ca } = cluster
   const { metadata: namespace } = await cluster.meshNamespace(name)
   const resourceRules = cluster.resourceRules(name)
-  const { service, patch, warnings } = injectPod(pod, { settings, ca, namespace, resourceRules, chooseName, probeKey: randomUUID() })
+  const {
+    service,
+    names: all,
+    patch,
+    warnings,
+  } = injectPod(pod, { settings, ca, namespace, resourceRules, chooseName, probeKey: randomUUID() })
   if (service === undefined) return { allowed: true, warnings }
-  names.check(service, name)
+  for (const each of all ?? [service]) names.check(each, name)
   return { allowed: true, warnings, patchType: 'JSONPatch', patch: Buffer.from(JSON.stringify(patch)).toString('base64') }
 }

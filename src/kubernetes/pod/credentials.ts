@@ -19,14 +19,18 @@ import { authMethod, paths } from '../conventions.ts'
 import type { PodConfig } from './pod-config.ts'
 
 const refreshMs = 20_000
-const tokenFile = join(paths.stateDir, 'token')
 const caFile = join(paths.stateDir, 'ca.pem')
 
 export class Credentials {
   readonly server: AgentAddress
   readonly #connections = httpAgent(true, { keepAlive: true, maxSockets: 1 })
+  readonly #tokenFile: string
+  readonly #furtherName: string | undefined
 
-  constructor({ server: url, partition }: PodConfig, ca: string) {
+  /** Each further name of the pod has a token of its own. */
+  constructor({ server: url, partition }: PodConfig, ca: string, furtherName?: string) {
+    const tokenFile = (this.#tokenFile = join(paths.stateDir, furtherName ? `token-${furtherName}` : 'token'))
+    this.#furtherName = furtherName
     if (!existsSync(caFile)) replaceFile(caFile, ca, 0o600)
     this.server = { url, partition, tokenFile, tls: { caFile } }
   }
@@ -35,7 +39,7 @@ export class Credentials {
   async start(logger: Logger, signal: AbortSignal): Promise<void> {
     const backoff = new Backoff({ firstMs: 250, maxMs: 5000, jitter: 0.5 })
     const warn = (error: unknown) => logger.warn({ problem: messageOf(error) }, 'cannot get credentials from the server; retrying')
-    while (!existsSync(tokenFile)) {
+    while (!existsSync(this.#tokenFile)) {
       await this.#login().catch((error: unknown) => {
         if (isDenied(error)) throw error
         warn(error)
@@ -43,7 +47,7 @@ export class Credentials {
       })
     }
     setInterval(() => void this.#refresh().catch(warn), refreshMs).unref()
-    void followRoots(() => this.server, caFile, 0o600)
+    if (!this.#furtherName) void followRoots(() => this.server, caFile, 0o600)
   }
 
   async #refresh(): Promise<void> {
@@ -51,8 +55,12 @@ export class Credentials {
   }
 
   async #login(): Promise<void> {
-    const login = { AuthMethod: authMethod, BearerToken: readFileSync(join(paths.accountDir, 'token'), 'utf8') }
-    replaceFile(tokenFile, (await this.#call<{ SecretID: string }>('/v1/acl/login', login)).SecretID, 0o600)
+    const login = {
+      AuthMethod: authMethod,
+      BearerToken: readFileSync(join(paths.accountDir, 'token'), 'utf8'),
+      ...(this.#furtherName && { Meta: { service: this.#furtherName } }),
+    }
+    replaceFile(this.#tokenFile, (await this.#call<{ SecretID: string }>('/v1/acl/login', login)).SecretID, 0o600)
   }
 
   async #call<T>(path: string, login?: object): Promise<T> {

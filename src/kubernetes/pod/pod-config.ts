@@ -1,7 +1,7 @@
 /** What the injector tells a pod's proxy, as JSON in ISTHMUS_POD. The server reads it, too: unlike annotations, a pod's environment is immutable. */
 import * as z from 'zod'
 import type { PodTemplate } from '../api/objects.ts'
-import { proxyContainer } from '../conventions.ts'
+import { ports, proxyContainer } from '../conventions.ts'
 
 const port = z.number().int().min(1).max(65_535)
 
@@ -29,6 +29,16 @@ export const PodConfig = z.object({
   server: z.string(),
   partition: z.string().optional(),
   port: port.optional(),
+  /** `port` comes from an annotation, so no Service replaces it. */
+  isPortChosen: z.boolean().optional(),
+  /** Further mesh names, each with a sidecar of its own in the same process. */
+  furtherNames: z.array(z.object({ service: z.string(), port })).default([]),
+  /** Open without mTLS. */
+  openPorts: z.array(port).default([]),
+  /** Absent in pods of earlier releases. See `PodRecord`. */
+  routesByPort: z.boolean().optional(),
+  /** The pod was created in the mode `observe` or `enforce`. */
+  isAdopted: z.boolean().optional(),
   tags: z.array(z.string()).default([]),
   meta: z.record(z.string(), z.string()).default({}),
   upstreams: z.array(Upstream).default([]),
@@ -39,6 +49,15 @@ export const PodConfig = z.object({
   reservedPorts: z.array(port).default([]),
 })
 export type PodConfig = z.infer<typeof PodConfig>
+
+/** All mesh names of a pod. Only the first makes calls. */
+export function namesOf({
+  service,
+  port: first,
+  furtherNames,
+}: PodConfig): { service: string; port: number | undefined; sidecarPort: number }[] {
+  return [{ service, port: first }, ...furtherNames].map((each, i) => Object.assign({ sidecarPort: ports.public + i }, each))
+}
 
 export function parsePodConfig(text = ''): PodConfig | undefined {
   try {

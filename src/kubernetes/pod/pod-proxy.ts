@@ -8,18 +8,20 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { splitHostPort } from '../../lib/address.ts'
-import { createLogger } from '../../lib/log.ts'
+import { createLogger, type Logger } from '../../lib/log.ts'
 import { addUp } from '../../lib/metrics.ts'
 import { leaveStreamsNonBlocking } from '../../lib/standard-streams.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { podMeta } from '../../mesh/kubernetes.ts'
+import { sourceAddressKey } from '../../mesh/config/source-address.ts'
+import { podMeta, podSourceAddress } from '../../mesh/kubernetes.ts'
 import { ServiceDefinition } from '../../mesh/service.ts'
 import { drainTimes } from '../../proxy/drain-times.ts'
+import type { RunningProxy } from '../../proxy/proxy-base.ts'
 import type { RunningSidecar } from '../../proxy/sidecar.ts'
 import { NodeRegistration } from '../../registration/node-registration.ts'
 import { nodeName, paths, ports } from '../conventions.ts'
 import { Credentials } from './credentials.ts'
-import { parsePodConfig, type PodConfig } from './pod-config.ts'
+import { namesOf, parsePodConfig, type PodConfig } from './pod-config.ts'
 import { startProbeServer } from './probe-server.ts'
 
 /** An app's preStop hook also runs when only its container is restarted. Then the sidecar's hook does not follow within this time. */
@@ -28,6 +30,20 @@ const hookSkewMs = 5000
 const flushMs = 2000
 
 type Environment = Record<string, string | undefined>
+
+interface OwnPod extends Record<'ca' | 'name' | 'namespace' | 'uid' | 'address', string> {
+  config: PodConfig
+  wanAddress: string | undefined
+}
+
+type OwnName = ReturnType<typeof namesOf>[number]
+
+interface NamedProxy {
+  proxy: RunningProxy
+  /** The same proxy, unless that is a mesh gateway. */
+  sidecar: RunningSidecar | undefined
+  registration: NodeRegistration
+}
 
 export async function startPodProxy(env: Environment, signal: AbortSignal): Promise<{ stop(): Promise<void> }> {
   const config = parsePodConfig(env['ISTHMUS_POD'])
@@ -40,53 +56,72 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   const address = addresses[0]!
   for (const host of addresses) for (const port of config.reservedPorts) await reserve(host, port)
   rmSync(paths.stopping, { force: true })
-  const credentials = new Credentials(config, ca)
-  await credentials.start(logger, signal)
-
-  const meta = { ...config.meta, [podMeta.name]: name, [podMeta.namespace]: namespace, [podMeta.uid]: uid }
-  const fields = config.mode === 'gateway' ? gatewayFields(config, address, env['ISTHMUS_POD_WAN_ADDRESS']) : sidecarFields(config)
-  const registration = new NodeRegistration({
-    definition: ServiceDefinition.parse({ name: config.service, port: config.port, tags: config.tags, meta, ...fields }),
-    server: credentials.server,
-    node: nodeName(config.service, name, uid),
-    address,
-    addressOfAgent: () => Promise.resolve(undefined),
-  })
-  await registration.begin(logger)
-  const { proxyId, agent } = registration
-  const options = { proxyId, agent, logger, cacheDir: join(paths.stateDir, 'cache'), onUnknown: () => registration.again() }
-  const httpProxy = config.mode === 'explicit' ? { host: '127.0.0.1', port: ports.httpProxy } : undefined
-  const sidecar =
-    config.mode === 'gateway' ? undefined : await (await import('../../proxy/sidecar.ts')).startSidecar({ ...options, httpProxy })
-  const proxy = sidecar ?? (await (await import('../../proxy/mesh-gateway.ts')).startGateway(options))
-  const serving = new AbortController()
-  registration.hurry('proxy', serving.signal)
-  const endHurry = () => serving.abort()
-  proxy.serving().then(endHurry, endHurry)
+  const pod = { config, ca, name, namespace, uid, address, wanAddress: env['ISTHMUS_POD_WAN_ADDRESS'] }
+  const running: NamedProxy[] = []
+  for (const each of namesOf(config)) running.push(await startNamedProxy(pod, each, logger, signal))
+  const sidecars = running.flatMap(each => each.sidecar ?? [])
+  const problemOf = async ({ proxy, registration }: NamedProxy) =>
+    (await proxy.status.notReady()).join('; ') || (await registration.problem())
 
   const probes = await startProbeServer(
     { host: address, port: ports.probes },
     {
       ...config,
-      notReady: async () => (await proxy.status.notReady()).join('; ') || ((await registration.problem()) ?? ''),
-      metrics: async () => addUp(await proxy.status.metrics()),
-      drained: sidecar ? drainOnPreStop(sidecar) : () => Promise.resolve(),
+      notReady: async () => (await Promise.all(running.map(problemOf))).filter(Boolean).join('; '),
+      metrics: async () => addUp((await Promise.all(running.map(each => each.proxy.status.metrics()))).flat()),
+      drained: sidecars.length > 0 ? drainOnPreStop(sidecars) : () => Promise.resolve(),
     },
   )
-  return {
-    async stop() {
-      await registration.end()
-      await proxy.drain(sidecar ? flushMs : drainTimes.drainMs)
-      await proxy.close()
-      probes.close().closeAllConnections()
-    },
+  const stop = async ({ proxy, sidecar, registration }: NamedProxy) => {
+    await registration.end()
+    await proxy.drain(sidecar ? flushMs : drainTimes.drainMs)
+    await proxy.close()
   }
+  return { stop: () => Promise.all(running.map(stop)).then(() => probes.close().closeAllConnections()) }
+}
+
+/** Each name has a token, a node and a certificate of its own, so that intentions and exports apply to it alone. */
+async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal: AbortSignal): Promise<NamedProxy> {
+  const { config, name, namespace, uid, address } = pod
+  const isFirst = own.service === config.service
+  const credentials = new Credentials(config, pod.ca, isFirst ? undefined : own.service)
+  await credentials.start(logger, signal)
+
+  const meta = { ...config.meta, [podMeta.name]: name, [podMeta.namespace]: namespace, [podMeta.uid]: uid }
+  const fields = config.mode === 'gateway' ? gatewayFields(config, address, pod.wanAddress) : sidecarFields(config, own, isFirst)
+  const registration = new NodeRegistration({
+    definition: ServiceDefinition.parse({ name: own.service, port: own.port, tags: config.tags, meta, ...fields }),
+    server: credentials.server,
+    node: nodeName(own.service, name, uid),
+    address,
+    addressOfAgent: () => Promise.resolve(undefined),
+  })
+  await registration.begin(logger)
+  const { proxyId, agent } = registration
+  const cacheDir = join(paths.stateDir, isFirst ? 'cache' : `cache-${own.service}`)
+  const options = { proxyId, agent, logger, cacheDir, onUnknown: () => registration.again() }
+  const httpProxy = isFirst && config.mode === 'explicit' ? { host: '127.0.0.1', port: ports.httpProxy } : undefined
+  const sidecar =
+    config.mode === 'gateway'
+      ? undefined
+      : await (await import('../../proxy/sidecar.ts')).startSidecar({ ...options, httpProxy, isInPod: true })
+  const proxy = sidecar ?? (await (await import('../../proxy/mesh-gateway.ts')).startGateway(options))
+  const serving = new AbortController()
+  registration.hurry('proxy', serving.signal)
+  const endHurry = () => serving.abort()
+  proxy.serving().then(endHurry, endHurry)
+  return { proxy, sidecar, registration }
 }
 
 /** A pod without a port has the status warning (controllers/instances.ts), and so gets no calls. */
-function sidecarFields({ mode, upstreams }: PodConfig): object {
-  const proxy = { mode: mode === 'transparent' ? mode : 'direct', upstreams }
-  return { connect: { sidecarService: { port: ports.public, weights: { passing: 1, warning: 0 }, proxy } } }
+function sidecarFields({ mode, upstreams, isAdopted }: PodConfig, { sidecarPort }: OwnName, isFirst: boolean): object {
+  const proxy = {
+    mode: isFirst && mode === 'transparent' ? mode : 'direct',
+    upstreams: isFirst ? upstreams : [],
+    // The app must not see callers as 127.0.0.1 even before a server has stored the record of the pod.
+    ...(isAdopted && { config: { [sourceAddressKey]: podSourceAddress } }),
+  }
+  return { connect: { sidecarService: { port: sidecarPort, weights: { passing: 1, warning: 0 }, proxy } } }
 }
 
 function gatewayFields({ port }: PodConfig, address: string, wanAddress = ''): object {
@@ -103,10 +138,10 @@ async function reserve(host: string, port: number): Promise<void> {
 }
 
 /** Returns a function that waits for the drain. The file is polled, because a node allows few inotify instances for each user. */
-function drainOnPreStop(sidecar: RunningSidecar): () => Promise<void> {
+function drainOnPreStop(sidecars: readonly RunningSidecar[]): () => Promise<void> {
   const drained = new Promise<void>(resolve => {
     watchFile(paths.stopping, { persistent: false, interval: 200 }, stats => void (stats.isFile() && resolve()))
-  }).then(() => sidecar.endInbound(drainTimes.drainMs))
+  }).then(() => Promise.all(sidecars.map(each => each.endInbound(drainTimes.drainMs))))
   return async () => {
     await Promise.race([drained, delay(hookSkewMs, undefined, { ref: false })])
     if (existsSync(paths.stopping)) await drained

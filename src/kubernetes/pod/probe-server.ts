@@ -14,7 +14,7 @@ import { metricsType } from '../../lib/metrics.ts'
 import { probeKeyHeader } from '../conventions.ts'
 import type { AppProbe, PodConfig } from './pod-config.ts'
 
-export interface ProbeSource extends Pick<PodConfig, 'probes' | 'probeKey'> {
+export interface ProbeSource extends Pick<PodConfig, 'probes' | 'probeKey' | 'mode'> {
   /** Empty when the proxy is ready. */
   notReady(): Promise<string>
   metrics(): Promise<string>
@@ -23,6 +23,8 @@ export interface ProbeSource extends Pick<PodConfig, 'probes' | 'probeKey'> {
 }
 
 type Reply = [status: number, body: string, type?: string]
+
+const failed = (error: unknown): Reply => [503, messageOf(error)]
 
 const maxRedirects = 10
 /** The kubelet applies the probe's own timeout, by closing the connection. */
@@ -33,7 +35,7 @@ export async function startProbeServer({ host, port }: HostPort, source: ProbeSo
     const closed = new AbortController()
     response.once('close', () => closed.abort())
     void reply(request, source, closed.signal)
-      .catch((error: unknown): Reply => [503, messageOf(error)])
+      .catch(failed)
       .then(([status, body, type = 'text/plain']) => response.writeHead(status, { 'content-type': type }).end(body))
   })
   await once(server.listen(port, host), 'listening')
@@ -51,8 +53,16 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
   const probe = source.probes.find((_, i) => url === `/probes/${i}`)
   if (!probe) return [404, 'the pod declares no such probe']
   if (probe.isPreStop) await source.drained()
-  if (probe.protocol.startsWith('http')) return probeHttp(probe, request, signal)
-  const address = `127.0.0.1:${probe.port}`
+  // Without capture, the sidecar itself holds the app's ports on the pod's address.
+  const hosts = source.mode === 'transparent' ? [request.socket.localAddress!, '127.0.0.1'] : ['127.0.0.1']
+  const first = await runProbe(probe, hosts[0]!, request, signal).catch(failed)
+  // Only a refused connection is repeated, because a hook must not run twice.
+  return hosts[1] && /ECONNREFUSED|connection refused/.test(first[1]) ? runProbe(probe, hosts[1], request, signal) : first
+}
+
+async function runProbe(probe: AppProbe, host: string, request: IncomingMessage, signal: AbortSignal): Promise<Reply> {
+  if (probe.protocol.startsWith('http')) return probeHttp(probe, host, request, signal)
+  const address = hostPort(host, probe.port)
   const { status, output } = await (probe.protocol === 'tcp'
     ? checkTcp({ tcp: address, timeoutMs }, signal)
     : checkGrpc({ grpc: `${address}/${probe.path}`, timeoutMs }, signal))
@@ -62,6 +72,7 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
 /** Like the kubelet, it verifies no certificate, and follows redirects only within the host. */
 async function probeHttp(
   { protocol, port, path }: AppProbe,
+  hostname: string,
   { headers: given, socket }: IncomingMessage,
   signal: AbortSignal,
 ): Promise<Reply> {
@@ -70,7 +81,7 @@ async function probeHttp(
   if (headers.host === hostPort(socket.localAddress!, socket.localPort!)) headers.host = app
   let url = new URL(`${protocol}://${app}${path}`)
   for (let hops = 0; hops <= maxRedirects; hops += 1) {
-    const options = { hostname: '127.0.0.1', headers, signal, agent: false, rejectUnauthorized: false }
+    const options = { hostname, headers, signal, agent: false, rejectUnauthorized: false }
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       ;(url.protocol === 'https:' ? getSecure : get)(url, options, resolve).on('error', reject)
     })

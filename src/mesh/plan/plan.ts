@@ -140,6 +140,8 @@ export interface SidecarPlan {
   names: ReadonlyMap<string, NameResource>
   /** Real addresses that lead into the mesh, as `host:port`. */
   captured: ReadonlySet<string>
+  /** See `podNetworkOf`. */
+  podNetworks: ReadonlySet<string>
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
@@ -254,11 +256,10 @@ class Compiler {
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
       names: new Map(allOf(this.#resources, 'name').map(({ name, value }) => [name, value])),
-      captured: this.#memo.part(
-        'captured',
-        this.#version('captured', self.service),
-        () => new Set(valueOf(this.#resources, 'captured', self.service)?.value.addresses),
-      ),
+      ...this.#memo.part('captured', this.#version('captured', self.service), () => {
+        const { addresses, podNetworks } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
+        return { captured: new Set(addresses), podNetworks: new Set(podNetworks) }
+      }),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
       listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
       linked: this.#linked(),
@@ -385,6 +386,7 @@ class Compiler {
     const rulesVersion = JSON.stringify([
       intentions?.version,
       defaultAction,
+      self.deniedByDefault,
       httpLike,
       self.trustDomain,
       self.partition,
@@ -397,6 +399,7 @@ class Compiler {
         partitions: self.inboundPartitions,
         peers: new Map(peers),
         defaultAction,
+        deniedByDefault: self.deniedByDefault,
         httpLike,
       }),
     )

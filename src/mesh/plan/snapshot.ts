@@ -15,6 +15,7 @@ import { AccessLogs, ExposePath } from '../proxy-settings.ts'
 import { IntentionSource, JwtRequirement } from '../config/intention-entry.ts'
 import { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { peerWays } from '../peer-way.ts'
+import { podModes } from '../kubernetes.ts'
 import { Locality } from '../node.ts'
 import { Tracing } from '../records/tracing-settings.ts'
 import { RequestNormalization } from '../match/normalization.ts'
@@ -51,8 +52,16 @@ export const Self = z.object({
   lanNamesOnWan: z.boolean().default(false),
   /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
   passesToPeers: z.boolean().optional(),
-  /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/config/source-address.ts. */
-  app: address.extend({ socketPath: z.string().optional(), sourceAddress: z.string().optional() }).optional(),
+  /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/config/source-address.ts. `fallback` is dialled if the address refuses. */
+  app: address
+    .extend({
+      socketPath: z.string().optional(),
+      sourceAddress: z.string().optional(),
+      fallback: z.object({ address: z.string(), sourceAddress: z.string().optional() }).optional(),
+    })
+    .optional(),
+  /** Set in a pod that the servers have seen. See `PodRecord`. */
+  pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
   /** Ports of the app at which another service of its node has registered ::1, so the app is not looked for there. */
   othersIpv6Ports: z.array(z.number()).optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
@@ -62,6 +71,8 @@ export const Self = z.object({
   exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
   /** For local callers that no intention matches. Callers of peers are always denied by default. */
   defaultAction: z.enum(['allow', 'deny']),
+  /** Local callers for which the default stays `deny`: the gateways, while a pod is in the mode `observe`. */
+  deniedByDefault: z.array(z.string()).optional(),
   /** Tell the agent of callers that no intention matches. */
   reportsDefaultCalls: z.boolean().optional(),
   /** Peers whose identities may connect: those to which this service is exported. */
@@ -86,7 +97,7 @@ export const Self = z.object({
   draining: z.boolean().default(false),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
   deregistered: z.boolean().optional(),
-  /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS. */
+  /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS; in the mode `observe`, all its ports. */
   transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
   /** The host names of `imported-services` entries, whether or not this service may call them. Absent if there are none. */
   importedHosts: z.array(z.object({ host: z.string(), peer: z.string(), service: z.string() })).optional(),
@@ -216,14 +227,22 @@ export const ChainResource = z.object({
 })
 export type ChainResource = z.infer<typeof ChainResource>
 
-/** `reason` is `unknown`, `unexported` or `unavailable`. */
+/** `reason` is `unknown`, `unexported` or `unavailable`; or `outside`, for an address that is called without the mesh. */
 export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
 export type NameRefusal = z.infer<typeof NameRefusal>
+
+/** Gets a share of the connections to a Kubernetes Service: an `upstream` or `chain` resource, or a pod without a sidecar. */
+export const Backend = z.object({ upstream: z.string().optional(), plaintext: address.optional(), weight: z.number() })
+export type Backend = z.infer<typeof Backend>
 
 /** A name that a sidecar has subscribed to. Resource name: `names.of` in lower case, a virtual address, or a `captured` one. */
 export const NameResource = z.object({
   /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
   upstream: z.string().optional(),
+  /** If set, each connection goes to one of these. `upstream` is then only for earlier releases, and may be absent. */
+  backends: z.array(Backend).optional(),
+  /** Connections go to the same backend until none was made for this time. */
+  affinityMs: z.number().optional(),
   /** The virtual address. */
   address: z.string().optional(),
   refusal: NameRefusal.optional(),
@@ -326,8 +345,8 @@ const kinds = {
   upstream: UpstreamResource,
   chain: ChainResource,
   name: NameResource,
-  /** Real addresses that lead into the mesh, as `host:port`. */
-  captured: z.object({ addresses: z.array(z.string()) }),
+  /** Real addresses that lead into the mesh, as `host:port`, and the networks in which others may (`podNetworkOf`). */
+  captured: z.object({ addresses: z.array(z.string()), podNetworks: z.array(z.string()).optional() }),
   'jwt-provider': JwtProviderResource,
   endpoints: Endpoints,
   exported: SniRoute,

@@ -4,12 +4,15 @@
  */
 import { isIP } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
-import { hostPort, type HostPort } from '../../lib/address.ts'
+import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
+import { podNetworkOf } from '../../mesh/kubernetes.ts'
 import { hostOf } from '../../mesh/mesh-names.ts'
 import { names, type NameRefusal, type NameResource, type Self } from '../../mesh/plan/snapshot.ts'
+import { nameKey } from '../../mesh/service-name.ts'
 import { nameLimits } from '../../wire/name-subscriptions.ts'
+import { BackendChoice } from './backend-choice.ts'
 import type { Control } from '../control/control.ts'
 import type { Outbound, UpstreamPort } from '../outbound/outbound.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
@@ -23,6 +26,7 @@ export class NameResolver {
   readonly #outbound: Outbound
   readonly #failures: FailureLog
   readonly #recorder: Recorder
+  readonly #choice = new BackendChoice()
 
   constructor(control: Control, outbound: Outbound, logger: Logger, recorder: Recorder) {
     this.#recorder = recorder
@@ -42,22 +46,49 @@ export class NameResolver {
     return plan?.kind === 'sidecar' && plan.captured.has(key) ? key : undefined
   }
 
-  /** The upstream, if the current plan has it. */
-  find(key: string): UpstreamPort | undefined {
-    const upstream = this.#outbound.named(key)
-    // A client agent also sends the names that other processes of this proxy have asked for.
-    if (upstream?.isOnDemand && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
-    return upstream
+  /** True if the address may be that of a pod in the mesh. `route` finds out. */
+  isInPodNetwork(address: string): boolean {
+    const { plan } = this.#control
+    return plan?.kind === 'sidecar' && plan.podNetworks.size > 0 && plan.podNetworks.has(podNetworkOf(address))
   }
 
-  async resolve(key: string): Promise<UpstreamPort | NameRefusal> {
-    const known = this.find(key)
+  /** The upstream, if the current plan has it. */
+  find(key: string): UpstreamPort | undefined {
+    return this.#find(key, false) as UpstreamPort | undefined
+  }
+
+  resolve(key: string): Promise<UpstreamPort | NameRefusal> {
+    return this.#resolve(key, false) as Promise<UpstreamPort | NameRefusal>
+  }
+
+  /** Like `resolve`, for a captured connection. The result may be the address of a pod without a sidecar. */
+  route(key: string): UpstreamPort | HostPort | Promise<UpstreamPort | HostPort | NameRefusal> {
+    return this.#find(key, true) ?? this.#resolve(key, true)
+  }
+
+  /** False if a first call to the key would have to wait for an agent that is away. */
+  canLookUp(key: string): boolean {
+    return this.#control.connected || this.#control.names?.has(key) === true
+  }
+
+  #find(key: string, allowsPlaintext: boolean): UpstreamPort | HostPort | undefined {
+    const name = this.#control.names?.get(key)
+    const backend = name?.backends && this.#choice.pick(key, name, allowsPlaintext)
+    const plaintext = backend?.plaintext && { host: backend.plaintext.address, port: backend.plaintext.port }
+    const upstream = plaintext ? undefined : this.#outbound.named(backend ? nameKey(backend.upstream!) : key)
+    // A client agent also sends the names that other processes of this proxy have asked for.
+    if ((backend || upstream?.isOnDemand) && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
+    return plaintext ?? upstream
+  }
+
+  async #resolve(key: string, allowsPlaintext: boolean): Promise<UpstreamPort | HostPort | NameRefusal> {
+    const known = this.#find(key, allowsPlaintext)
     if (known) return known
-    const { refusal } = await this.lookUp(key)
-    return (
-      this.find(key) ??
-      refusal ?? { reason: 'unavailable', text: 'the sidecar has not applied its new configuration yet; see its log for the cause' }
-    )
+    const { refusal, upstream } = await this.lookUp(key)
+    const text = upstream
+      ? 'the sidecar has not applied its new configuration yet; see its log for the cause'
+      : `no ready endpoint of ${key} has a sidecar`
+    return this.#find(key, allowsPlaintext) ?? refusal ?? { reason: 'unavailable', text }
   }
 
   /** What the agent says about the name. */
@@ -74,7 +105,7 @@ export class NameResolver {
     } else if (isNew) void control.resubscribe()
     const found = control.names?.get(key)
     if (found === undefined) return { refusal: { reason: 'unavailable', text: this.#whyUnanswered() } }
-    if (found.refusal === undefined || isIP(key) !== 0) return found
+    if (found.refusal === undefined || isIP(key) !== 0 || splitHostPort(key)) return found
     const why = [this.self!.service, `http://${hostOf(names.parse(key))}`].map(shellWord).join(' ')
     return { refusal: { ...found.refusal, text: `${found.refusal.text}; see: isthmus why ${why}` } }
   }

@@ -28,7 +28,7 @@ export class Subscriptions {
     const kept = withinNameLimits([
       ...this.pinned,
       ...fresh.slice(0, maxRefused),
-      ...all.filter(name => known.get(name)?.upstream !== undefined),
+      ...all.filter(name => known.has(name) && !known.get(name)!.refusal),
       ...fresh,
       ...recent.filter(name => known.get(name)?.refusal).slice(0, maxRefused),
     ])

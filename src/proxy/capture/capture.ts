@@ -64,6 +64,8 @@ export class Capture {
   /** Resolves after the first attempt to bind each port. */
   async update({ self, captured }: SidecarPlan): Promise<void> {
     this.#destinations.follow(captured)
+    // Connections to ports other than that of the name must not outlast the mode `observe`.
+    if (this.#self?.pod?.mode === 'observe' && self.pod?.mode !== 'observe') this.#plaintext.permit(false)
     const { transparent, service } = (this.#self = self)
     this.#plaintext.permit(transparent?.isPermissive === true)
     const own = captureAddress(service)
@@ -82,12 +84,17 @@ export class Capture {
     await Promise.all(this.#listeners.map(each => each.firstAttempt()))
   }
 
-  /** Takes a connection of the public port if it was made to the app's own port, and MutualTLSMode is permissive. */
+  /** Takes a connection of the public port if it was made to a port of the app that accepts callers without mTLS. */
   takesPlaintext(socket: Socket): boolean {
-    const { transparent, app, localConnectTimeoutMs = 0 } = this.#self ?? {}
-    if (!transparent?.isPermissive || app === undefined || originalDestination(socket)?.port !== app.port) return false
+    const { transparent, app, pod, localConnectTimeoutMs = 0 } = this.#self ?? {}
+    const to = transparent?.isPermissive ? originalDestination(socket) : undefined
+    if (app === undefined || to === undefined) return false
+    // The app is dialled where the caller has tried to reach it, so a port that listens only on loopback stays private.
+    const isObserved = pod?.mode === 'observe' && to.host === socket.localAddress?.replace(/^::ffff:/, '')
+    if (!isObserved && to.port !== app.port) return false
     this.#parts.outbound.track(socket)
-    void forward(socket, this.#plaintext, this.#appAddress.dial(app, localConnectTimeoutMs))
+    const at = isObserved ? { address: to.host, port: to.port } : app
+    void forward(socket, this.#plaintext, this.#appAddress.dial(at, localConnectTimeoutMs))
     return true
   }
 
@@ -168,12 +175,28 @@ export class Capture {
     const { outbound, resolver } = this.#parts
     const to = originalDestination(client)
     const key = to && (isVirtualAddress(to.host) ? to.host : resolver.capturedKey(to))
-    if (key !== undefined) {
-      outbound.track(client)
-      return void serveName(client, key, resolver)
-    }
-    const socket = toNodeSocket(client)
-    outbound.track(socket)
+    const isOfPod =
+      key === undefined && to !== undefined && resolver.isInPodNetwork(to.host) && resolver.canLookUp(hostPort(to.host, to.port))
+    if (key === undefined && !isOfPod) return this.#serveOutside(client, to)
+    outbound.track(client)
+    void this.#serveMesh(client, key ?? hostPort(to!.host, to!.port), isOfPod ? to : undefined)
+  }
+
+  /** `otherwise` is called without the mesh unless the agent knows it as a pod's port. A pod with a sidecar refuses such a call by itself. */
+  async #serveMesh(client: ClientSocket, key: string, otherwise: HostPort | undefined): Promise<void> {
+    const { resolver } = this.#parts
+    const routed = resolver.route(key)
+    const found = routed instanceof Promise ? await routed : routed
+    if ('adopt' in found) return found.adopt(client)
+    if (client.destroyed) return
+    if ('host' in found) return this.#pass(this.#parts.outbound.trackAsNodeSocket(client), found)
+    if (otherwise) return this.#serveOutside(client, otherwise)
+    resolver.logRefusal(key, found, client)
+    resetWhenHeard(toNodeSocket(client))
+  }
+
+  #serveOutside(client: ClientSocket, to: HostPort | undefined): void {
+    const socket = this.#parts.outbound.trackAsNodeSocket(client)
     if (to === undefined)
       return this.#refuse(socket, 'it was made directly to the capture port; see: isthmus connect redirect-traffic --help')
     if (!this.#destinations.hasPort(to.port)) return this.#pass(socket, to)

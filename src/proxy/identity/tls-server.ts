@@ -46,8 +46,10 @@ export interface TlsServerOptions<C extends Caller> extends EarliestTime {
   rootsOf(socket: TLSSocket): RootsOf | undefined
   /** Starts to serve an authenticated caller. Returning undefined closes the connection. */
   serve(socket: TLSSocket, tlsPeer: PeerIdentity): C | undefined
-  /** New callers are drained at once. */
-  isDraining(): boolean
+  /** The new caller is drained at once. */
+  isDraining(caller: C): boolean
+  /** Fails the handshake, which the client may safely repeat elsewhere. `servername` is in lower case. */
+  refusesName?(servername: string): boolean
   /**
    * The ClientHello was read before `accept`. Otherwise, a connection that closes without a byte is a health check and is not counted as
    * refused.
@@ -82,6 +84,10 @@ export class TlsServer<C extends Caller> {
       requestCert: true,
       rejectUnauthorized: true,
       handshakeTimeout: tlsServerLimits.handshakeMs,
+      ...(options.refusesName && {
+        SNICallback: (name: string, done: (error: Error | null) => void) =>
+          done(options.refusesName!(normalizedServerName(name)) ? new Error('refused') : null),
+      }),
       ALPNCallback: ({ servername, protocols }) => options.alpn(protocols, normalizedServerName(servername)),
     })
     this.#server.on('secureConnection', socket => {
@@ -173,7 +179,7 @@ export class TlsServer<C extends Caller> {
     this.#callers.add(caller)
     sharedTimers.add(this.#expiry)
     socket.once('close', () => this.#callers.delete(caller))
-    if (this.#draining || options.isDraining()) caller.served.drain()
+    if (this.#draining || options.isDraining(caller)) caller.served.drain()
   }
 
   /**

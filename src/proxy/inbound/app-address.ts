@@ -1,10 +1,12 @@
-/** Decides the address at which a sidecar connects to its app: the registered one, or ::1 by the rules of lib/dial/loopback.ts. */
+/** Decides the address at which a sidecar connects to its app: the registered one, or ::1 by the rules of lib/dial/loopback.ts; in a pod, also its other address. */
 import type { Socket } from 'node:net'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
 
 type App = NonNullable<Self['app']>
+
+const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
 export class AppAddress {
   readonly #loopback = new Loopback()
@@ -20,12 +22,11 @@ export class AppAddress {
   }
 
   dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialPlain): Promise<Dialed<Socket>> {
-    if (!this.#mayFallBack(app)) return dial(app, timeoutMs)
-    return this.#loopback.connect(
-      app.port,
-      address => dial({ ...app, address }, timeoutMs),
-      dialed => !dialed.ok && dialed.cause === 'ECONNREFUSED',
-    )
+    const { fallback, port } = app
+    const first = this.#mayFallBack(app)
+      ? this.#loopback.connect(port, address => dial({ ...app, address }, timeoutMs), isRefused)
+      : dial(app, timeoutMs)
+    return fallback ? first.then(dialed => (isRefused(dialed) ? dial({ ...fallback, port }, timeoutMs) : dialed)) : first
   }
 
   /** An app may trust ::1 like 127.0.0.1, which a source address is meant to avoid. */

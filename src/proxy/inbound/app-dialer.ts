@@ -47,7 +47,10 @@ export class AppDialer {
   }
 
   /** Undefined if the proxy has no app. */
-  async dial({ app, localConnectTimeoutMs }: Self, callerUri?: string): Promise<Dialed<Socket> | undefined> {
+  async dial(
+    { app, localConnectTimeoutMs }: Pick<Self, 'app' | 'localConnectTimeoutMs'>,
+    callerUri?: string,
+  ): Promise<Dialed<Socket> | undefined> {
     if (!app) return undefined
     const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
     if (dialed.ok) {

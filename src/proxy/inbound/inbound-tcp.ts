@@ -22,6 +22,8 @@ export interface InboundTcpOptions {
   dialer: AppDialer
   /** Takes the place of the app. */
   outside?: OutsideService | undefined
+  /** In a pod: the app's port, if it is not that of the service. */
+  furtherPort?: number | undefined
   callerUri: string
   connection: RecordedConnection
   meter: InboundMeter
@@ -34,13 +36,16 @@ export interface InboundTcpOptions {
 }
 
 export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundTcpOptions): ServedConnection {
-  const { binding, dialer, outside, callerUri } = options
+  const { binding, dialer, outside, callerUri, furtherPort } = options
   const record = options.connection.recordAtClose(socket)
   options.meter.countConnection(socket, record)
   const authorize = (isOpen: boolean) => (record.decision = options.authorize(isOpen))
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
-    const dialed = await dialer.dial(binding()!.plan.self, callerUri)
+    const { self } = binding()!.plan
+    // Without the fallback, because a Service cannot reach a port that listens only on loopback.
+    const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
+    const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
     if (dialed?.ok) return dialed.stream
     record.cause = dialer.otherListener ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
     return undefined

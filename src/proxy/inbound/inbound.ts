@@ -13,6 +13,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 import type { Decision, Principal } from '../../mesh/authorize.ts'
 import { hasNewRestart } from '../../mesh/gateway-restarts.ts'
+import { parsePodSni } from '../../mesh/kubernetes.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { peerOfSni } from '../../mesh/sni.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -60,6 +61,9 @@ interface InboundCaller extends Caller {
   protocol: string
   /** When its server name leads elsewhere, the connection is drained. */
   outside: OutsideService | undefined
+  /** In a pod: the app's port that the server name asks for. Kubernetes has chosen this pod then, so its health does not drain the connection. */
+  port: number | undefined
+  isFurtherPort: boolean
 }
 
 /** What the requests of one connection share. */
@@ -68,6 +72,7 @@ interface Link {
   connection: RecordedConnection
   meter: InboundMeter
   outside: OutsideService | undefined
+  furtherPort: number | undefined
 }
 
 export interface InboundOptions extends EarliestTime {
@@ -89,6 +94,8 @@ export interface InboundOptions extends EarliestTime {
   outsideOf?: (serverName: string) => OutsideService | undefined
   /** Like `Self.refusesCallers`, for a proxy that runs the checks of its app itself. */
   refusesCallers?: (() => boolean) | undefined
+  /** The proxy runs in a pod, where callers may name a port (`podSni`). */
+  isInPod?: boolean | undefined
   /** No intention matches a caller: the default has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
 }
@@ -116,6 +123,7 @@ export class Inbound {
   #binding: SidecarBinding | undefined
   readonly #former = new FormerCallers(() => this.#review(true))
   #appAddress = ''
+  #servesOnlyPinned = false
   #closed = false
 
   constructor(options: InboundOptions) {
@@ -141,7 +149,8 @@ export class Inbound {
       recorder: options.recorder,
       metrics,
       logger: options.logger,
-      alpn: offered => chooseAlpn(offered, this.#binding?.plan.self.protocol ?? ''),
+      alpn: (offered, name) => chooseAlpn(offered, this.#isFurther(this.#portIn(name)) ? 'tcp' : (this.#binding?.plan.self.protocol ?? '')),
+      ...(options.isInPod && { refusesName: name => this.#servesOnlyPinned && !parsePodSni(name)?.isPinned }),
       rootsOf: () => {
         const binding = options.binding()
         return binding && (realm => binding.inboundRoots.get(realm))
@@ -149,7 +158,7 @@ export class Inbound {
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       cpuShare: options.callerShare,
       helloWasRead: false,
-      isDraining: () => this.#options.binding()?.plan.self.draining === true,
+      isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,
       handshakeDone: socket => this.#handshakeEnded(remoteOf(socket)),
       internalError: error => this.#internalError(error),
     })
@@ -204,7 +213,12 @@ export class Inbound {
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller | undefined {
     const outside = this.#outsideOf(socket)
     if (this.#options.outsideOf && !outside) return undefined
-    const { protocol, trustDomain } = this.#options.binding()!.plan.self
+    const { self } = this.#options.binding()!.plan
+    const { trustDomain } = self
+    const port = this.#portIn(socket.servername)
+    const furtherPort = this.#isFurther(port) ? port : undefined
+    if (furtherPort !== undefined && !this.#mayUse(furtherPort, tlsPeer)) return this.#reject(socket, 'unknown-server-name')
+    const protocol = furtherPort === undefined ? self.protocol : 'tcp'
     const peer = this.#peerOf(tlsPeer)
     // The gateway has counted the connection for the peer in its server name.
     const isForOtherPeer = peer !== '' && peer !== (peerOfSni(normalizedServerName(socket.servername), trustDomain) ?? peer)
@@ -214,7 +228,23 @@ export class Inbound {
     else if (protocol !== 'tcp') return undefined
     useSharedBuffer(socket)
     this.#options.callerShare?.add(socket)
-    return { socket, tlsPeer, protocol, outside, served: this.#connectionOf(socket, tlsPeer, protocol, outside) }
+    const served = this.#connectionOf(socket, tlsPeer, protocol, { outside, furtherPort })
+    return { socket, tlsPeer, protocol, outside, port, isFurtherPort: furtherPort !== undefined, served }
+  }
+
+  #portIn(servername: unknown): number | undefined {
+    return this.#options.isInPod ? parsePodSni(normalizedServerName(servername))?.port : undefined
+  }
+
+  #isFurther(port: number | undefined): boolean {
+    return port !== undefined && port !== this.#options.binding()?.plan.self.app?.port
+  }
+
+  /** Further ports are for the own partition. An export, and a route of a gateway, cover only the port of the name. */
+  #mayUse(furtherPort: number, { uri }: PeerIdentity): boolean {
+    const { self, authorizer } = this.#options.binding()!.plan
+    const caller = authorizer.identify(uri)
+    return self.pod?.ports.includes(furtherPort) === true && caller?.peer === '' && caller.partition === undefined
   }
 
   #peerOf({ uri }: PeerIdentity): string {
@@ -234,12 +264,13 @@ export class Inbound {
     return this.#options.outsideOf?.(normalizedServerName(socket.servername))
   }
 
-  #connectionOf(socket: TLSSocket, tlsPeer: PeerIdentity, protocol: string, outside: OutsideService | undefined): ServedConnection {
+  #connectionOf(socket: TLSSocket, tlsPeer: PeerIdentity, protocol: string, to: Pick<Link, 'outside' | 'furtherPort'>): ServedConnection {
+    const { outside } = to
     const { recorder, binding, metrics } = this.#options
     const plan = outside && (() => binding()!.plan)
     const connection = recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername, plan })
     const quotas = this.#quotas.gate(this.#capacity(protocol, outside), isMultiplexed(socket))
-    const link = { quotas, connection, outside, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
+    const link = { ...to, quotas, connection, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
     if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, link)
     if (isHttpLike(protocol)) {
       if (socket.alpnProtocol !== muxProtocol) return this.#serveHttp1(socket, tlsPeer, link, false)
@@ -411,10 +442,13 @@ export class Inbound {
         continue
       }
       served.reauthorize()
-      if (caller.protocol !== protocol || (isFormer && !isForeignCaller(ofNew, tlsPeer.uri))) {
+      const hasMoved = caller.isFurtherPort
+        ? !this.#mayUse(caller.port!, tlsPeer)
+        : caller.protocol !== protocol || this.#isFurther(caller.port)
+      if (hasMoved || (isFormer && !isForeignCaller(ofNew, tlsPeer.uri))) {
         retire(socket, served)
         served.closeWhenIdle?.()
-      } else if (draining || caller.outside !== this.#outsideOf(socket)) served.drain()
+      } else if ((draining && caller.port === undefined) || caller.outside !== this.#outsideOf(socket)) served.drain()
     }
   }
 
@@ -433,6 +467,11 @@ export class Inbound {
   /** Drains every connection, also those that are accepted later. */
   drain(): void {
     this.#tlsServer.drain()
+  }
+
+  /** For a pod that terminates: from now on, it serves only callers that have chosen it by its address. */
+  refuseOthers(): void {
+    this.#servesOnlyPinned = true
   }
 
   close(): void {

@@ -3,6 +3,7 @@
  * listener is closed, and its connections once their requests have ended. When a name gains or loses a discovery chain, its connections
  * stay and their next requests use the new route.
  */
+import type { Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -154,6 +155,14 @@ export class Outbound {
     if (served) this.#accepted.count += 1
   }
 
+  /** Like `track`, for a connection that is forwarded as bytes. It may have been tracked before. */
+  trackAsNodeSocket(client: ClientSocket): Socket {
+    this.#shared.delete(client)
+    const socket = toNodeSocket(client)
+    this.track(socket)
+    return socket
+  }
+
   /** Applies a new plan or certificate. Resolves after the first attempt to bind each new port. */
   async update({ plan, identity }: SidecarBinding): Promise<void> {
     const releaseOld = this.#upstreams.update(plan, identity)
@@ -204,7 +213,7 @@ export class Outbound {
 
   /** The listeners of a plan by the name of their upstream. */
   #listenerPlans({ upstreams, chains, self, names: subscribed }: SidecarPlan): Map<string, ListenerPlan> {
-    const called = new Set([...subscribed.values()].map(each => each.upstream))
+    const called = new Set([...subscribed.values()].flatMap(each => [each, ...(each.backends ?? [])]).map(each => each.upstream))
     const planned = new Map<string, ListenerPlan>()
     for (const { name, resource } of [...upstreams.values(), ...chains.values()]) {
       const router = this.#upstreams.router(name)

@@ -8,7 +8,7 @@
 {{- if ne $installed .Values.datacenter }}
 {{- fail (printf "the datacenter cannot be renamed, because peers know it as %s: add --reuse-values, or --set datacenter=%s" $installed $installed) }}
 {{- end }}
-{{- $settings := merge (pick .Values "image" "imagePullPolicy" "clusterDomain" "partitions" "assignedUids") (dict "namespace" .Release.Namespace) }}
+{{- $settings := merge (pick .Values "image" "imagePullPolicy" "clusterDomain" "partitions" "assignedUids" "allowObserve") (dict "namespace" .Release.Namespace) }}
 {{- $_ := set $settings "meshGateway" .Values.meshGateway.enabled }}
 {{- $_ = set $settings "transparentProxy" .Values.sidecar.transparentProxy }}
 {{- $_ = set $settings "resources" (.Values.sidecar.resources | default dict) }}

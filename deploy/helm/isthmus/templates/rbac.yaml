@@ -8,6 +8,7 @@ kind: ClusterRole
 metadata: { name: isthmus }
 rules:
   - { apiGroups: [''], resources: [pods, services, namespaces], verbs: [get, list, watch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [''], resources: [limitranges, resourcequotas], verbs: [list, watch] }
   - { apiGroups: [''], resources: [events], verbs: [create] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }

@@ -30,6 +30,21 @@ webhooks:
           !(object.metadata.?annotations[?'isthmus.mesh/connect-inject']
           .or(object.metadata.?annotations[?'consul.hashicorp.com/connect-inject']).orValue('') in {{ $skipped }})
   {{- end }}
+  # Refuses a wrong label at once, before it costs a workload its pods.
+  - name: namespace.isthmus.mesh
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 5
+    clientConfig:
+      service: { name: isthmus, namespace: {{ .Release.Namespace | quote }}, port: 443, path: /namespace }
+    rules:
+      - { apiGroups: [''], apiVersions: [v1], resources: [namespaces], operations: [CREATE, UPDATE] }
+    matchConditions:
+      - name: joins-or-changes
+        expression: >-
+          !(object.metadata.?labels[?'isthmus.mesh/inject'].orValue('disabled') in
+          ['disabled', oldObject == null ? '' : oldObject.metadata.?labels[?'isthmus.mesh/inject'].orValue('disabled')])
   # Refuses an invalid spec at once. Without a server the resource is stored, and its Synced condition reports the error later.
   - name: validate.isthmus.mesh
     admissionReviewVersions: [v1]

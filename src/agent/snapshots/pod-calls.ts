@@ -1,0 +1,182 @@
+/**
+ * The calls of a pod to Kubernetes Services and to the addresses of other pods. Kubernetes decides which pod and port a call reaches (mesh/kubernetes.ts); a
+ * mesh name, with its routes and failover, is used where it leads to the same endpoints. Of another partition, only the ports of exported names are in the mesh.
+ */
+import { isIP } from 'node:net'
+import { hostPort, splitHostPort } from '../../lib/address.ts'
+import {
+  podMeta,
+  podSni,
+  targetAt,
+  type ClusterPort,
+  type PodRecord,
+  type PodTarget,
+  type RouteEndpoint,
+  type ServiceRoute,
+} from '../../mesh/kubernetes.ts'
+import { defaultPartition } from '../../mesh/partition-name.ts'
+import { names, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import { internalSni } from '../../mesh/sni.ts'
+import type { ForeignTables } from '../catalog/foreign-tables.ts'
+import { addDirectUpstream } from './captured-addresses.ts'
+import { podOf } from './pod-self.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+
+export interface ServicePort extends ClusterPort {
+  partition: string
+  namespace: string
+  name: string
+}
+
+export interface ClusterAddresses {
+  /** By `host:port`. */
+  ports: Map<string, ServicePort>
+  podNetworks: string[]
+}
+
+/** Empty unless the sidecar is in a pod. An app that is not captured sends DNS names to its sidecar's HTTP proxy. */
+export function clusterAddresses(
+  { service: { meta } }: CheckServiceNode,
+  isTransparent: boolean,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): ClusterAddresses {
+  const found: ClusterAddresses = { ports: new Map(), podNetworks: [] }
+  for (const source of meta?.[podMeta.uid] ? partitionsOf(builder, context) : []) {
+    const { partition } = source
+    if (isTransparent) found.podNetworks.push(...builder.read(source.read(tables => tables.podNetworks())).map(each => each.network))
+    for (const { namespace, name, addresses, hosts, ports } of builder.read(source.read(tables => tables.clusterIps()))) {
+      const hostNames = isTransparent ? [] : namespace === meta![podMeta.namespace] ? [name, ...hosts] : hosts
+      for (const each of ports.filter(port => mayCall(port, source, builder, context)))
+        for (const host of [...addresses, ...hostNames]) found.ports.set(hostPort(host, each.port), { ...each, partition, namespace, name })
+    }
+  }
+  return found
+}
+
+export interface PodCaller {
+  instance: CheckServiceNode
+  /** Adds the upstream of a mesh name. */
+  resolve(name: string): NameResource
+  builder: SnapshotBuilder
+  context: SnapshotContext
+}
+
+export function addServicePort(key: string, port: ServicePort, caller: PodCaller): NameResource {
+  const { instance, builder, context } = caller
+  const source = context.tables.foreign(port.partition)
+  const stored = builder.read(source.read(tables => tables.serviceRoute(port.namespace, port.name, port.port)))
+  if (!stored && !port.instances) return caller.resolve(nameIn(source, port.service, context))
+  const route = stored ?? formerRoute(port, source, builder)
+  const groups = new Map<string, RouteEndpoint[]>()
+  const byName = new Set(route.whole.filter(service => !route.hasOwnRules || hasRouting(service, source, builder)))
+  for (const each of endpointsFor(route, podOf(instance, builder, context.tables))) {
+    const target = each.target && mayCall(each.target, source, builder, context) ? each.target : undefined
+    const isSingle = !target || (!byName.has(target.service) && (route.affinityMs !== undefined || each.isTerminating))
+    const group = isSingle ? hostPort(each.address, each.port) : groupOf(target, byName.has(target.service) ? 0 : each.port)
+    groups.set(group, groups.get(group) ?? [])
+    groups.get(group)!.push({ ...each, target })
+  }
+  const backends = [...groups].flatMap(([group, endpoints]): Backend | [] => {
+    const [{ address, port: targetPort, target }, weight] = [endpoints[0]!, endpoints.length]
+    if (!target) return { plaintext: { address, port: targetPort }, weight }
+    const isSingle = group === hostPort(address, targetPort)
+    const upstream = byName.has(target.service)
+      ? caller.resolve(nameIn(source, target.service, context)).upstream
+      : addPods(`${key}/${group}`, isSingle ? 'pod' : 'port', endpoints, source, caller)
+    return upstream === undefined ? [] : { upstream, weight }
+  })
+  if (backends.length === 0)
+    return {
+      refusal: { reason: 'unavailable', text: `the Service ${port.namespace}/${port.name} has no ready endpoint for port ${port.port}` },
+    }
+  return { upstream: backends.find(each => each.upstream)?.upstream, backends, affinityMs: route.affinityMs }
+}
+
+/** Undefined unless the key is an IP address with a port. */
+export function addPodAddress(key: string, caller: PodCaller): NameResource | undefined {
+  const { builder, context } = caller
+  const { host: address = '', port = 0 } = splitHostPort(key) ?? {}
+  if (isIP(address) === 0) return undefined
+  for (const source of partitionsOf(builder, context)) {
+    const pod = builder.read(source.read(tables => tables.pod(address)))
+    const target = pod && targetAt(pod, port)
+    if (target && mayCall(target, source, builder, context))
+      return { upstream: addPods(key, 'pod', [{ address, port, target }], source, caller) }
+  }
+  return { refusal: { reason: 'outside', text: `${key} is not a port of a pod in the mesh` } }
+}
+
+function partitionsOf(builder: SnapshotBuilder, { tables }: SnapshotContext): ForeignTables[] {
+  const others = builder.read(tables.foreign(defaultPartition).read(each => each.partitions()))
+  return [defaultPartition, ...others.map(each => each.name)].map(name => tables.foreign(name))
+}
+
+function mayCall(
+  { service, isFurther }: Pick<PodTarget, 'service' | 'isFurther'>,
+  source: ForeignTables,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): boolean {
+  return source.partition === tables.partitionName || (!isFurther && builder.read(source.exports(service)))
+}
+
+function nameIn({ partition }: ForeignTables, service: string, { tables }: SnapshotContext): string {
+  return partition === tables.partitionName ? names.upstream(service, '') : names.inPartition(service, partition)
+}
+
+/** The endpoints of a group share one upstream, so they must agree in identity, server name and protocol. */
+function groupOf({ service, isFurther, routesByPort }: PodTarget, port: number): string {
+  return port === 0 ? service : `${service}:${port}${isFurther ? '-tcp' : ''}${routesByPort ? '' : '-by-name'}`
+}
+
+/** The operator's routing wins over the Service's own way of choosing an endpoint. */
+function hasRouting(service: string, source: ForeignTables, builder: SnapshotBuilder): boolean {
+  const { redirect, failover, defaultSubset, loadBalancer } = builder.read(source.configEntry('service-resolver', service)) ?? {}
+  const entries = (['service-router', 'service-splitter'] as const).map(kind => builder.read(source.configEntry(kind, service)))
+  return [redirect, defaultSubset, loadBalancer, ...entries].some(Boolean) || Object.keys(failover ?? {}).length > 0
+}
+
+/** Like kube-proxy: hints count only if every endpoint has them, and some are for the caller. */
+function endpointsFor({ endpoints, isNodeLocal }: ServiceRoute, caller: PodRecord | undefined): RouteEndpoint[] {
+  if (isNodeLocal) return endpoints.filter(each => each.host === caller?.host)
+  const hinted = (field: 'forNodes' | 'forZones', place = '') =>
+    endpoints.every(each => each[field]) ? endpoints.filter(each => each[field]!.includes(place)) : []
+  return [hinted('forNodes', caller?.host), hinted('forZones', caller?.zone)].find(each => each.length > 0) ?? endpoints
+}
+
+/** For a record of format 5, until the controller has replaced it. */
+function formerRoute({ service, instances = [] }: ServicePort, source: ForeignTables, builder: SnapshotBuilder): ServiceRoute {
+  const selected =
+    instances.length === 0 ? [] : builder.read(source.connectInstances(service)).filter(each => instances.includes(each.node.address))
+  const endpoints = selected.map(({ node, service: sidecar }) => ({
+    address: node.address,
+    port: 0,
+    target: { service, sidecarPort: sidecar.port! },
+  }))
+  return { endpoints, whole: [] }
+}
+
+function addPods(id: string, kind: 'pod' | 'port', pods: readonly RouteEndpoint[], source: ForeignTables, caller: PodCaller): string {
+  const { instance, builder, context } = caller
+  const { port, target } = pods[0]!
+  const { service, isFurther, routesByPort } = target!
+  const sni = internalSni(service, context.datacenter, context.ca.trustDomain, source.partition)
+  const endpoints = pods.map(({ address, target: each }) => ({
+    id: hostPort(address, each!.sidecarPort),
+    address,
+    port: each!.sidecarPort,
+    weight: 1,
+    healthy: true,
+  }))
+  const direct = {
+    id,
+    service,
+    partition: source.partition,
+    sni: routesByPort ? podSni(port, kind, sni) : sni,
+    protocol: isFurther ? 'tcp' : builder.read(source.protocol(service)),
+    endpoints,
+  }
+  return addDirectUpstream(direct, instance.service.proxy.destinationServiceName ?? '', builder, context)
+}

@@ -1,0 +1,47 @@
+/** The fields of a sidecar's `self` that follow from the record of its pod (mesh/kubernetes.ts). */
+import { ipv4Loopback } from '../../lib/dial/loopback.ts'
+import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/kubernetes.ts'
+import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { ReadSet } from '../catalog/read-set.ts'
+import type { SnapshotTables } from './snapshot-builder.ts'
+
+/** Undefined outside Kubernetes, and until a server has seen the pod's address. */
+export function podOf(
+  { node, service }: CheckServiceNode,
+  reads: ReadSet,
+  tables: Pick<SnapshotTables, 'pod'>,
+): (PodRecord & { address: string }) | undefined {
+  const uid = service.meta?.[podMeta.uid]
+  const pod = uid ? reads.read(tables.pod(node.address)) : undefined
+  return pod?.uid === uid ? pod : undefined
+}
+
+export function withPod(self: Self, instance: CheckServiceNode, reads: ReadSet, tables: SnapshotTables): Self {
+  const pod = podOf(instance, reads, tables)
+  const own = pod?.names.find(each => each.service === self.service)
+  if (!pod || !own) return self
+  const { namespace, name, mode, address, isCaptured } = pod
+  const registered = self.app!
+  const port = own.port ?? 0
+  const loopback = { address: ipv4Loopback, sourceAddress: registered.sourceAddress ?? podSourceAddress }
+  // With a mode, the sidecar connects like a caller without the mesh, so that the app's rules for loopback do not apply.
+  const adopted = isCaptured ? { address, port, fallback: loopback } : { ...loopback, port }
+  return {
+    ...self,
+    pod: { namespace, name, mode, ports: own === pod.names[0] ? pod.ports : [] },
+    app: mode ? adopted : { ...registered, ...(isCaptured && { fallback: { address } }) },
+    draining: self.draining || !own.isSelected,
+    ...(mode === 'observe' && observing(self, reads, tables)),
+  }
+}
+
+function observing({ transparent, defaultAction }: Self, reads: ReadSet, tables: SnapshotTables): Partial<Self> {
+  const kinds = defaultAction === 'deny' ? (['ingress-gateway', 'api-gateway'] as const) : []
+  const gateways = kinds.flatMap(kind => reads.read(tables.configEntries(kind)).map(each => each.name))
+  return {
+    defaultAction: 'allow',
+    ...(gateways.length > 0 && { deniedByDefault: gateways }),
+    ...(transparent && { transparent: { ...transparent, isPermissive: true } }),
+  }
+}

@@ -1,0 +1,71 @@
+/** Derives the record of a pod (mesh/kubernetes.ts) from the label of its namespace and from the Services that select it. Only its own namespace counts. */
+import type { PodMode, PodRecord } from '../mesh/kubernetes.ts'
+import { keyOf, type Service } from './api/objects.ts'
+import type { Cluster } from './cluster.ts'
+import { Annotations } from './inject/annotations.ts'
+import type { MeshPod } from './mesh-pod.ts'
+import { plainName } from './service-names.ts'
+
+/** Undefined for a mesh gateway, and for a pod whose name was given to another namespace. */
+export function podRecordOf(cluster: Cluster, pod: MeshPod): PodRecord | undefined {
+  const { namespace, name, uid, host, config } = pod
+  if (config.mode === 'gateway' || hasLostName(cluster, pod)) return undefined
+  const mode = modeOf(cluster, pod)
+  const targeted = targetedPorts(cluster, pod)
+  const all = [...targeted].sort(([a], [b]) => a.localeCompare(b)).flatMap(([, ports]) => ports)
+  const names = pod.names.map(({ service, port, sidecarPort }) => {
+    const own = serviceOfName(cluster, namespace, service)
+    const ofOwn = own && targeted.get(keyOf(own))
+    const followsServices = mode !== undefined && !config.isPortChosen
+    const chosen = followsServices ? (ofOwn?.[0] ?? all.find(each => each === port) ?? all[0] ?? port) : port
+    return { service, port: chosen, sidecarPort, isSelected: !own || ofOwn !== undefined }
+  })
+  const isFurther = (port: number) => !config.openPorts.includes(port) && !names.some(each => each.port === port)
+  return {
+    namespace,
+    name,
+    uid,
+    host,
+    zone: cluster.endpoints.zoneOf(host),
+    mode,
+    isCaptured: config.mode === 'transparent',
+    routesByPort: config.routesByPort || undefined,
+    names,
+    ports: mode ? [...new Set(all)].filter(isFurther).sort((a, b) => a - b) : [],
+  }
+}
+
+export function hasLostName({ names }: Cluster, { names: own, namespace }: MeshPod): boolean {
+  return own.some(each => names.belongsToAnother(each.service, namespace))
+}
+
+/** The Service that decides which pods get the calls to a mesh name. */
+export function serviceOfName({ services }: Cluster, namespace: string, name: string): Service | undefined {
+  const service = services.items.get(`${namespace}/${plainName(name)}`)
+  return service && isFollowed(service) ? service : undefined
+}
+
+export function isFollowed({ metadata, spec }: Service): boolean {
+  return spec.type !== 'ExternalName' && new Annotations(metadata.labels).text('service-ignore') !== 'true'
+}
+
+/** The pods that remain in a namespace that has left the mesh accept the plaintext of their successors, if the operator allows `observe`. */
+function modeOf(cluster: Cluster, { namespace, config }: MeshPod): PodMode | undefined {
+  const label = cluster.injectLabel(namespace)
+  if (!config.routesByPort || label === 'enabled' || label === 'opt-in') return undefined
+  if (cluster.settings.allowObserve && [undefined, 'disabled', 'observe'].includes(label)) return 'observe'
+  return label === 'enforce' || config.isAdopted ? 'enforce' : undefined
+}
+
+/** By the key of each Service that selects the pod, in the order of its ports. A headless Service leads to the pod's address, and so to its declared ports, too. */
+function targetedPorts({ endpoints, services }: Cluster, pod: MeshPod): Map<string, number[]> {
+  const targeted = new Map<string, number[]>()
+  for (const slice of pod.addresses.flatMap(endpoints.slicesAt)) {
+    const service = services.items.get(slice.service)
+    if (service?.metadata.namespace !== pod.namespace || !isFollowed(service)) continue
+    const ports = (service.spec.ports ?? []).flatMap(({ name = '' }) => slice.ports.get(name) ?? [])
+    const declared = service.spec.clusterIPs?.[0] === 'None' ? pod.declaredPorts : []
+    targeted.set(slice.service, [...(targeted.get(slice.service) ?? []), ...ports, ...declared])
+  }
+  return targeted
+}

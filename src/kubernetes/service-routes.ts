@@ -1,0 +1,102 @@
+/** Derives from the EndpointSlices of a Service where one of its ports leads (mesh/kubernetes.ts). */
+import { snapshotLimits } from '../agent/snapshots/snapshot-builder.ts'
+import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/kubernetes.ts'
+import { keyOf, type Labels, type Service } from './api/objects.ts'
+import type { Cluster } from './cluster.ts'
+import { podRecordOf, serviceOfName } from './pod-records.ts'
+import { plainName } from './service-names.ts'
+
+/** The default of `sessionAffinityConfig`. */
+const affinitySeconds = 10_800
+
+interface Candidate {
+  endpoint: RouteEndpoint
+  isReady: boolean
+  isServing: boolean
+  /** The mesh names of its pod, also if this port is not in the mesh. */
+  names: string[]
+}
+
+/** Undefined for a port outside the mesh. `route` is absent if the port leads to exactly the instances of its mesh name. */
+export function routeOf(
+  cluster: Cluster,
+  service: Service,
+  { name = '', port }: { name?: string; port: number },
+  former: ClusterPort | undefined,
+): { port: ClusterPort; route?: ServiceRoute } | undefined {
+  const candidates = candidatesOf(cluster, service, name)
+  const ready = candidates.filter(each => each.isReady)
+  const meshed = ready.flatMap(each => each.endpoint.target ?? [])
+  // These labels have always promised that a Service in the mesh never falls back to plaintext.
+  const isMeshOnly = ['enabled', 'opt-in'].includes(cluster.injectLabel(service.metadata.namespace!) ?? '')
+  const hasLeft = !isMeshOnly && ready.length > 0 && !candidates.some(each => each.endpoint.target)
+  const main =
+    meshed.find(each => plainName(each.service) === service.metadata.name) ??
+    meshed.find(each => each.service === former?.service) ??
+    meshed.toSorted((a, b) => a.service.localeCompare(b.service))[0] ??
+    former
+  if (!main || hasLeft) return undefined
+
+  // Like kube-proxy, use terminating pods only if no other is ready.
+  const used = (ready.length > 0 ? ready : candidates.filter(each => each.isServing && each.endpoint.isTerminating)).map(
+    each => each.endpoint,
+  )
+  const endpoints = used.filter(each => each.target || !isMeshOnly).slice(0, snapshotLimits.maxEndpoints)
+  const isAtNamePort = (meshName: string) =>
+    !(meshName === main.service && main.isFurther) &&
+    ready.every(({ names, endpoint: { target } }) => !names.includes(meshName) || (target?.service === meshName && !target.isFurther))
+  const present = new Set(endpoints.length === 0 ? [main.service] : endpoints.flatMap(each => each.target?.service ?? []))
+  const whole = [...present].filter(each => isAtNamePort(each) && selectsWholeName(cluster, service, each)).sort()
+  const rules = rulesOf(service, endpoints)
+  const isName = !rules.hasOwnRules && whole.includes(main.service) && endpoints.every(each => each.target?.service === main.service)
+  const standsForName = whole.includes(main.service) || !present.has(main.service)
+  return {
+    port: { port, service: main.service, ...(!standsForName && { instances: [] }), ...(main.isFurther && { isFurther: true }) },
+    ...(!isName && { route: { endpoints, whole, ...rules } }),
+  }
+}
+
+function candidatesOf(cluster: Cluster, service: Service, portName: string): Candidate[] {
+  // An endpoint may be in two slices for a moment.
+  const found = new Map<string, Candidate>()
+  for (const { family, ports, endpoints } of cluster.endpoints.slicesOf(keyOf(service))) {
+    const port = ports.get(portName)
+    if (port === undefined || family !== (service.spec.ipFamilies?.[0] ?? family)) continue
+    for (const { addresses, conditions = {}, nodeName: host, hints } of endpoints) {
+      const address = addresses[0]!
+      const pod = cluster.endpoints.podAt(address)
+      const record = pod && cluster.isSamePartition(pod.namespace, service.metadata.namespace!) ? podRecordOf(cluster, pod) : undefined
+      const [forNodes, forZones] = [hints?.forNodes, hints?.forZones].map(list => list?.map(each => each.name))
+      const { ready: isReady = true, serving: isServing = isReady, terminating } = conditions
+      const isTerminating = (terminating && !isReady) || undefined
+      const endpoint = { address, port, target: record && targetAt(record, port), isTerminating, host, forNodes, forZones }
+      found.set(`${address} ${port}`, { endpoint, isReady, isServing, names: record?.names.map(each => each.service) ?? [] })
+    }
+  }
+  return [...found].sort(([a], [b]) => a.localeCompare(b)).map(([, each]) => each)
+}
+
+/** By selectors, not by slices: those of two Services never change at the same instant. */
+function selectsWholeName(cluster: Cluster, service: Service, meshName: string): boolean {
+  const { namespace = '' } = service.metadata
+  const own = serviceOfName(cluster, namespace, meshName)
+  if (own === service && !cluster.names.belongsToAnother(meshName, namespace)) return true
+  const { selector } = service.spec
+  if (!selector || (own && !own.spec.selector)) return false
+  const pods = cluster.endpoints.podsOf(`${namespace}/${meshName}`)
+  const hasPort = (pod: (typeof pods)[number]) => pod.names.some(each => each.service === meshName && each.port !== undefined)
+  return pods.every(pod => selects(selector, pod.labels) === (own ? selects(own.spec.selector!, pod.labels) : hasPort(pod)))
+}
+
+function selects(selector: Labels, labels: Labels): boolean {
+  return Object.entries(selector).every(([key, value]) => labels[key] === value)
+}
+
+function rulesOf({ spec }: Service, endpoints: readonly RouteEndpoint[]): Pick<ServiceRoute, 'hasOwnRules' | 'affinityMs' | 'isNodeLocal'> {
+  const seconds = spec.sessionAffinityConfig?.clientIP?.timeoutSeconds ?? affinitySeconds
+  const affinityMs = spec.sessionAffinity === 'ClientIP' ? seconds * 1000 : undefined
+  const isNodeLocal = spec.internalTrafficPolicy === 'Local' || undefined
+  const isSpecial = (each: RouteEndpoint) => each.isTerminating ?? each.forNodes ?? each.forZones
+  const hasRule = affinityMs ?? isNodeLocal ?? (spec.publishNotReadyAddresses || endpoints.some(isSpecial))
+  return hasRule && endpoints.length > 0 ? { hasOwnRules: true, affinityMs, isNodeLocal } : {}
+}

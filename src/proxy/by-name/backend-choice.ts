@@ -1,0 +1,27 @@
+/** Chooses the backend for a connection to a Kubernetes Service, as kube-proxy chooses an endpoint: at random, or by session affinity. */
+import { LRUCache } from 'lru-cache'
+import { addressOf, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
+import { nameLimits } from '../../wire/name-subscriptions.ts'
+
+export class BackendChoice {
+  /** The id of the last backend of each Service port with session affinity. */
+  #last: LRUCache<string, string> | undefined
+
+  pick(key: string, { backends = [], affinityMs }: NameResource, allowsPlaintext: boolean): Backend | undefined {
+    const usable = allowsPlaintext ? backends : backends.filter(each => each.upstream)
+    if (affinityMs === undefined) return atRandom(usable)
+    const last = (this.#last ??= new LRUCache({ max: nameLimits.count })).get(key)
+    const chosen = usable.find(each => idOf(each) === last) ?? atRandom(usable)
+    this.#last.set(key, chosen && idOf(chosen), { ttl: affinityMs })
+    return chosen
+  }
+}
+
+function idOf({ upstream, plaintext }: Backend): string {
+  return upstream ?? addressOf(plaintext!)
+}
+
+function atRandom(backends: readonly Backend[]): Backend | undefined {
+  let left = Math.random() * backends.reduce((sum, each) => sum + each.weight, 0)
+  return backends.find(each => (left -= each.weight) < 0)
+}

@@ -18,7 +18,7 @@ scrape_configs:
 
   - job_name: isthmus-proxy
     http_sd_configs:
-      # Any agent lists all proxies that have envoy_prometheus_bind_addr. Add an entry with ?partition=NAME for each other admin partition.
+      # Any agent lists all pods, and the proxies that have envoy_prometheus_bind_addr. Add an entry with ?partition=NAME for each other admin partition.
       - url: http://127.0.0.1:8500/v1/isthmus/scrape-targets
         refresh_interval: 10s
         # With ACLs:

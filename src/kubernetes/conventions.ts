@@ -1,4 +1,5 @@
 /** Names that the chart, the injector, the server and the proxies of pods agree on. Running pods contain them, so they must not change. */
+import { podStatusPort } from '../mesh/kubernetes.ts'
 
 export const apiGroup = 'isthmus.mesh'
 export const apiVersion = 'v1alpha1'
@@ -15,7 +16,7 @@ export const injectValues = ['observe', 'enforce', 'enabled', 'opt-in']
 export const proxyContainer = 'isthmus-proxy'
 export const proxyUid = 5995
 /** The sidecars of further names listen at the ports after `public`. */
-export const ports = { public: 20_000, probes: 20_200, httpProxy: 15_002 } as const
+export const ports = { public: 20_000, probes: podStatusPort, httpProxy: 15_002 } as const
 
 const stateDir = '/run/isthmus/state'
 export const paths = { stateDir, stopping: `${stateDir}/stopping`, accountDir: '/run/isthmus/account' } as const

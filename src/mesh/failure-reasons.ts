@@ -35,6 +35,9 @@ const definitions = {
   'host-not-enforced': {
     why: "the imported host is resolved outside the mesh: a local Kubernetes Service has that name, or the caller's sidecar is an Envoy",
   },
+  'unknown-host': { why: 'no Kubernetes Service has the name in the URL' },
+  'port-closed': { why: "the Kubernetes Service has no such port, or the pod's sidecar keeps it closed" },
+  'outside-mesh': { why: "the caller's sidecar passes the call through, without mTLS or intentions" },
   'upstream-missing': {
     why: "the registration of the caller's sidecar has neither this upstream nor one that leads to it by a route, split, redirect or failover",
   },

@@ -3,6 +3,9 @@
 /** Keys in the metadata of a pod's instances. */
 export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'isthmus-pod-uid' } as const
 
+/** The port at which a pod's proxy serves its probes and metrics. */
+export const podStatusPort = 20_200
+
 /** A check of the pod's node. Only servers write it, and it is critical until they have seen the pod. Its notes are the pod's address. */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 

@@ -11,7 +11,7 @@ import { Closing } from '../../src/lib/closing.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { podCheck, podMeta } from '../../src/mesh/kubernetes.ts'
 import { ProxyConfig } from '../../src/mesh/service.ts'
-import { agentParts } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/agent-parts.ts'
 import { eventually } from '../support/until.ts'
 import { FakeApi } from './fake-api.ts'
 import { FakeSlices } from './fake-slices.ts'
@@ -22,7 +22,7 @@ export const customPath = (namespace: string, rest: string) => `/apis/isthmus.me
 export async function startScene(t: { teardown(close: () => Promise<void>): void }, more: Partial<Settings> = {}, datacenter = 'east') {
   const closing = new Closing()
   t.teardown(() => closing.close())
-  const agent = closing.keep(await agentParts({ acl: {}, datacenter, defaultAction: 'deny' }), each => each.close())
+  const agent = closing.keep(await agentWithHttp({ acl: {}, datacenter, defaultAction: 'deny' }), each => each.close())
   const { parts } = agent
   const api = await new FakeApi().start(agent, closing)
   api.put(namesPath)
@@ -117,5 +117,5 @@ export async function startScene(t: { teardown(close: () => Promise<void>): void
     return synced(path)!
   }
 
-  return { api, parts, cluster, webhookPort, addPod, addService, slices, apply, synced }
+  return { api, parts, url: agent.url, cluster, webhookPort, addPod, addService, slices, apply, synced }
 }

@@ -10,6 +10,7 @@ import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import type { Resource, SnapshotLine, UpstreamName } from '../../mesh/plan/snapshot.ts'
+import type { Located, PodCall } from '../../mesh/explain/why-kubernetes.ts'
 import type { WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
 import { nextHeartbeatMs } from '../../wire/internal-api.ts'
@@ -65,6 +66,8 @@ function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: Snaps
 }
 
 export class Snapshots {
+  /** Set on a server in Kubernetes, for `why`. */
+  locate: ((call: PodCall) => Located) | undefined
   readonly #tables: Tables
   readonly #context: SnapshotContext
   readonly #clock: Clock

@@ -56,7 +56,7 @@ export interface PeeringFacts {
 export type Entering = (partition: string) => SnapshotTables | undefined
 
 export function whyScene(
-  { source, destination, origin, isByName }: Question,
+  { source, destination, origin, isByName, located }: Question,
   context: SnapshotContext,
   peerings: PeeringFacts,
   enter?: Entering,
@@ -66,7 +66,7 @@ export function whyScene(
     ? undefined
     : origin
       ? gatewayOf(source.service, context)
-      : callerOf(source.service, destination, context, isByName)
+      : callerOf(source.service, destination, located?.mesh ? { ...context, names: [located.mesh.key] } : context, isByName)
   return { ...sceneOf(context, peerings, enter), caller }
 }
 

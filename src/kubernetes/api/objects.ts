@@ -75,6 +75,7 @@ export interface Service extends KubeObject {
     type?: string
     selector?: Labels
     clusterIPs?: string[]
+    externalName?: string
     ipFamilies?: string[]
     ports?: { name?: string; port: number; targetPort?: number | string; protocol?: string }[]
     sessionAffinity?: string
@@ -93,6 +94,7 @@ export interface EndpointSlice extends KubeObject {
         addresses: string[]
         /** An absent `ready` means true. */
         conditions?: { ready?: boolean; serving?: boolean; terminating?: boolean }
+        hostname?: string
         nodeName?: string
         zone?: string
         hints?: { forNodes?: { name: string }[]; forZones?: { name: string }[] }

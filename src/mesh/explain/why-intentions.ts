@@ -16,6 +16,7 @@ import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
 import { shown } from '../service-name.ts'
 import { decisionCode } from './decision-facts.ts'
 import { shellWord } from '../../lib/shell-word.ts'
+import { isObject } from '../../lib/shape.ts'
 import { partitionOf } from '../partition-name.ts'
 import { afterNormalization } from '../routing/forwarded.ts'
 
@@ -158,6 +159,11 @@ interface DecisionContext {
   entry: IntentionsEntry | undefined
 }
 
+function allowByResource({ service: name, peer, partition }: ServiceName, service: string, namespace: string): string {
+  const place = peer ? `, peer: ${peer}` : partition ? `, partition: ${partition}` : ''
+  return `add { name: ${name}${place}, action: allow } to the sources of a ServiceIntentions for ${service} in the namespace ${namespace}`
+}
+
 /** What happened, and what the operator can do about it. */
 function describeDecision(
   decision: Decision,
@@ -167,9 +173,14 @@ function describeDecision(
   // The whole entry, because writing it replaces the previous one: callers that have access now must keep it.
   const source = { Name: caller.service, ...(caller.peer === '' ? {} : { Peer: caller.peer }), Action: 'allow' }
   const called = shown({ service, peer: '', partition: partitionOf(plan.self.partition) })
-  const allowIt = caller.partition
+  const { pod, defaultAction } = plan.self
+  const byCommand = caller.partition
     ? `allow it: isthmus intention create --replace ${shellWord(callerText)} ${shellWord(called)}`
     : `allow it in service-intentions/${service}: ${entryWithSource(entry, service, source)}`
+  const isResource = pod && (!entry || (isObject(entry['Meta']) && entry['Meta']['external-source'] === 'kubernetes'))
+  const allowIt = isResource ? allowByResource(caller, service, pod.namespace) : byCommand
+  const origin =
+    pod?.mode === 'observe' ? `the namespace ${pod.namespace} has the mode observe` : `default_intention_policy ${defaultAction}`
   if (decision.malformed)
     return {
       text: 'the path is malformed: the sidecar answers with 400',
@@ -208,7 +219,7 @@ function describeDecision(
   const fallback =
     decision.reason === 'peer-default'
       ? `callers from ${caller.partition ? 'another partition' : 'a peer'} are denied by default`
-      : `the default ${outcome} it (default_intention_policy ${plan.self.defaultAction})`
+      : `the default ${outcome} it (${origin})`
   const text =
     decides === undefined
       ? `no intention matches calls from ${callerText} to ${service}; ${fallback}`

@@ -101,6 +101,8 @@ export type WhyStep = z.infer<typeof WhyStep>
 export const WhyProbe = z.object({
   listen: z.object({ address: z.string(), port: z.number().int(), socketPath: z.string().optional() }),
   protocol: z.string(),
+  /** The caller runs in a pod, so `listen` cannot be reached from elsewhere. */
+  isFromPod: z.boolean().optional(),
   targets: z
     .array(
       z.object({

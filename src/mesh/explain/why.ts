@@ -18,6 +18,7 @@ import { consentStep, endedStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { hostStep, ownTlsStep, type DialledName } from './why-host.ts'
 import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
+import type { Located } from './why-kubernetes.ts'
 import { explainLink } from './why-linked.ts'
 import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
 import { explainRequest } from './why-request.ts'
@@ -40,6 +41,8 @@ export interface Question {
   isByName?: boolean | undefined
   /** With `isByName`: what the URL says beyond the service. */
   dialled?: DialledName | undefined
+  /** With `isByName`: where Kubernetes leads the URL. */
+  located?: Located | undefined
 }
 
 const outgoingWays = {
@@ -52,8 +55,9 @@ const incomingWays = {
 } as const
 
 export function explain(question: Question, scene: WhyScene): WhyReport {
-  const { source, destination, request, origin } = question
+  const { source, destination, request, origin, located } = question
   const asked = { source: shown(source), destination: shown(destination), request: requestView(request) }
+  if (located && !located.mesh) return settle(asked, [located.step])
   const walk = new Explanation(question, scene)
   if (source.partition) walk.explainPartitionCaller(source.partition)
   else if (source.peer === '') walk.explainLocalCaller()
@@ -86,6 +90,11 @@ function backendAt(dialled: string): ServiceName {
   return { service: name, peer: '', partition }
 }
 
+/** A further port of a pod is TCP, whatever the protocol of its service. */
+function asTunnel(called: CalledSidecar): CalledSidecar {
+  return { ...called, plan: { ...called.plan, self: { ...called.plan.self, protocol: 'tcp' } } }
+}
+
 const flowing = new Set<PeeringState>(['ACTIVE'])
 
 class Explanation {
@@ -116,6 +125,17 @@ class Explanation {
         state: 'ok',
         text: `${source.service} has no registered sidecar; assuming isthmus run --as ${source.service}`,
       })
+    } else if (isDown && plan.self.pod) {
+      const { name, namespace } = plan.self.pod
+      const unready = `${text}, whose pod is not ready, or has lost its connection to the servers`
+      this.#add({
+        step: 'source',
+        state: 'warning',
+        code: 'sidecar-down',
+        text: unready,
+        from,
+        next: `kubectl describe pod ${name} -n ${namespace}`,
+      })
     } else if (isDown) {
       const next = edge
         ? 'start it: isthmus gateway'
@@ -124,16 +144,29 @@ class Explanation {
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
     } else this.#add({ step: 'source', state: 'ok', text, from })
     if (edge && origin) return this.#fromClient(edge, origin, plan)
-    const { dialled } = this.#question
+    const { dialled, located } = this.#question
     if (dialled?.importedHost) this.#add(hostStep(dialled, destination, caller, this.#from(`imported-services/${destination.peer}`)))
     if (edge) this.#add(explainEdge(edge, destination))
+    else if (located) this.#add(located.step)
     else this.#upstream(caller)
-    if (dialled?.isTls) this.steps.push(...ownTlsStep(destination, plan))
+    if (dialled?.isTls && !located?.mesh?.isFurther) this.steps.push(...ownTlsStep(destination, plan))
     if (destination.peer !== '') return this.#toPeer(plan)
-    const { steps, targets } = explainWay(destination, plan, this.#question.request, this.#scene)
+    const { request } = this.#question
+    const chosen = this.#chosenPods(plan)
+    const { steps, targets } = chosen
+      ? { steps: [], targets: [{ name: shown(destination), plan: plan.upstreams.get(chosen), request }] }
+      : explainWay(destination, plan, request, this.#scene)
     this.steps.push(...steps)
-    this.#probeAt(resourceName(destination), plan, targets)
+    this.#probeAt(chosen ?? resourceName(destination), plan, targets)
     this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service, this.#scene.partition))
+  }
+
+  /** The upstream of the pods that Kubernetes has chosen, if the call does not go by the mesh name with its routes. */
+  #chosenPods({ names: subscribed, upstreams }: SidecarPlan): string | undefined {
+    const { located, destination } = this.#question
+    const name = located?.mesh && subscribed.get(located.mesh.key)
+    const all = name ? (name.backends ?? [name]).flatMap(each => each.upstream ?? []) : []
+    return all.find(each => each !== resourceName(destination) && upstreams.get(each)?.resource.service === destination.service)
   }
 
   /** Explains a call from another partition, which is decided in this one. Nothing of that partition is read. */
@@ -434,7 +467,8 @@ class Explanation {
     const consent = plan && consentStep(this.#question.source.service, plan, this.#scene)
     if (consent) this.#add({ ...consent, ...(target !== undefined && { target }) })
     if (consent?.state === 'failed') return
-    const called = peer === '' ? this.#scene.calledSidecar(service) : undefined
+    const sidecar = peer === '' ? this.#scene.calledSidecar(service) : undefined
+    const called = sidecar && this.#question.located?.mesh?.isFurther ? asTunnel(sidecar) : sidecar
     const links = peer === '' ? this.#linkSteps(service, plan, called, target) : []
     const isMissing = ({ code }: WhyStep) => code === 'no-gateway'
     this.steps.push(...links.filter(isMissing))
@@ -497,6 +531,7 @@ class Explanation {
     this.probe = {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },
       protocol: resource.protocol,
+      ...(self.pod && { isFromPod: true }),
       targets: targets.flatMap(({ name: target, plan }) =>
         plan === undefined || isRefusal(plan.problem) ? [] : [this.#probed(target, plan)],
       ),
@@ -508,7 +543,8 @@ class Explanation {
     const views = endpointViews(endpoints, each => (partition ? '' : this.#scene.health(service, peer, each)))
     const at = { target, peer, sni, spiffeIds: [...spiffeIds], trustDomain, rootPems: [...rootPems], endpoints: views }
     if (peer !== '' && behind === undefined) return { ...at, leavesCluster: true }
-    const app = peer === '' && !partition && endpoints.length === 1 ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
+    const isSingle = peer === '' && !partition && endpoints.length === 1 && !this.#question.located
+    const app = isSingle ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
     return app === undefined ? at : { ...at, app: app.socketPath ?? `${app.address}:${app.port}` }
   }
 

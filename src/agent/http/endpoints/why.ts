@@ -8,7 +8,9 @@ import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../mesh/match/path.ts'
 import type { RouteFacts } from '../../../mesh/routing/route-table.ts'
 import { parseServiceName, WhyReport, type ServiceName } from '../../../mesh/explain/why-report.ts'
-import { parseUrl } from '../../../mesh/explain/edge-admission.ts'
+import { authorityOf, defaultPorts, parseUrl, type Origin } from '../../../mesh/explain/edge-admission.ts'
+import { noPod, type Located } from '../../../mesh/explain/why-kubernetes.ts'
+import { podMeta } from '../../../mesh/kubernetes.ts'
 import { explain, type Question } from '../../../mesh/explain/why.ts'
 import { badRequest } from '../errors.ts'
 import { json, type Reply } from '../reply.ts'
@@ -18,7 +20,7 @@ import { whatifRoutes } from './whatif.ts'
 import { relativeTo } from '../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../mesh/edge/listener.ts'
 import { importedHosts } from '../../../mesh/imports.ts'
-import { parseImportedHost, parseMeshName } from '../../../mesh/mesh-names.ts'
+import { parseImportedHost, parseMeshName, type HostNames } from '../../../mesh/mesh-names.ts'
 import { otherPartition } from '../../../mesh/partition-name.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Tables } from '../../catalog/tables.ts'
@@ -63,7 +65,9 @@ function tablesShown(call: Pick<Call, 'agent' | 'token'>, partition: string): Ta
   return resolved === undefined || everythingRead().every(each => isGranted(resolved.authorizer, each)) ? there.tables : undefined
 }
 
-function urlQuestion(call: Pick<Call, 'agent' | 'query' | 'unfiltered'>, source: ServiceName): Question {
+type UrlCall = Pick<Call, 'agent' | 'query' | 'unfiltered'>
+
+function urlQuestion(call: UrlCall, source: ServiceName): Question {
   if (['destination', 'peer', 'path'].some(name => call.query.get(name) !== ''))
     throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
   // Any scheme, such as postgres, may have a mesh name.
@@ -71,12 +75,15 @@ function urlQuestion(call: Pick<Call, 'agent' | 'query' | 'unfiltered'>, source:
   const hosts = importedHosts(call.unfiltered.configEntries('imported-services').value)
   const imported = named && parseImportedHost(named.origin.host, { importedHosts: hosts })
   const destination = named && (imported ?? parseMeshName(named.origin.host))
-  if (destination && !call.unfiltered.instances(source.service).value.some(each => isEdgeKind(each.service.kind))) {
+  const isGateway = call.unfiltered.instances(source.service).value.some(each => isEdgeKind(each.service.kind))
+  const located = named && !destination && !isGateway ? locate(call, source, named.origin) : undefined
+  if (located) return podQuestion(call, source, located, named!, hosts)
+  if (destination && !isGateway) {
     if (source.peer !== '' || source.partition)
       throw badRequest("A mesh name is resolved in the caller's cluster: ask there, or name the service instead of a URL")
     const dialled = {
       importedHost: imported && named.origin.host,
-      isTls: /^(?:https|wss):/i.test(call.query.get('url')),
+      isTls: isTls(call),
       isEnvoy: (node: string, proxyId: string) => call.agent.traffic.reports.isEnvoy(proxyKey(node, proxyId)),
     }
     return { source, destination, request: requestOf(call, named.target), isByName: true, dialled }
@@ -86,6 +93,40 @@ function urlQuestion(call: Pick<Call, 'agent' | 'query' | 'unfiltered'>, source:
   const url = parseUrl(call.query.get('url'))
   if (url === undefined) throw badRequest('url is not valid: write http://HOST[:PORT]/PATH, https://HOST[:PORT]/PATH or tcp://HOST:PORT')
   return { source, destination: { service: '', peer: '' }, request: requestOf(call, url.target), origin: url.origin }
+}
+
+/** Undefined outside Kubernetes, and for a source that is a gateway or in another cluster or partition. */
+function locate({ agent, query, unfiltered }: UrlCall, source: ServiceName, { host, port }: Origin): Located | undefined {
+  const isGateway = (['api-gateway', 'ingress-gateway'] as const).some(kind => unfiltered.configEntry(kind, source.service).value)
+  if (!agent.snapshots.locate || source.peer !== '' || source.partition || isGateway) return undefined
+  const sidecar = unfiltered.connectInstances(source.service).value.find(each => each.service.meta?.[podMeta.uid])?.service
+  if (!sidecar) return noPod(source.service)
+  const scheme = /^https?(?=:)/.exec(query.get('url').toLowerCase())?.[0] as 'http' | 'https' | undefined
+  return agent.snapshots.locate({
+    namespace: sidecar.meta![podMeta.namespace] ?? '',
+    isCaptured: sidecar.proxy.mode === 'transparent',
+    host: host.replace(/^\[(.*)]$/, '$1'),
+    port: port ?? defaultPorts[scheme ?? 'tcp'],
+  })
+}
+
+function podQuestion(
+  call: UrlCall,
+  source: ServiceName,
+  located: Located,
+  url: { origin: Origin; target: string },
+  hosts: HostNames['importedHosts'],
+): Question {
+  const asked = { source, request: requestOf(call, url.target), isByName: true }
+  const aliased = parseMeshName(located.alias ?? '') ?? parseImportedHost(located.alias ?? '', { importedHosts: hosts })
+  if (aliased) return { ...asked, destination: aliased }
+  const { service = authorityOf(url.origin), partition } = located.mesh ?? {}
+  const dialled = { importedHost: undefined, isTls: isTls(call), isEnvoy: () => false }
+  return { ...asked, destination: { service, peer: '', partition }, located, dialled }
+}
+
+function isTls({ query }: UrlCall): boolean {
+  return /^(?:https|wss):/i.test(query.get('url'))
 }
 
 function callQuestion(call: Pick<Call, 'query' | 'unfiltered'>, source: ServiceName): Question {

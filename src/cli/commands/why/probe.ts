@@ -4,7 +4,9 @@
  */
 import { request as requestHttp, type ClientRequest } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
-import { connect as connectTcp } from 'node:net'
+import { connect as connectTcp, type Socket } from 'node:net'
+import type { AgentClient } from '../../../api-client/client.ts'
+import { messageOf } from '../../../lib/errors.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/protocol.ts'
 import { parseServiceName, type Verdict, type WhyProbe, type WhyReport } from '../../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../../mesh/failure-reasons.ts'
@@ -12,6 +14,7 @@ import { isHostRefusal } from '../../../mesh/match/host-rewrite.ts'
 import { hostOf } from '../../../mesh/mesh-names.ts'
 import { shellWord } from '../../../lib/shell-word.ts'
 import { probeEndpoints, type EndpointProbe } from './endpoint-probe.ts'
+import { connectAs } from './pod-call.ts'
 
 /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
 /** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. After `bodyMs`, a response counts as a stream. */
@@ -45,12 +48,14 @@ interface Outcome {
   text: string
   status?: number
   isTimeout?: boolean
+  /** Where the request went, if not to the upstream listener. */
+  at?: string
 }
 
 /** The call may have a longer timeout. */
 const stillWaiting: Outcome = { verdict: 'unknown', text: `no answer yet after ${limits.requestMs / 1000} s` }
 
-export async function probe(report: WhyReport, path: string, headers: readonly string[]): Promise<ProbeReport> {
+export async function probe(report: WhyReport, path: string, headers: readonly string[], client?: AgentClient): Promise<ProbeReport> {
   const { probe: facts, request } = report
   const sent = `${request.method} ${path}`
   const notSent: Outcome = {
@@ -58,14 +63,16 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
     text: 'not sent: the source has no upstream listener here; send it with curl, under "isthmus run --as SRC" for a mesh name',
   }
   if (facts === undefined) return { sent, outcome: notSent.text, verdict: 'unknown', agrees: false, differs: '', endpoints: [] }
-  const hasListener = facts.listen.port !== 0 || facts.listen.socketPath !== undefined
-  const [answer, endpoints] = await Promise.all([hasListener ? send(facts, request.method, path, headers) : notSent, probeEndpoints(facts)])
+  const hasListener = !facts.isFromPod && (facts.listen.port !== 0 || facts.listen.socketPath !== undefined)
+  const sending =
+    facts.isFromPod && client ? sendAs(report, path, headers, client) : hasListener ? send(facts, request.method, path, headers) : notSent
+  const [answer, endpoints] = await Promise.all([sending, probeEndpoints(facts)])
   // An app may answer like a sidecar that has no route.
   const outcome: Outcome =
     answer.status === 404 && report.code === 'no-route'
       ? { ...answer, verdict: 'unreachable', text: `${answer.text}: no route matches` }
       : answer
-  const at = facts.listen.socketPath ?? `${facts.listen.address}:${facts.listen.port}`
+  const at = hasListener ? (facts.listen.socketPath ?? `${facts.listen.address}:${facts.listen.port}`) : answer.at
   // The sidecar accepts a connection before it has reached an endpoint, so for tcp only the handshakes show that none works.
   const isCutOff =
     endpoints.length === facts.targets.flatMap(each => each.endpoints).length &&
@@ -77,7 +84,7 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
       ? causeOf(outcome, endpoints, facts)
       : (faultOf(endpoints.filter(each => each.code === 'path-mtu')) ?? (await refusedHost(report, outcome, path, headers)))
   return {
-    sent: !hasListener ? sent : isHttpLike(facts.protocol) ? `${sent} to ${at}` : `a connection to ${at}`,
+    sent: at === undefined ? sent : `${isHttpLike(facts.protocol) ? sent : 'a connection'} to ${at}`,
     outcome: outcome.text,
     verdict,
     ...(outcome.status === undefined ? {} : { status: outcome.status }),
@@ -108,7 +115,8 @@ async function refusedHost(
   headers: readonly string[],
 ): Promise<Cause | undefined> {
   const name = parseServiceName(destination)
-  if (!name || first.verdict !== 'allow' || first.status === undefined || !['GET', 'HEAD'].includes(request.method)) return undefined
+  if (!name || facts!.isFromPod || first.verdict !== 'allow' || first.status === undefined || !['GET', 'HEAD'].includes(request.method))
+    return undefined
   const given = pairsOf(headers).find(([each]) => /^host$/i.test(each))?.[1]
   if (isHostRefusal(first.status) !== (given !== undefined)) return undefined
   const host = given ?? hostOf(name)
@@ -152,9 +160,36 @@ function compareVerdicts(
   return { agrees: false, differs: `expected ${explained} (${text}), but the result is ${live}${because}` }
 }
 
-function send(facts: WhyProbe, method: string, path: string, headers: readonly string[]): Promise<Outcome> {
+/** `socket` replaces the connection to the upstream listener. */
+function send(facts: WhyProbe, method: string, path: string, headers: readonly string[], socket?: Socket): Promise<Outcome> {
   if (!isHttpLike(facts.protocol)) return sendBytes(facts)
-  return isHttp2(facts.protocol) ? sendHttp2(facts, method, path, headers) : sendHttp1(facts, method, path, headers)
+  return (isHttp2(facts.protocol) ? sendHttp2 : sendHttp1)(facts, method, path, headers, socket)
+}
+
+async function sendAs(report: WhyReport, path: string, headers: readonly string[], client: AgentClient): Promise<Outcome> {
+  const { source, destination, request, probe: facts, verdict } = report
+  const connected = await connectAs(source, facts!, client, limits.handshakeMs).catch(messageOf)
+  if (typeof connected !== 'object') return { verdict: 'unknown', text: `not sent: ${connected ?? 'no endpoint is healthy'}` }
+  const { socket, at } = connected
+  const host = `Host: ${hostOf(parseServiceName(destination)!)}`
+  const outcome = await (isHttpLike(facts!.protocol)
+    ? send(facts!, request.method, path, [host, ...headers], socket)
+    : awaitClose(socket, verdict))
+  socket.destroy()
+  return { ...outcome, at: `${at}, from here with a certificate of ${source}` }
+}
+
+/** The called sidecar closes a TCP connection that it denies, and also one that its app refuses. */
+function awaitClose(socket: Socket, explained: Verdict): Promise<Outcome> {
+  const closed: Outcome = {
+    verdict: explained === 'deny' ? 'deny' : 'unreachable',
+    text: 'the connection was closed: it is denied, or the app does not listen',
+  }
+  return new Promise(resolve => {
+    socket.setTimeout(limits.bodyMs, () => resolve({ verdict: 'allow', text: 'connected, and the connection stays open' }))
+    socket.once('data', () => resolve({ verdict: 'allow', text: 'connected, and received data' }))
+    socket.once('close', () => resolve(closed))
+  })
 }
 
 function listenerOf({ listen }: WhyProbe): { path: string } | { host: string; port: number } {
@@ -165,14 +200,15 @@ function pairsOf(headers: readonly string[]): [string, string][] {
   return headers.map(line => [line.slice(0, line.indexOf(':')).trim(), line.slice(line.indexOf(':') + 1).trim()])
 }
 
-function sendHttp1(facts: WhyProbe, method: string, path: string, headers: readonly string[]): Promise<Outcome> {
+function sendHttp1(facts: WhyProbe, method: string, path: string, headers: readonly string[], socket?: Socket): Promise<Outcome> {
   const place = listenerOf(facts)
   const where = 'path' in place ? { socketPath: place.path } : place
   return new Promise(resolve => {
     const fail = (error: Error) => resolve(unanswered(error))
     let outgoing: ClientRequest
     try {
-      outgoing = requestHttp({ ...where, method, path, agent: false, timeout: limits.requestMs })
+      outgoing = requestHttp({ ...(socket ? { createConnection: () => socket } : { ...where, agent: false }), method, path })
+      outgoing.setTimeout(limits.requestMs)
       for (const [name, value] of pairsOf(headers)) outgoing[/^host$/i.test(name) ? 'setHeader' : 'appendHeader'](name, value)
     } catch (error) {
       return fail(error as Error)
@@ -200,10 +236,10 @@ function sendHttp1(facts: WhyProbe, method: string, path: string, headers: reado
   })
 }
 
-function sendHttp2(facts: WhyProbe, method: string, path: string, headers: readonly string[]): Promise<Outcome> {
+function sendHttp2(facts: WhyProbe, method: string, path: string, headers: readonly string[], socket?: Socket): Promise<Outcome> {
   const place = listenerOf(facts)
   return new Promise(resolve => {
-    const session = connectHttp2('http://localhost', { createConnection: () => connectTcp({ ...place, allowHalfOpen: false }) })
+    const session = connectHttp2('http://localhost', { createConnection: () => socket ?? connectTcp({ ...place, allowHalfOpen: false }) })
     const done = (outcome: Outcome) => {
       resolve(outcome)
       session.destroy()

@@ -5,6 +5,7 @@ import { doing } from '../../../api-client/errors.ts'
 import { decode } from '../../../lib/shape.ts'
 import { shellWord } from '../../../lib/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { parseUrl } from '../../../mesh/explain/edge-admission.ts'
 import { WhyReport } from '../../../mesh/explain/why-report.ts'
 import type { Problem } from '../../../mesh/traffic-summary.ts'
 import { agentCommand, checkFormat, collectTexts, say, withFormat } from '../../command.ts'
@@ -31,8 +32,9 @@ export function registerWhy(program: Command, context: CliContext): void {
     const decoded = decode(WhyReport, answer)
     if (!decoded.ok)
       throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
+    const path = url ? (parseUrl(url.url)?.target ?? '/') : query.path
     const [live, recent] = flags.live
-      ? await Promise.all([probe(decoded.value, query.path, flags.header ?? []), recentProblems(client, decoded.value)])
+      ? await Promise.all([probe(decoded.value, path, flags.header ?? [], client), recentProblems(client, decoded.value)])
       : []
     const json = live === undefined ? answer : { ...answer, Live: { ...live, recent } }
     say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
@@ -44,20 +46,24 @@ export function registerWhy(program: Command, context: CliContext): void {
     if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live, recent)}`)
     const { verdict, next, probe: facts, source } = decoded.value
-    if (verdict === 'allow' && next === undefined && facts !== undefined && !url)
-      say(context, `next: if the call fails nevertheless, test it with --live, on the host of the sidecar of ${source}`)
+    const where = facts?.isFromPod ? 'in the pod of a server' : `on the host of the sidecar of ${source}`
+    if (verdict === 'allow' && next === undefined && facts !== undefined && (!url || facts.isFromPod))
+      say(context, `next: if the call fails nevertheless, test it with --live, ${where}`)
     else if (verdict === 'unknown' && facts !== undefined)
-      say(context, `next: to test the network, add --live on the host of the sidecar of ${source}, or run isthmus check`)
+      say(context, `next: to test the network, add --live ${where}, or run isthmus check`)
   })
   // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
   withFormat(command.allowUnknownOption())
     .argument(
       '[call...]',
-      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or SRC [METHOD] URL, with a mesh name or for a gateway',
+      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or SRC [METHOD] URL, with a mesh name, with a Kubernetes Service or pod, or for a gateway',
     )
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')
-    .option('--live', "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar")
+    .option(
+      '--live',
+      "also send the request through the source's sidecar and compare the result; run it on the host of that sidecar, or in Kubernetes in a server's pod",
+    )
 }
 
 /** The problems that this cluster's proxies report for such calls. They show faults that a test request cannot, such as a caller that speaks TLS. */

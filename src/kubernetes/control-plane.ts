@@ -11,6 +11,7 @@ import { Cluster } from './cluster.ts'
 import { keepAuthMethod } from './controllers/auth-method.ts'
 import { followServices } from './controllers/cluster-ips.ts'
 import { followConfigEntries } from './controllers/config-entries.ts'
+import { followDeletedPods } from './controllers/deleted-pods.ts'
 import { postEvents } from './controllers/events.ts'
 import { followPods } from './controllers/instances.ts'
 import { followPeerings } from './controllers/peerings.ts'
@@ -18,9 +19,10 @@ import { publish } from './controllers/publish.ts'
 import { WorkQueue, type Scope } from './controllers/work-queue.ts'
 import { authMethod } from './conventions.ts'
 import { startWebhook } from './inject/webhook.ts'
+import { locateCalls } from './locate.ts'
 import { parseSettings, serverHost } from './settings.ts'
 
-const controllers = [keepAuthMethod, followPods, followServices, followConfigEntries, followPeerings]
+const controllers = [keepAuthMethod, followPods, followDeletedPods, followServices, followConfigEntries, followPeerings, locateCalls]
 
 export function kubernetesExtension(file: string, env: Record<string, string | undefined>): ServerExtension {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = env

@@ -1,23 +1,13 @@
-/**
- * Makes the records, instances and ACL tokens of pods follow them. A readiness change touches only that pod's check. No instance or token is deleted because
- * the mirror lacks its pod: the API server must confirm it.
- */
+/** Makes the records and the checks of pods follow them. A readiness change touches only that pod's check. */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
-import { podCheck, podMeta, podNetworkOf, type PodName } from '../../mesh/kubernetes.ts'
-import { authMethod } from '../conventions.ts'
+import { podCheck, podNetworkOf, type PodName } from '../../mesh/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
-import { podOfToken } from '../pod-login.ts'
-import { hasLostName, podRecordOf } from '../pod-records.ts'
+import { podRecordOf } from '../pod-records.ts'
 import { plainName } from '../service-names.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
-
-type PodId = Pick<MeshPod, 'namespace' | 'name' | 'uid'>
-
-const keyOf = ({ namespace, name }: PodId) => `${namespace}/${name}`
 
 export function followPods(scope: Scope): void {
   const { pods, services, slices, namespaces, configMaps } = scope.cluster
@@ -53,9 +43,6 @@ export function followPods(scope: Scope): void {
     .follow(slices, (slice, former) => [slice, former].flatMap(addressesOf))
     .follow(services, (service, former) => inNamespace((service ?? former)!.metadata.namespace))
     .follow(namespaces, (namespace, former) => inNamespace((namespace ?? former)!.metadata.name))
-  new WorkQueue(scope, { name: 'deleted pods', needs: [pods, configMaps], reconcile: () => collect(scope) })
-    .follow(pods, (pod, former) => (former && former.uid !== pod?.uid ? '' : undefined))
-    .follow(configMaps)
 }
 
 /** The record comes first, so that a sidecar knows its ports before it gets calls. */
@@ -104,33 +91,4 @@ function healthOf({ state, namespace }: MeshPod, name: PodName | undefined): { s
       output: `The Service ${namespace}/${plainName(name.service)} does not select the pod, so it gets no calls to this name`,
     }
   return { status: 'passing', output: 'The pod is ready' }
-}
-
-/** Tokens first, so that a proxy that still runs cannot register again. */
-async function collect(scope: Scope): Promise<void> {
-  const { tables, catalog, acl, lostProxies } = scope.parts
-  for (const { accessorId, description } of acl.tokens.list({ authMethod }).value)
-    if (!(await isMember(scope, podOfToken(description)))) await acl.tokens.delete(accessorId)
-  for (const each of tables.nodes().value) {
-    const { node } = each
-    if (!tables.checkOf(node, podCheck.checkId)) continue
-    const meta = (isProxyNode(each) && tables.nodeServices(node).value?.services[0]?.meta) || {}
-    if (!(await isMember(scope, podOfMeta(meta)))) await catalog.deregister({ node })
-  }
-  for (const { node, meta } of await lostProxies.list())
-    if (meta[podMeta.uid] && !(await isMember(scope, podOfMeta(meta)))) await lostProxies.forget(node)
-}
-
-function podOfMeta(meta: Readonly<Record<string, string>>): PodId {
-  return { namespace: meta[podMeta.namespace] ?? '', name: meta[podMeta.name] ?? '', uid: meta[podMeta.uid] ?? '' }
-}
-
-async function isMember({ cluster, parts }: Scope, id: PodId): Promise<boolean> {
-  const { namespace, name, uid } = id
-  // A proxy reports its own metadata.
-  if (![namespace, name].every(each => /^[a-z0-9][a-z0-9.-]*$/.test(each))) return false
-  if (partitionOfNamespace(cluster.settings, namespace) !== parts.tables.partitionName) return false
-  const known = cluster.pods.items.get(keyOf(id))
-  const pod = known?.uid === uid ? known : await cluster.livePod(namespace, name, uid)
-  return pod !== undefined && !hasLostName(cluster, pod)
 }

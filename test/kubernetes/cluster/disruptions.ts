@@ -21,13 +21,13 @@ import {
   sh,
   startPod,
   template,
+  terminated,
   tokensOf,
   underLoad,
   wait,
   workload,
 } from './node.ts'
 
-const terminated = () => wait('no terminating pod', async () => !(await sh('kubectl get pods -A -o json')).includes('deletionTimestamp'))
 const injects = () => wait('the webhook', async () => (await dryRun('shop', pod('api'))).includes('isthmus-proxy'))
 
 async function withoutLoss(t: Test, action: () => Promise<unknown>): Promise<void> {
@@ -38,7 +38,7 @@ async function withoutLoss(t: Test, action: () => Promise<unknown>): Promise<voi
       [client, 'http://api', 'http://api.virtual.west.consul'],
       [host, 'http://api.virtual.east.consul'],
     ],
-    () => action().then(terminated),
+    () => action().then(() => terminated()),
   )
 }
 

@@ -1,11 +1,12 @@
-// `npm run test:kubernetes`: starts a Kubernetes in namespaces of its own (kube.sh), and runs scenarios.ts on its node. ISTHMUS_LOGS=DIR keeps the logs.
+// `npm run test:kubernetes [-- SCENARIO...]`: starts a Kubernetes in namespaces of its own (kube.sh), and runs scenarios.ts on its node. ISTHMUS_LOGS=DIR keeps the logs.
+// With --can-run, it only checks the machine, and exits with 1 if something is missing.
 import { spawnSync } from 'node:child_process'
 import { cpSync, existsSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 
 const programs =
-  'kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl helm coredns etcd containerd ctr runc busybox ip nft iptables openssl jq curl'
+  'kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl helm coredns etcd containerd ctr runc busybox ip nft iptables openssl jq curl nginx redis-server pg_lsclusters'
 const succeeds = (command: string) => spawnSync('sh', ['-c', command]).status === 0
 const missing = [
   ...programs.split(' ').filter(each => !succeeds(`command -v ${each}`)),
@@ -13,10 +14,13 @@ const missing = [
   ...(succeeds('unshare --net --mount --pid --fork true') ? [] : ['root, with the right to create namespaces']),
   ...(succeeds('test -w /sys/fs/cgroup/memory') ? [] : ['writable cgroups v1']),
 ]
+const names = process.argv.slice(2)
+const onlyChecks = names.includes('--can-run')
 if (missing.length > 0) {
   console.log(`SKIPPED: NO KUBERNETES TEST HAS RUN. Pods cannot run here without: ${missing.join(', ')}. See test/README.md.`)
-  process.exit(0)
+  process.exit(onlyChecks ? 1 : 0)
 }
+if (onlyChecks) process.exit(0)
 
 const dir = join(tmpdir(), `isthmus-kube-${process.pid}`)
 const run = (script: string, ...args: string[]) =>
@@ -26,7 +30,7 @@ const run = (script: string, ...args: string[]) =>
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
 const scenarios = ['env', 'TAP_TIMEOUT=3600', process.execPath, '--enable-source-maps', join(import.meta.dirname, 'scenarios.js')]
 try {
-  process.exitCode = run('kube.sh', 'up') && run('image.sh') && run('kube.sh', 'in', ...scenarios) ? 0 : 1
+  process.exitCode = run('kube.sh', 'up') && run('image.sh') && run('kube.sh', 'in', ...scenarios, ...names) ? 0 : 1
   if (process.env['ISTHMUS_LOGS']) cpSync(join(dir, 'log'), process.env['ISTHMUS_LOGS'], { recursive: true })
 } finally {
   run('kube.sh', 'down')

@@ -23,7 +23,7 @@ export function sh(command: string, input = ''): Promise<string> {
       'bash',
       ['--norc', '-eo', 'pipefail', '-c', command],
       { cwd: workDir, env, timeout: 400_000, maxBuffer: 2 ** 26 },
-      (error, stdout) => (error ? reject(error) : resolve(stdout.trim())),
+      (error, stdout) => (error ? reject(new Error(error.message)) : resolve(stdout.trim())),
     )
       .stdin!.on('error', () => {})
       .end(input)
@@ -40,6 +40,16 @@ export const dryRun = (namespace: string, item: object) =>
 
 export function namespace(name: string, labels: object): Promise<string> {
   return apply(name, { apiVersion: 'v1', kind: 'Namespace', metadata: { name, labels } })
+}
+
+export const terminated = (where = '-A') =>
+  wait('no terminating pod', async () => !(await sh(`kubectl get pods ${where} -o json`)).includes('deletionTimestamp'))
+
+/** The operator's consent to `observe`. Only the first call restarts the server. */
+export async function allowObserve(): Promise<void> {
+  if ((await sh('helm get values isthmus -n isthmus')).includes('allowObserve: true')) return
+  await sh(`helm upgrade ${chart} --reset-then-reuse-values --set allowObserve=true --wait`)
+  await wait('the webhook', async () => (await dryRun('default', pod('default'))).includes('isthmus-proxy'))
 }
 
 export async function pods(app: string, inNamespace = 'shop'): Promise<{ name: string; ip: string }[]> {

@@ -118,7 +118,7 @@ export class FakeApi {
     if (headers.authorization !== `Bearer ${this.#token}`) return send(401)
     if (this.failing?.test(url)) return send(500, { message: `failure ${++this.failures}` })
     if (this.retryAfter !== undefined) return response.writeHead(429, { 'retry-after': String(this.retryAfter) }).end('{}')
-    if (query.has('watch')) return this.#watch(path, Number(query.get('resourceVersion')), response)
+    if (query.has('watch')) return this.#watch(path, query, response)
     if (query.has('limit')) {
       const all = [...this.objects].flatMap(([at, object]) => (isIn(path, at) ? object : []))
       const start = Number(query.get('continue'))
@@ -134,13 +134,16 @@ export class FakeApi {
     return version && version !== stored.metadata.resourceVersion ? send(409) : send(200, this.put(path, body))
   }
 
-  #watch(collection: string, version: number, response: ServerResponse): void {
+  #watch(collection: string, query: URLSearchParams, response: ServerResponse): void {
+    const version = Number(query.get('resourceVersion'))
     response.flushHeaders()
     if (version < this.#compacted) return void response.end('{"type":"ERROR","object":{"code":410,"message":"too old"}}\n')
     for (const { path, line } of this.#events.slice(version)) if (isIn(collection, path)) response.write(line)
-    this.#watches.set(
-      response.on('close', () => this.#watches.delete(response)),
-      collection,
-    )
+    const timeout = setTimeout(() => this.#watches.delete(response) && response.end(), Number(query.get('timeoutSeconds')) * 1000).unref()
+    this.#watches.set(response, collection)
+    response.on('close', () => {
+      clearTimeout(timeout)
+      this.#watches.delete(response)
+    })
   }
 }

@@ -75,6 +75,12 @@ const table: Row[] = [
     why: 'the nodes of proxies without an agent',
   },
   {
+    at: 'src/agent/observed',
+    src: [...everyMesh, 'src/wire', 'src/agent/store', 'src/agent/catalog', 'src/agent/traffic/problems.ts'],
+    packages: ['zod'],
+    why: 'the callers that sidecars have seen, in the store',
+  },
+  {
     at: 'src/agent/acl',
     src: [
       ...everyMesh,
@@ -153,6 +159,7 @@ const table: Row[] = [
       'src/agent/audit',
       'src/agent/backup',
       'src/agent/kv',
+      'src/agent/observed',
     ],
     packages: ['node:*', 'find-my-way', 'zod', 'prom-client'],
     why: 'a server: does not know the other servers, nor the store',
@@ -237,7 +244,7 @@ const table: Row[] = [
   },
   {
     at: 'src/kubernetes',
-    src: [...everyMesh, 'src/agent'],
+    src: [...everyMesh, 'src/wire', 'src/agent'],
     packages: ['node:*', 'zod', 'lru-cache'],
     why: 'the injector and the controllers, which only the program loads',
   },
@@ -249,6 +256,7 @@ const table: Row[] = [
       'src/api-client',
       'src/registration',
       'src/checks',
+      'src/wire/observed.ts',
       'src/kubernetes/conventions.ts',
       'src/kubernetes/api/objects.ts',
     ],

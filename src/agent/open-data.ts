@@ -13,6 +13,7 @@ import { keys } from './catalog/keys.ts'
 import { KvStore } from './kv/kv.ts'
 import { openClusterStore, openClusterStoreOfMany } from './catalog/open-cluster-store.ts'
 import { migrations as presentMigrations } from './catalog/open-store.ts'
+import { Observations } from './observed/observations.ts'
 import { LostProxies } from './agentless/lost-proxies.ts'
 import { ProxyNodes } from './agentless/proxy-nodes.ts'
 import { Queries } from './catalog/queries.ts'
@@ -153,6 +154,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
   return {
     catalog,
     lostProxies: lost,
+    observations: new Observations({ store, tables, clock }),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger }), each => each.close()),
     configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: format => options.servers.olderThan(format) }),

@@ -292,6 +292,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const health = () => clusterHealth({ servers, others, roster, tables })
     const leftWithSidecars = () => leftNodes(roster.list(), data.lostProxies, ca.leafTtlMs, clock.nowMs())
     const traffic: Traffic = new Traffic({
+      observations: data.observations,
       tables,
       servers,
       others,

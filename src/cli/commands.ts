@@ -110,6 +110,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['validate [options] [files...]', "Check an agent's configuration"],
     load: async () => (await import('./commands/agent/validate.ts')).registerValidate,
   },
+  { names: ['preflight'], load: async () => (await import('./commands/preflight.ts')).registerPreflight },
   { names: ['inject'], load: async () => (await import('./commands/inject.ts')).registerInject },
   { names: ['pod-proxy'], load: async () => (await import('./commands/pod-proxy.ts')).registerPodProxy },
   { names: ['keygen'], load: async () => (await import('./commands/keygen.ts')).registerKeygen },

@@ -6,6 +6,7 @@ import { hostPort, type HostPort } from '../lib/address.ts'
 import { Closing } from '../lib/closing.ts'
 import { UserError } from '../lib/user-error.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
+import { observeCallers } from './adoption/observe.ts'
 import { KubeClient } from './api/client.ts'
 import { Cluster } from './cluster.ts'
 import { keepAuthMethod } from './controllers/auth-method.ts'
@@ -22,7 +23,16 @@ import { startWebhook } from './inject/webhook.ts'
 import { locateCalls } from './locate.ts'
 import { parseSettings, serverHost } from './settings.ts'
 
-const controllers = [keepAuthMethod, followPods, followDeletedPods, followServices, followConfigEntries, followPeerings, locateCalls]
+const controllers = [
+  keepAuthMethod,
+  observeCallers,
+  followPods,
+  followDeletedPods,
+  followServices,
+  followConfigEntries,
+  followPeerings,
+  locateCalls,
+]
 
 export function kubernetesExtension(file: string, env: Record<string, string | undefined>): ServerExtension {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = env

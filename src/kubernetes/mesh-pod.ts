@@ -1,4 +1,5 @@
 /** What a server keeps of a pod with a proxy. */
+import { podFactsOf, type PodFacts } from './adoption/pod-facts.ts'
 import { tcpPorts, type Labels, type Pod } from './api/objects.ts'
 import { labels as ownLabels, nodeName, proxyContainer } from './conventions.ts'
 import { namesOf, podConfigOf, type PodConfig } from './pod/pod-config.ts'
@@ -11,6 +12,7 @@ export interface MeshPod {
   labels: Labels
   service: string
   workload: string | undefined
+  facts: PodFacts
   /** Why it has a qualified name. */
   notice: string | undefined
   node: string
@@ -45,6 +47,7 @@ export function meshPodOf(pod: Pod): MeshPod | undefined {
     labels,
     service,
     workload: workloadOf(pod),
+    facts: podFactsOf(pod),
     notice,
     node: nodeName(service, name, uid),
     names: namesOf(config).map(each => Object.assign(each, { node: nodeName(each.service, name, uid) })),

@@ -104,6 +104,8 @@ export const ProxyCondition = z.object({
   isOwnNode: z.boolean().optional(),
   /** A check of the app behind a sidecar is critical, so it gets no calls. Not in maintenance. */
   isAppDown: z.boolean().default(false),
+  /** NAMESPACE/NAME of the sidecar's pod, if Kubernetes says that it is not ready. */
+  unreadyPod: z.string().optional(),
   /** Processes that report. 0 also for a proxy, or an agent, of a release without reports. */
   workers: z.number(),
   certificateSeconds: z.number().nullable(),
@@ -145,6 +147,8 @@ export const problemKinds = [
   'agent-lost',
   'proxy-down',
   'app-down',
+  'plaintext-refused',
+  'port-closed',
   'upstream-closed',
   'intention-missing',
   'app-slow',
@@ -166,6 +170,9 @@ export const problemKinds = [
   'backup-partial',
   'entry-dormant',
   'member-mismatch',
+  'drain-lost',
+  'name-shared',
+  'plaintext-allowed',
 ] as const
 export type ProblemKind = (typeof problemKinds)[number]
 

@@ -17,6 +17,7 @@ import { Expose } from './inbound/expose.ts'
 import type { Http1Limits } from './http1/limits.ts'
 import type { Http2Limits } from './http2/limits.ts'
 import type { DialApp } from './inbound/app-dialer.ts'
+import type { CallerObserver } from './inbound/caller-observer.ts'
 import { Inbound } from './inbound/inbound.ts'
 import { drainTimes } from './drain-times.ts'
 import { ProviderKeys } from './keys/provider-keys.ts'
@@ -36,6 +37,7 @@ export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
   refusesCallers?: (() => boolean) | undefined
   /** Set by the proxy of a Kubernetes pod. */
   isInPod?: boolean | undefined
+  observer?: CallerObserver | undefined
 }
 
 export interface RunningSidecar extends RunningProxy {
@@ -43,7 +45,11 @@ export interface RunningSidecar extends RunningProxy {
   port(name: string): number | undefined
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
-  /** The same, and closes the public port. */
+  /** The number of open connections of callers with mTLS. */
+  callers(): number
+  /** The port of the app. In a pod, it may follow a Service. */
+  appPort(): number | undefined
+  /** Like `drainInbound`, and closes the public port. */
   endInbound(limitMs: number): Promise<void>
   /** Resolves when no connection is open, or after `limitMs`: for the last bytes of an app that has ended. */
   idle(limitMs: number): Promise<void>
@@ -69,6 +75,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly #byName: ByNameParts
   #nameListeners: NameListeners
   readonly #isClientOnly: boolean
+  readonly #observer: CallerObserver | undefined
   #capture: Capture | undefined
   /** Set once the plan has been transparent. */
   #captureLoaded: Promise<void> | undefined
@@ -106,6 +113,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       earliestMs: () => this.control.earliestMs(),
       refusesCallers: options.refusesCallers,
       isInPod: options.isInPod,
+      observer: options.observer,
       callerShare: newShare(),
       appShare: newShare(),
       dialApp: link?.dialApp,
@@ -128,6 +136,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(cpuShare), cpuShare, logger, sockets }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
+    this.#observer = options.observer
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
     this.#expose = new Expose(logger, sockets, {}, cpuShare, connections, this.#appAddress)
     const onChange = () => {
@@ -160,6 +169,14 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     if (pinned.includes(names.captured)) return
     pinned.push(names.captured)
     void this.control.resubscribe()
+  }
+
+  callers(): number {
+    return this.connections.size('inbound')
+  }
+
+  appPort(): number | undefined {
+    return this.#binding?.plan.self.app?.port || undefined
   }
 
   drainInbound(limitMs: number = drainTimes.drainMs): Promise<void> {
@@ -239,7 +256,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     this.#byName.outside.permit(!self.meshDestinationsOnly)
     if (self.transparent) {
       this.#captureLoaded ??= import('./capture/capture.ts')
-        .then(loaded => void (this.#capture = new loaded.Capture(this.#byName, this.#appAddress)))
+        .then(loaded => void (this.#capture = new loaded.Capture(this.#byName, this.#appAddress, this.#observer)))
         .catch((error: unknown) => this.logger.error(`${messageOf(error)}; only listed upstreams can be called`))
     }
     await this.#captureLoaded

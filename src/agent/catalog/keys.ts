@@ -111,6 +111,8 @@ export const keys = {
   removedNode: (id: string) => `removed-node/${part(id)}`,
   /** -> LostNode: an agentless proxy that may still run, although its node was removed. No table reads it. */
   lostNode: (node: string) => `lost-node/${part(nameKey(node))}`,
+  /** -> ObservedService: the callers that the sidecars of a service have seen. No table reads it. */
+  observed: (service: string) => `observed/${part(nameKey(service))}`,
   /** -> number: see generation.ts. */
   generation: () => 'cluster/generation',
   /** -> { startedMs, backupIndex }: a restore has begun and not ended. No table reads it, and no archive has it. */

@@ -12,6 +12,7 @@ import type { ConfigEntries } from '../catalog/config-entries.ts'
 import type { KvStore } from '../kv/kv.ts'
 import type { LocalAgent } from '../local/local-agent.ts'
 import type { LostProxies } from '../agentless/lost-proxies.ts'
+import type { Observations } from '../observed/observations.ts'
 import type { ProxyNodes } from '../agentless/proxy-nodes.ts'
 import type { Queries } from '../catalog/queries.ts'
 import type { Sessions } from '../kv/sessions.ts'
@@ -73,6 +74,7 @@ export interface AgentParts {
   catalog: Catalog
   proxyNodes: ProxyNodes
   lostProxies: LostProxies
+  observations: Observations
   configEntries: ConfigEntries
   kv: KvStore
   sessions: Sessions

@@ -34,6 +34,7 @@ import { shareRoutes } from './endpoints/shares.ts'
 import { snapshotRoutes } from './endpoints/snapshot.ts'
 import { statusRoutes } from './endpoints/status.ts'
 import { tapRoutes } from './endpoints/tap.ts'
+import { observedRoutes } from './endpoints/observed.ts'
 import { trafficRoutes } from './endpoints/traffic.ts'
 import { txnRoutes } from './endpoints/txn.ts'
 import { uiRoutes } from './endpoints/ui.ts'
@@ -79,6 +80,7 @@ export const routes: readonly Route[] = [
   openApiRoute(() => routes),
   ...whyRoutes,
   ...trafficRoutes,
+  ...observedRoutes,
   ...tapRoutes,
   ...partitionRoutes,
 ].map(withScope)

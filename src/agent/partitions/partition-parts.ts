@@ -57,7 +57,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const [store, leaderStore] = [within(cluster.store), within(cluster.leaderStore)]
   const { records, members } = cluster.recordsOf(tables)
   const writers = openWriters(config, { store, leaderStore, tables, shared, servers, clock, logger }, closing)
-  const { catalog, sessions, queries } = writers
+  const { catalog, sessions, queries, observations } = writers
 
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
   const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
@@ -72,7 +72,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const snapshots = new Snapshots({ tables, ca, node: '', datacenter, ...defaults, isTemporary, clock, logger })
   const others = cluster.parts.others && askingFor(partition, cluster.parts.others)
   const left = () => leftNodes(roster.list(), writers.lostProxies, ca.leafTtlMs, clock.nowMs())
-  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, ca, datacenter, clock })
+  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, ca, observations, datacenter, clock })
   closing.keep(traffic, each => each.reports.close())
   const names = {
     tables,

@@ -30,6 +30,7 @@ import { isTerminating, linkOf } from '../catalog/linked-services.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
+import { podCheck } from '../../mesh/kubernetes.ts'
 import { instanceName, isDown, servingStatus, wanEndpoints } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
@@ -216,7 +217,9 @@ function callerOf(service: string, destination: Question['destination'], context
   const proxies = sidecars.length > 0 ? sidecars : edgeGatewaysOf(service, context)
   const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination, context)
   // Prefer a sidecar that has the upstream.
-  const isUp = (each: CheckServiceNode) => !isDown(servingStatus(each))
+  // A pod that is not ready still makes calls.
+  const isUp = (each: CheckServiceNode) =>
+    !isDown(servingStatus({ ...each, checks: each.checks.filter(({ checkId }) => checkId !== podCheck.checkId) }))
   const withIt = proxies.filter(each => at(each) !== undefined)
   const proxy = withIt.find(isUp) ?? withIt[0] ?? proxies.find(isUp) ?? proxies[0]
   if (proxy === undefined) return { missing: instances === 0 ? 'service' : 'sidecar' }

@@ -16,6 +16,7 @@ import {
 } from '../../mesh/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
+import { ofUnreadyPods } from './unready-pods.ts'
 import { usageRates } from './caller-rows.ts'
 import { explainClosed } from './failure-causes.ts'
 import { rounded, type Failures } from './rate-sum.ts'
@@ -46,13 +47,19 @@ const maxNamed = 3
 
 export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
   const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
+  const recorded = new Map(found.flatMap(each => (each.kind === 'intention-missing' ? [[`${each.source} ${each.destination}`, each]] : [])))
   const cutOff = cutOffTargets(services)
   const timedOut = timedOutTargets(services)
   const ofOwnApp = (rows: ServiceRows) => ofApp(rows, timedOut)
   const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
     for (const of of [ofProxies, ofOwnApp, ofHost, ofDenials, ofClosed, ofCalls])
-      for (const each of of(rows)) found.push({ ...each, service: rows.traffic.service })
+      for (const each of of(rows)) {
+        // Kubernetes reports a denied call, too, with the resource that allows it.
+        const known = each.kind === 'intention-missing' ? recorded.get(`${each.source} ${each.destination}`) : undefined
+        if (known) found.splice(found.indexOf(known), 1)
+        found.push({ ...each, service: rows.traffic.service, advice: (known ?? each).advice })
+      }
   return found
     .map(each => ({ severity: 'warning' as const, service: '', peer: '', source: '', destination: '', ...each }))
     .sort(
@@ -133,6 +140,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
         : 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
     }
   }
+  yield* ofUnreadyPods(service, proxies)
   const advice = 'Read its log; check its agent, its token and the clock of its host.'
   const expiring = proxies.filter(expiresSoon).sort((a, b) => a.certificateSeconds! - b.certificateSeconds!)
   for (const isExpired of [true, false]) {

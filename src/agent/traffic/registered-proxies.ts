@@ -1,5 +1,6 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
-import { aggregateStatus } from '../../mesh/check.ts'
+import { aggregateStatus, type HealthCheck } from '../../mesh/check.ts'
+import { podCheck, podMeta } from '../../mesh/kubernetes.ts'
 import { isEdgeKind } from '../../mesh/edge/listener.ts'
 import type { Peering } from '../../mesh/peering.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
@@ -33,9 +34,16 @@ export function proxyNames(node: string, { id, kind, service, proxy }: NodeServi
   }
 }
 
-/** An alias check is about the app, and maintenance is intended. */
-export function isProxyDown({ checks }: CheckServiceNode): boolean {
-  return aggregateStatus(checks.filter(({ type }) => type !== 'alias')) === 'critical'
+/** An alias check and the readiness of a pod are about the app, and maintenance is intended. */
+export function isProxyDown({ service, checks }: CheckServiceNode): boolean {
+  const isOfApp = ({ type, checkId }: HealthCheck) => type === 'alias' || (checkId === podCheck.checkId && service.kind === 'connect-proxy')
+  return aggregateStatus(checks.filter(each => !isOfApp(each))) === 'critical'
+}
+
+/** The pod of a sidecar, as NAMESPACE/NAME, if it is not ready. A pod that terminates is no problem. */
+export function unreadyPod({ service: { kind, meta }, checks }: CheckServiceNode): string | undefined {
+  const isUnready = checks.some(({ checkId, output }) => checkId === podCheck.checkId && output === podCheck.output)
+  return isUnready && kind === 'connect-proxy' ? `${meta?.[podMeta.namespace]}/${meta?.[podMeta.name]}` : undefined
 }
 
 export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): boolean {

@@ -30,7 +30,7 @@ import { callerRows, historySum, usageRates, type ReportedUsage } from './caller
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
-import { gatewaysOf, isAppDown, isProxyDown, listensElsewhere, proxyNames, registeredProxies } from './registered-proxies.ts'
+import { gatewaysOf, isAppDown, isProxyDown, listensElsewhere, proxyNames, registeredProxies, unreadyPod } from './registered-proxies.ts'
 import { TargetSum } from './target-sum.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 
@@ -158,6 +158,7 @@ function proxyRow(
   // Its stream may still look open. Of several servers, one that has restarted since may have signed a later one.
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
+  const pod = instance && unreadyPod(instance)
   const isAgentLost =
     !follows && instance !== undefined && instance.checks.some(({ checkId, status }) => checkId === livenessId && status === 'critical')
   return {
@@ -167,6 +168,7 @@ function proxyRow(
     isAgentLost,
     ...(isAgentLost && isProxyNode(instance.node) && { isOwnNode: true }),
     isAppDown: instance !== undefined && isAppDown(instance, tables),
+    ...(pod && { unreadyPod: pod }),
     workers: reports.length,
     certificateSeconds: leftMs === null ? null : Math.floor(leftMs / 1000),
   }

@@ -23,7 +23,7 @@ import { Confirmations, isConcerned } from './confirmations.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
 import { memberProblems } from './member-problems.ts'
 import { NodeClocks } from './node-clocks.ts'
-import { expiresSoon, problemsOf, type ClusterFacts } from './problems.ts'
+import { expiresSoon, problemsOf, type ClusterFacts, type Found } from './problems.ts'
 import { ProxyReports } from './proxy-reports.ts'
 import { RefusedProxies } from './refused-proxies.ts'
 import { exportsSidecars } from './registered-proxies.ts'
@@ -46,6 +46,7 @@ export interface TrafficOptions {
   health: () => Promise<ServersHealth>
   left: () => Promise<LeftNode[]>
   ca: { readonly condition: CaCondition }
+  observations?: { platform: { problems(): Promise<Found[]> } | undefined }
   /** Only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   datacenter: string
@@ -68,6 +69,7 @@ interface Round {
   peerClocks: PeerClock[]
   backup: BackupStatus | undefined
   ca: CaCondition
+  ofPlatform: Found[]
   /** By authorizer. */
   views: LRUCache<string, View>
   /** By authorizer and selection. */
@@ -160,12 +162,13 @@ export class Traffic {
   async #gather(): Promise<Round> {
     const { tables, servers, others, peerings, clock } = this.#options
     try {
-      const [answers, left, health, backup] = await Promise.all([
+      const [answers, left, health, backup, ofPlatform = []] = await Promise.all([
         others?.ask(serverApi.traffic, HeardProxies),
         this.left().catch(() => []),
         this.#partition === undefined ? this.#serversHealth() : undefined,
         // A store that fails is a problem of its own.
         this.#options.backup?.status().catch(() => undefined),
+        this.#options.observations?.platform?.problems().catch(() => undefined),
       ])
       const told = answers ?? new Map<string, HeardProxies>()
       told.set(servers.own.id, this.heard())
@@ -189,6 +192,7 @@ export class Traffic {
         left,
         peerClocks: peerings.clocks(),
         backup,
+        ofPlatform,
         ca: this.#options.ca.condition,
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
@@ -212,7 +216,7 @@ function cachedView(round: Round, by: Authorizer): View {
   return round.views.get(by.id)!
 }
 
-function viewOf({ scene, servers, left, peerClocks, backup, ca }: Round, by: Authorizer): View {
+function viewOf({ scene, servers, left, peerClocks, backup, ca, ofPlatform }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
@@ -228,6 +232,9 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca }: Round, by: Aut
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...leftSidecarProblems(left, by),
     ...unenforcedProblems(scene.tables, by, scene.heard),
+    ...ofPlatform.filter(({ service }) =>
+      service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
+    ),
   ])
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(

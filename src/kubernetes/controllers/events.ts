@@ -1,37 +1,59 @@
-/** Posts a Kubernetes event for each pod that did not get the name that it wanted, because the warning of the webhook reaches only the pod's controller. */
+/** Posts Kubernetes events on pods. Names get one here, because the warnings of the webhook reach only the pod's controller. */
+import { hash } from 'node:crypto'
+import { sharedNames } from '../adoption/shared-names.ts'
 import { hasStatus } from '../api/client.ts'
 import { corePath } from '../api/objects.ts'
+import type { Cluster } from '../cluster.ts'
+import type { MeshPod } from '../mesh-pod.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
-export function postEvents(scope: Scope): void {
-  const { pods, client } = scope.cluster
-  /** The uid of each pod that has its event. */
-  const posted = new Map<string, string>()
-  const reconcile = async (key: string) => {
-    const pod = pods.items.get(key)
-    if (!pod?.notice) return void posted.delete(key)
-    const { namespace, name, uid, notice } = pod
-    if (posted.get(key) === uid) return
-    const now = new Date().toISOString()
-    const event = {
-      metadata: { name: `isthmus-name.${uid}` },
-      involvedObject: { apiVersion: 'v1', kind: 'Pod', namespace, name, uid },
-      type: 'Warning',
-      reason: 'MeshNameQualified',
-      message: notice.slice(0, 1000),
-      source: { component: 'isthmus' },
-      firstTimestamp: now,
-      lastTimestamp: now,
-    }
-    await client.send('POST', corePath(namespace, 'events'), event).catch((error: unknown) => {
-      // The event exists already, or its namespace is being deleted.
-      if (![403, 404, 409].some(status => hasStatus(error, status))) throw error
-    })
-    posted.set(key, uid)
+interface PodEvent {
+  reason: string
+  message: string
+  /** A pod gets one event for each reason and id, whichever server posts it. */
+  id?: string
+}
+
+export async function postEvent({ client }: Cluster, { namespace, name, uid }: MeshPod, { reason, message, id }: PodEvent): Promise<void> {
+  const now = new Date().toISOString()
+  const event = {
+    metadata: { name: id === undefined ? `isthmus-name.${uid}` : `isthmus-${hash('sha256', `${reason} ${id}`).slice(0, 16)}.${uid}` },
+    involvedObject: { apiVersion: 'v1', kind: 'Pod', namespace, name, uid },
+    type: 'Warning',
+    reason,
+    message: message.slice(0, 1000),
+    source: { component: 'isthmus' },
+    firstTimestamp: now,
+    lastTimestamp: now,
   }
-  const keys = () => [...posted.keys(), ...[...pods.items].flatMap(([key, pod]) => (pod.notice ? key : []))]
-  new WorkQueue(scope, { name: 'events', needs: [pods], keys, reconcile }).follow(
-    pods,
-    pod => pod?.notice && `${pod.namespace}/${pod.name}`,
+  await client.send('POST', corePath(namespace, 'events'), event).catch((error: unknown) => {
+    // The event exists already, or its namespace is being deleted.
+    if (![403, 404, 409].some(status => hasStatus(error, status))) throw error
+  })
+}
+
+export function postEvents(scope: Scope): void {
+  const { cluster } = scope
+  const { pods, services } = cluster
+  /** The events that exist, as reason and uid. */
+  let posted = new Set<string>()
+  const reconcile = async () => {
+    const all = [...pods.items.values()].filter(each => each.state !== 'terminating')
+    const servicesIn = (namespace: string) => [...services.items.values()].filter(each => each.metadata.namespace === namespace)
+    const wanted: (PodEvent & { pod: MeshPod })[] = [
+      ...all.flatMap(pod => (pod.notice ? { pod, reason: 'MeshNameQualified', message: pod.notice } : [])),
+      ...sharedNames(all, servicesIn).flatMap(({ pods: some, text, advice }) =>
+        some.map(pod => ({ pod, reason: 'MeshNameShared', message: `${text} ${advice}`, id: '' })),
+      ),
+    ]
+    const keyOf = ({ reason, pod }: (typeof wanted)[number]) => `${reason} ${pod.uid}`
+    posted = new Set(wanted.map(keyOf).filter(key => posted.has(key)))
+    for (const each of wanted) {
+      if (!posted.has(keyOf(each))) await postEvent(cluster, each.pod, each)
+      posted.add(keyOf(each))
+    }
+  }
+  new WorkQueue(scope, { name: 'events', needs: [pods, services], reconcile }).follow(pods, (pod, former) =>
+    pod && pod.uid !== former?.uid ? '' : undefined,
   )
 }

@@ -9,7 +9,7 @@ import type { Cluster } from '../cluster.ts'
 /** What the controllers of one admin partition work with. */
 export interface Scope {
   cluster: Cluster
-  parts: Pick<ServerParts, 'tables' | 'catalog' | 'configEntries' | 'lostProxies' | 'peerings' | 'acl' | 'snapshots'>
+  parts: Pick<ServerParts, 'tables' | 'catalog' | 'configEntries' | 'lostProxies' | 'observations' | 'peerings' | 'acl' | 'snapshots'>
   closing: Closing
 }
 

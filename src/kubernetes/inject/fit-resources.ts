@@ -33,7 +33,7 @@ export function fitResources(given: Resources, rules: readonly ResourceRule[]): 
 }
 
 /** Parses a Kubernetes quantity, such as 250m, 1.5Gi or 1e3. */
-function amountOf(quantity: string | number): number {
+export function amountOf(quantity: string | number): number {
   const [, number = '', prefix = '', binary] = /^([\d.]+(?:[eE][-+]?\d+)?)([a-zA-Z]?)(i?)$/.exec(String(quantity)) ?? []
   return Number(number) * (binary ? 1024 ** ('KMGTPE'.indexOf(prefix) + 1) : (factors[prefix] ?? 1))
 }

@@ -9,7 +9,7 @@ import type { ConfigMap, KubeObject, PodTemplate } from '../api/objects.ts'
 import { parseSettings } from '../settings.ts'
 import { injectPod, type InjectOptions } from './inject-pod.ts'
 
-const templatePaths = new Map<string, string[]>([
+export const templatePaths = new Map<string, string[]>([
   ['Pod', []],
   ['CronJob', ['spec', 'jobTemplate', 'spec', 'template']],
 ])
@@ -19,7 +19,7 @@ for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Rep
 const objects = z.array(z.object({})).optional()
 const containers = z.array(z.object({ name: z.string(), ports: objects, env: objects }))
 /** No API server has validated a file. */
-const Template = z.object({
+export const Template = z.object({
   metadata: z.object({ annotations: z.record(z.string(), z.string()).nullish() }).nullish(),
   spec: z.object({ containers, initContainers: containers.optional(), volumes: objects }),
 })
@@ -66,7 +66,7 @@ export function injectManifests(text: string, file: string, mesh: Mesh, defaultN
   return { yaml: manifests.map(each => loadYaml().stringify(each, yamlOptions)).join('---\n'), warnings }
 }
 
-function parseDocuments(text: string, file: string): Manifest[] {
+export function parseDocuments(text: string, file: string): Manifest[] {
   const documents = loadYaml().parseAllDocuments(text, {
     ...yamlOptions,
     // Kubernetes reads dates and 12:30 as strings.
@@ -79,6 +79,6 @@ function parseDocuments(text: string, file: string): Manifest[] {
   })
 }
 
-function fieldAt(object: unknown, path: readonly string[]): unknown {
+export function fieldAt(object: unknown, path: readonly string[]): unknown {
   return path.reduce((at, name) => (isObject(at) ? at[name] : undefined), object)
 }

@@ -3,6 +3,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { podModes } from '../../mesh/kubernetes.ts'
 import { checkMeta } from '../../mesh/registration.ts'
 import { capturePorts } from '../../mesh/transparent.ts'
+import { openPortsAnnotation } from '../adoption/pod-facts.ts'
 import { tcpPorts, type Container, type Labels, type PodTemplate, type ResourceRule } from '../api/objects.ts'
 import { apiGroup, labels, ports, proxyContainer, proxyUid } from '../conventions.ts'
 import { namesOf, podConfigOf, type PodConfig } from '../pod/pod-config.ts'
@@ -42,7 +43,6 @@ export interface Injection {
   warnings: string[]
 }
 
-const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
 const proxyPorts = new Set<number>([...Object.values(ports), ...Object.values(capturePorts)])
 
 const maxNames = 16

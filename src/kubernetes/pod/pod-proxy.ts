@@ -7,6 +7,7 @@ import { existsSync, rmSync, watchFile } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
+import { InternalClient } from '../../api-client/internal-client.ts'
 import { splitHostPort } from '../../lib/address.ts'
 import { createLogger, type Logger } from '../../lib/log.ts'
 import { addUp } from '../../lib/metrics.ts'
@@ -23,6 +24,7 @@ import { nodeName, paths, ports } from '../conventions.ts'
 import { Credentials } from './credentials.ts'
 import { namesOf, parsePodConfig, type PodConfig } from './pod-config.ts'
 import { startProbeServer } from './probe-server.ts'
+import { Reporter } from './reporter.ts'
 
 /** An app's preStop hook also runs when only its container is restarted. Then the sidecar's hook does not follow within this time. */
 const hookSkewMs = 5000
@@ -43,6 +45,7 @@ interface NamedProxy {
   /** The same proxy, unless that is a mesh gateway. */
   sidecar: RunningSidecar | undefined
   registration: NodeRegistration
+  reporter: Reporter
 }
 
 export async function startPodProxy(env: Environment, signal: AbortSignal): Promise<{ stop(): Promise<void> }> {
@@ -54,12 +57,15 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   const logger = createLogger({ level: 'info' })
   const addresses = ips.split(',')
   const address = addresses[0]!
-  for (const host of addresses) for (const port of config.reservedPorts) await reserve(host, port)
+  const running: NamedProxy[] = []
+  const refuse = (from: string | undefined, port: number) => running[0]?.reporter.plaintext(from, port, true)
+  for (const host of addresses) for (const port of config.reservedPorts) await reserve(host, port, refuse)
   rmSync(paths.stopping, { force: true })
   const pod = { config, ca, name, namespace, uid, address, wanAddress: env['ISTHMUS_POD_WAN_ADDRESS'] }
-  const running: NamedProxy[] = []
   for (const each of namesOf(config)) running.push(await startNamedProxy(pod, each, logger, signal))
-  const sidecars = running.flatMap(each => each.sidecar ?? [])
+  // Without capture, the sidecar itself holds the app's ports on the pod's address.
+  const appHosts = config.mode === 'transparent' ? [address, '127.0.0.1'] : ['127.0.0.1']
+  const drains = running.flatMap(({ sidecar, reporter }) => (sidecar ? () => reporter.drain(sidecar, appHosts) : []))
   const problemOf = async ({ proxy, registration }: NamedProxy) =>
     (await proxy.status.notReady()).join('; ') || (await registration.problem())
 
@@ -69,10 +75,11 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
       ...config,
       notReady: async () => (await Promise.all(running.map(problemOf))).filter(Boolean).join('; '),
       metrics: async () => addUp((await Promise.all(running.map(each => each.proxy.status.metrics()))).flat()),
-      drained: sidecars.length > 0 ? drainOnPreStop(sidecars) : () => Promise.resolve(),
+      drained: drains.length > 0 ? drainOnPreStop(drains) : () => Promise.resolve(),
     },
   )
-  const stop = async ({ proxy, sidecar, registration }: NamedProxy) => {
+  const stop = async ({ proxy, sidecar, registration, reporter }: NamedProxy) => {
+    await reporter.close()
     await registration.end()
     await proxy.drain(sidecar ? flushMs : drainTimes.drainMs)
     await proxy.close()
@@ -101,16 +108,17 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
   const cacheDir = join(paths.stateDir, isFirst ? 'cache' : `cache-${own.service}`)
   const options = { proxyId, agent, logger, cacheDir, onUnknown: () => registration.again() }
   const httpProxy = isFirst && config.mode === 'explicit' ? { host: '127.0.0.1', port: ports.httpProxy } : undefined
+  const reporter = new Reporter(new InternalClient(agent), proxyId, logger)
   const sidecar =
     config.mode === 'gateway'
       ? undefined
-      : await (await import('../../proxy/sidecar.ts')).startSidecar({ ...options, httpProxy, isInPod: true })
+      : await (await import('../../proxy/sidecar.ts')).startSidecar({ ...options, httpProxy, isInPod: true, observer: reporter })
   const proxy = sidecar ?? (await (await import('../../proxy/mesh-gateway.ts')).startGateway(options))
   const serving = new AbortController()
   registration.hurry('proxy', serving.signal)
   const endHurry = () => serving.abort()
   proxy.serving().then(endHurry, endHurry)
-  return { proxy, sidecar, registration }
+  return { proxy, sidecar, registration, reporter }
 }
 
 /** A pod without a port has the status warning (controllers/instances.ts), and so gets no calls. */
@@ -130,18 +138,21 @@ function gatewayFields({ port }: PodConfig, address: string, wanAddress = ''): o
   return { kind: 'mesh-gateway', address, taggedAddresses: { lan: { address, port }, wan: { address: wan.host, port: wan.port } } }
 }
 
-async function reserve(host: string, port: number): Promise<void> {
-  const server = createServer(socket => socket.on('error', () => {}).resetAndDestroy()).unref()
+async function reserve(host: string, port: number, onRefusal: (from: string | undefined, port: number) => void): Promise<void> {
+  const server = createServer(socket => {
+    onRefusal(socket.remoteAddress, port)
+    socket.on('error', () => {}).resetAndDestroy()
+  }).unref()
   await once(server.listen(port, host), 'listening').catch((error: NodeJS.ErrnoException) => {
     throw new UserError(`cannot reserve port ${port} of the pod's address (${error.code}): bind the app to 127.0.0.1, on a port above 1023`)
   })
 }
 
 /** Returns a function that waits for the drain. The file is polled, because a node allows few inotify instances for each user. */
-function drainOnPreStop(sidecars: readonly RunningSidecar[]): () => Promise<void> {
+function drainOnPreStop(drains: readonly (() => Promise<void>)[]): () => Promise<void> {
   const drained = new Promise<void>(resolve => {
     watchFile(paths.stopping, { persistent: false, interval: 200 }, stats => void (stats.isFile() && resolve()))
-  }).then(() => Promise.all(sidecars.map(each => each.endInbound(drainTimes.drainMs))))
+  }).then(() => Promise.all(drains.map(drain => drain())))
   return async () => {
     await Promise.race([drained, delay(hookSkewMs, undefined, { ref: false })])
     if (existsSync(paths.stopping)) await drained

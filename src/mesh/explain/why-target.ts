@@ -2,6 +2,7 @@
  * The part of `why` about one target: its endpoints with health and age, the gateways of a peer, protocol, server name and identities, and
  * the roots that verify the server. It reads the plan of the caller's proxy.
  */
+import { podCheck } from '../kubernetes.ts'
 import { isHttp2, isHttpLike } from '../protocol.ts'
 import { describeFreshness, type Freshness } from '../freshness.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
@@ -83,7 +84,9 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
   const lost = endpoints.filter(each => each.healthy && each.health.includes('serfHealth is critical')).length
   const doubt = lost === 0 ? '' : `; the agent of ${lost} of these does not answer, and calls to them time out if their host is down`
   if (healthy > 0) return { step: 'endpoints', state: 'ok', text: text + doubt, endpoints }
-  const next = `find the failing checks with GET /v1/health/connect/${service}, which has those of its sidecars`
+  const next = endpoints.every(each => each.health.includes(podCheck.checkId))
+    ? `no pod of ${service} is ready; see why: kubectl describe pods -A -l isthmus.mesh/service=${service}`
+    : `find the failing checks with GET /v1/health/connect/${service}, which has those of its sidecars`
   return { step: 'endpoints', state: 'failed', code: 'no-healthy-endpoint', text, endpoints, next }
 }
 

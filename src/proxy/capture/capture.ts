@@ -27,12 +27,14 @@ import { peekHost } from './host-peek.ts'
 import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
 import { AppAddress } from '../inbound/app-address.ts'
+import type { CallerObserver } from '../inbound/caller-observer.ts'
 
 const passTimeoutMs = 30_000
 const usualHosts = ['127.0.0.1', '::1']
 
 export class Capture {
   readonly #appAddress: AppAddress
+  readonly #observer: CallerObserver | undefined
   readonly #parts: ByNameParts
   readonly #failures: FailureLog
   readonly #dns: MeshDns
@@ -48,10 +50,11 @@ export class Capture {
   #self: Self | undefined
 
   /** Throws if this host cannot capture. */
-  constructor(parts: ByNameParts, appAddress = new AppAddress()) {
+  constructor(parts: ByNameParts, appAddress = new AppAddress(), observer?: CallerObserver) {
     loadSystemCalls()
     this.#parts = parts
     this.#appAddress = appAddress
+    this.#observer = observer
     this.#plaintext = new RevocableSockets(parts.cpuShare)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
@@ -86,6 +89,13 @@ export class Capture {
 
   /** Takes a connection of the public port if it was made to a port of the app that accepts callers without mTLS. */
   takesPlaintext(socket: Socket): boolean {
+    const isTaken = this.#forwardsPlaintext(socket)
+    const to = this.#observer && originalDestination(socket)
+    if (to) this.#observer.plaintext(socket.remoteAddress, to.port, !isTaken)
+    return isTaken
+  }
+
+  #forwardsPlaintext(socket: Socket): boolean {
     const { transparent, app, pod, localConnectTimeoutMs = 0 } = this.#self ?? {}
     const to = transparent?.isPermissive ? originalDestination(socket) : undefined
     if (app === undefined || to === undefined) return false

@@ -26,6 +26,7 @@ import { isthmusHttp2 } from '../http2/alpn.ts'
 import type { AppAddress } from './app-address.ts'
 import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
+import type { CallerObserver } from './caller-observer.ts'
 import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
 import { callerOf, expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
 import { InboundMeter } from './inbound-meter.ts'
@@ -98,6 +99,7 @@ export interface InboundOptions extends EarliestTime {
   isInPod?: boolean | undefined
   /** No intention matches a caller: the default has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
+  observer?: CallerObserver | undefined
 }
 
 export class Inbound {
@@ -373,12 +375,13 @@ export class Inbound {
     const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
     const decision = principal ? authorizer.authorize(principal, undefined) : unknownCaller
-    this.#noteDefault(decision, tlsPeer)
+    this.#noteDecision(decision, tlsPeer)
     return decision
   }
 
-  #noteDefault({ reason }: Decision, { uri }: PeerIdentity): void {
-    if (reason === 'default') this.#options.onDefaultDecision?.(uri)
+  #noteDecision(decision: Decision, { uri }: PeerIdentity): void {
+    this.#options.observer?.decided(uri, decision)
+    if (decision.reason === 'default') this.#options.onDefaultDecision?.(uri)
   }
 
   /** The caller closes the connection or answers 500. */
@@ -387,7 +390,7 @@ export class Inbound {
   }
 
   #countDecision(decision: Decision, tlsPeer: PeerIdentity, xfcc?: string): DecisionLabel {
-    this.#noteDefault(decision, tlsPeer)
+    this.#noteDecision(decision, tlsPeer)
     const label = decisionLabel(decision)
     this.#decisions[label].count += 1
     if (label === 'audit') this.#logAudited(decision)

@@ -327,6 +327,13 @@ export const visibleCases: VisibleCase[] = [
   },
   {
     method: 'PUT',
+    route: '/v1/internal/isthmus/observed/:proxy',
+    path: '/v1/internal/isthmus/observed/app1-sidecar-proxy',
+    body: { sightings: [] },
+    needs: ['service:write:app'],
+  },
+  {
+    method: 'PUT',
     route: '/v1/internal/isthmus/way/:proxy',
     path: '/v1/internal/isthmus/way/app1-sidecar-proxy',
     body: { peer: 'x', way: 'direct' },

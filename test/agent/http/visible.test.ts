@@ -20,6 +20,7 @@ const elsewhere = [
   'PUT /v1/internal/isthmus/serving/:proxy',
   'PUT /v1/internal/isthmus/traffic/:proxy',
   'GET /v1/isthmus/traffic',
+  'GET /v1/isthmus/suggestions',
   'GET /v1/isthmus/scrape-targets',
   'PUT /v1/internal/isthmus/tap/:proxy',
   'GET /v1/isthmus/tap',

@@ -13,6 +13,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { HealthCheck } from '../../../mesh/check.ts'
 import { names as resourceNames } from '../../../mesh/plan/resource-names.ts'
+import { podCheck } from '../../../mesh/kubernetes.ts'
 import { clientOnlyService } from '../../../mesh/client-only.ts'
 import type { Asks, SnapshotLine } from '../../../mesh/plan/snapshot.ts'
 import { isSameName } from '../../../mesh/service-name.ts'
@@ -313,27 +314,33 @@ async function serving(call: Call): Promise<Reply> {
   return json({})
 }
 
-/** `isthmus acl report` shows the caller and the proxy's service. */
-function defaultCall(call: Call): Reply {
-  const { caller, service } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
-  const source = parseSpiffeId(caller)
+/** Undefined for callers of peers and of other partitions, which are denied by default in every mode. */
+export function localCaller({ agent, unfiltered }: Call, uri: string): string | undefined {
+  const id = parseSpiffeId(uri)
+  const isLocal = id?.kind === 'service' && id.trustDomain === agent.ca.trustDomain && id.partition === unfiltered.partitionName
+  return isLocal ? id.service : undefined
+}
+
+/** `isthmus acl report` and `isthmus intention suggest` show the caller and the proxy's service. */
+async function defaultCall(call: Call): Promise<Reply> {
+  const { caller: uri, service } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
+  const caller = localCaller(call, uri)
   const destination = service ? linkedService(call, service) : serviceOfProxy(call)
   if (destination === undefined) throw unknownProxy(call)
-  const { acl, ca } = call.agent
+  if (caller === undefined) return json({})
+  const { acl, observations } = call.agent
   const isDenied = acl.defaultIntentionPolicy === 'deny'
-  // Callers of peers and of other partitions are denied by default in every mode.
-  if (
-    source?.kind === 'service' &&
-    source.trustDomain === ca.trustDomain &&
-    source.partition === call.unfiltered.partitionName &&
-    (acl.mode === 'report' || (acl.mode === 'enforce' && isDenied))
-  )
-    acl.denials.noteCall(source.service, destination, isDenied)
+  if (acl.mode === 'report' || (acl.mode === 'enforce' && isDenied)) acl.denials.noteCall(caller, destination, isDenied)
+  // The sidecar of a pod reports its calls with their outcome, which depends on its namespace.
+  if (!call.unfiltered.checkOf(proxyOf(call).node, podCheck.checkId)) {
+    const seen = { caller, hasIntention: false, isRefused: isDenied, lastMs: observations.nowMs() }
+    await observations.note(destination, [{ kind: 'call', ...seen }])
+  }
   return json({})
 }
 
 /** Not read by `decodeBody`, which would refuse the members that a later proxy adds. */
-function reportOf<T>(call: Call, schema: ZodType<T>): T {
+export function reportOf<T>(call: Call, schema: ZodType<T>): T {
   if (serviceOfProxy(call) === undefined) throw unknownProxy(call)
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decode failed: ${parsed.error}`)

@@ -85,6 +85,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
         ],
       ]
   yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes).catch(unchecked)), ...problems(/^member-/)]]
+  yield ['pods', problems(/^(?:plaintext|port|drain|name)-/)]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 

@@ -16,6 +16,7 @@ import type { IntentionView } from './intention-view.ts'
 import { warnAboutPeerCallers, warnAboutPeerNamesakes } from './same-names.ts'
 import { printIntentionNotes } from './notes.ts'
 import { noteMissingPeerings, warnOfExposedPaths } from './reach.ts'
+import { registerIntentionSuggest } from './suggest.ts'
 import { registerIntentionTest } from './test-cases.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { atDestination, noteMissingExport, splitPartition } from './partitions.ts'
@@ -58,6 +59,7 @@ export function registerIntention(program: Command, context: CliContext): void {
       printNotes(context, [`there was no intention ${source} => ${destination}, so nothing changed; "isthmus intention list" shows all`])
   }).arguments('[source] [destination]')
   registerIntentionTest(intention, context)
+  registerIntentionSuggest(intention, context)
 }
 
 function registerCreate(intention: Command, context: CliContext): void {

@@ -1,0 +1,52 @@
+/** Decides which observed callers need an intention. A caller that any intention matches gets none, so that a suggestion never overrides a denial. */
+import { compareText } from '../../lib/order.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import type { Suggestions } from '../../wire/observed.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { ObservedService } from './observations.ts'
+
+type Source = Pick<IntentionSource, 'name' | 'peer' | 'partition' | 'action' | 'permissions'>
+
+/** The sources that apply to a local caller, by precedence. `pending`: sources of the service that may not be stored yet. */
+export function matchingSources(tables: Tables, caller: string, service: string, pending: readonly Source[] = []): Source[] {
+  const stored = (name: string) => tables.configEntry('service-intentions', name).value?.sources ?? []
+  return [[...stored(service), ...pending], stored('*')].flatMap(sources => {
+    const local = sources.filter(({ peer, partition }) => !peer && (!partition || partition === tables.partitionName))
+    return [...local.filter(({ name }) => isSameName(name, caller)), ...local.filter(({ name }) => name === '*')]
+  })
+}
+
+/** `withDenied`: also the callers whose latest call the default has denied. */
+export function missingSources(
+  tables: Tables,
+  { service, observations }: ObservedService,
+  withDenied: boolean,
+  pending?: readonly Source[],
+): { callers: string[]; notes: Suggestions['Notes'] } {
+  const calls = observations.filter(each => each.kind === 'call')
+  const callers: string[] = []
+  const notes: Suggestions['Notes'] = []
+  for (const caller of [...new Set(calls.map(each => each.caller))].sort(compareText)) {
+    const latest = calls.find(each => each.caller === caller)!
+    const byDefault = calls.find(each => each.caller === caller && !each.hasIntention)
+    const [source] = matchingSources(tables, caller, service, pending)
+    const why = `isthmus why ${shellWord(caller)} ${shellWord(service)}`
+    if (source?.action === 'deny') notes.push({ Text: `${caller} has called ${service}, and an intention denies that.`, Next: why })
+    else if (source?.permissions?.length && byDefault)
+      notes.push({
+        Text: `${caller} has sent requests to ${service} that no permission of its intention matched. Without a default that allows them, they fail.`,
+        Next: `add a permission for them; to see them: isthmus tap ${shellWord(service)}`,
+      })
+    else if (source) continue
+    // An intention that was deleted since may have denied the call, or was meant to end it.
+    else if (withDenied || (!latest.isRefused && !latest.hasIntention)) callers.push(caller)
+    else
+      notes.push({
+        Text: `${caller} has called ${service}, ${latest.hasIntention ? 'and its intention was deleted since' : 'and was denied because no intention allows that'}.`,
+        Next: 'to include such calls, add --denied',
+      })
+  }
+  return { callers, notes }
+}

@@ -1,0 +1,142 @@
+/**
+ * Stores who has called each service, so that the call of a nightly job is still known after servers and pods have restarted. A service has one record
+ * of limited size, so that its sidecars cannot displace what others have reported. No table reads these records.
+ */
+import * as z from 'zod'
+import type { Clock } from '../../lib/clock.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import { putRecord } from '../catalog/commit.ts'
+import { keys } from '../catalog/keys.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { Entry, Store } from '../store/store.ts'
+import type { Platform } from './platform.ts'
+
+/** `owner` is as kubectl takes it, such as `deployment/web`. */
+const Workload = z.object({ namespace: z.string(), owner: z.string() })
+
+const Call = z.object({
+  kind: z.literal('call'),
+  caller: z.string(),
+  hasIntention: z.boolean(),
+  /** The default has denied the latest call. */
+  isRefused: z.boolean(),
+  /** The namespace of the called pod; absent on a host. */
+  namespace: z.string().optional(),
+  lastMs: z.number(),
+})
+
+const Plaintext = z.object({
+  kind: z.literal('plaintext'),
+  to: Workload.extend({ uid: z.string() }),
+  port: z.number(),
+  /** No Service targeted the port. */
+  isClosed: z.boolean(),
+  /** Absent for nodes and for clients outside the cluster, which share one observation. `isEdge`: an ingress controller or a scraper. */
+  from: Workload.extend({ name: z.string(), hasSidecar: z.boolean(), isEdge: z.boolean() }).optional(),
+  address: z.string(),
+  isRefused: z.boolean(),
+  lastMs: z.number(),
+})
+
+const LostDrain = z.object({ kind: z.literal('lost-drain'), to: Workload, hasOwnHook: z.boolean(), lastMs: z.number() })
+
+const Observation = z.discriminatedUnion('kind', [Call, Plaintext, LostDrain])
+export type Observation = z.infer<typeof Observation>
+export type ObservationOf<K extends Observation['kind']> = Extract<Observation, { kind: K }>
+
+/** The latest observation comes first. */
+const ObservedService = z.object({ service: z.string(), observations: z.array(Observation) })
+export type ObservedService = z.infer<typeof ObservedService>
+
+export const observedLimits = { services: 5000, call: 500, plaintext: 100, 'lost-drain': 10, nameLength: 256 } as const
+
+/** A repeated observation is written no more often than this. `check` needs a recent time only for failures and plaintext. */
+const refreshMs = { allowedCall: 3_600_000, other: 60_000 } as const
+const maxAttempts = 5
+
+export class Observations {
+  /** Set on Kubernetes. */
+  platform: Platform | undefined
+  readonly #store: Store
+  readonly #tables: Tables
+  readonly #clock: Clock
+  readonly #lock = new KeyedMutex()
+
+  constructor(options: { store: Store; tables: Tables; clock: Clock }) {
+    this.#store = options.store
+    this.#tables = options.tables
+    this.#clock = options.clock
+  }
+
+  nowMs(): number {
+    return this.#clock.nowMs()
+  }
+
+  async list(): Promise<ObservedService[]> {
+    const { entries } = await this.#store.list(keys.observed(''))
+    return entries.flatMap(each => recordOf(each) ?? [])
+  }
+
+  /** Resolves when the observations are durable. */
+  note(service: string, seen: readonly Observation[]): Promise<void> {
+    const key = keys.observed(service)
+    return this.#lock.run(key, async () => {
+      for (let attempt = 0; attempt < maxAttempts; attempt += 1) {
+        const entry = await this.#store.get(key)
+        const stored = (entry && recordOf(entry)?.observations) ?? []
+        const news = seen.filter(each => (each.kind !== 'call' || each.caller.length <= observedLimits.nameLength) && isNews(each, stored))
+        if (news.length === 0) return
+        const ops = [putRecord(key, { service, observations: merged(news, stored) })]
+        const { ok } = await this.#store.txn({ compare: [{ key, modRevision: entry?.modRevision ?? 0 }], ops })
+        if (ok) return entry ? undefined : this.#prune()
+      }
+      throw new MeshError('conflict', `other servers keep changing the record of the callers of ${service}; try again`)
+    })
+  }
+
+  /** Beyond the limit, deletes the oldest records of services that have no sidecar. The catalog limits the others. */
+  async #prune(): Promise<void> {
+    const { entries } = await this.#store.list(keys.observed(''))
+    if (entries.length <= observedLimits.services) return
+    const gone = entries.filter(each => this.#tables.connectInstances(recordOf(each)?.service ?? '').value.length === 0)
+    const oldest = gone.sort((a, b) => a.modRevision - b.modRevision).slice(0, 10)
+    await this.#store.txn({ ops: oldest.map(({ key }) => ({ op: 'delete', key })) })
+  }
+}
+
+function recordOf({ value }: Entry): ObservedService | undefined {
+  return ObservedService.safeParse(JSON.parse(Buffer.from(value).toString())).data
+}
+
+/** Observations with the same key replace each other. */
+export function observationKey(seen: Observation): string {
+  if (seen.kind === 'call') return `call ${seen.caller} ${seen.hasIntention}`
+  if (seen.kind === 'lost-drain') return `lost-drain ${seen.to.owner}`
+  return `plaintext ${seen.to.owner} ${seen.port} ${seen.from?.namespace} ${seen.from?.owner}`
+}
+
+function isNews(seen: Observation, stored: readonly Observation[]): boolean {
+  const key = observationKey(seen)
+  const known = stored.find(each => observationKey(each) === key)
+  if (!known || stateOf(known) !== stateOf(seen)) return true
+  return Math.abs(seen.lastMs - known.lastMs) >= (seen.kind === 'call' && !seen.isRefused ? refreshMs.allowedCall : refreshMs.other)
+}
+
+function stateOf(seen: Observation): string {
+  if (seen.kind === 'call') return `${seen.isRefused} ${seen.namespace}`
+  return seen.kind === 'plaintext' ? `${seen.isRefused} ${seen.isClosed} ${seen.from?.hasSidecar}` : ''
+}
+
+/** Refusals have a limit of their own, so that a port scan does not displace the callers that were accepted. */
+function merged(news: readonly Observation[], stored: readonly Observation[]): Observation[] {
+  const known = new Set<string>()
+  const counts = new Map<string, number>()
+  return [...news.toReversed(), ...stored].filter(each => {
+    const [key, group] = [observationKey(each), `${each.kind} ${'isRefused' in each && each.isRefused}`]
+    if (known.has(key)) return false
+    known.add(key)
+    counts.set(group, (counts.get(group) ?? 0) + 1)
+    return counts.get(group)! <= observedLimits[each.kind]
+  })
+}

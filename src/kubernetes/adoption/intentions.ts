@@ -1,0 +1,103 @@
+/**
+ * Writes missing intentions as ServiceIntentions. An existing resource is extended as its author wrote it, not rebuilt from the stored entry, which may
+ * lag behind it or have sources from elsewhere.
+ */
+import { matchingSources, missingSources } from '../../agent/observed/missing-sources.ts'
+import type { ObservedService } from '../../agent/observed/observations.ts'
+import { isObject } from '../../lib/shape.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { IntentionSource } from '../../mesh/config/intention-entry.ts'
+import { isSameName } from '../../mesh/service-name.ts'
+import type { Suggestions } from '../../wire/observed.ts'
+import type { CustomResource } from '../api/objects.ts'
+import type { Scope } from '../controllers/work-queue.ts'
+import { apiGroup, apiVersion } from '../conventions.ts'
+import { resourceKinds } from '../resources/kinds.ts'
+import { entryName } from '../resources/specs.ts'
+import { resourcesOf, sourceMeta } from '../resources/status.ts'
+
+const kind = resourceKinds.find(each => each.entry === 'service-intentions')!
+const lastApplied = 'kubectl.kubernetes.io/last-applied-configuration'
+
+export class IntentionResources {
+  readonly #scope: Scope
+  readonly #resources: CustomResource[]
+
+  /** Reads the resources once, so use it for one answer. */
+  constructor(scope: Scope) {
+    this.#scope = scope
+    this.#resources = resourcesOf(scope, kind)
+  }
+
+  isMatched(caller: string, service: string): boolean {
+    return matchingSources(this.#scope.parts.tables, caller, service).length > 0
+  }
+
+  /** `namespace` is undefined for a service on a host. A complete resource is returned, too, so that `kubectl apply` can be repeated. */
+  suggest(observed: ObservedService, namespace: string | undefined, withDenied: boolean): Required<Omit<Suggestions, 'Entries'>> {
+    const { service } = observed
+    const existing = this.#existing(service, namespace)
+    const pending = sourcesOf(existing).flatMap(each => IntentionSource.safeParse(each).data ?? [])
+    const { callers, notes } = missingSources(this.#scope.parts.tables, observed, withDenied, pending)
+    if (existing || (callers.length > 0 && this.#mayCreate(service, namespace)))
+      return { Resources: [this.#resource(service, namespace, callers)], Notes: notes }
+    const commands = callers.map(caller => ({
+      Text: `${caller} has called ${service}, whose intentions are managed outside Kubernetes.`,
+      Next: this.allowCommand(caller, service, namespace),
+    }))
+    return { Resources: [], Notes: [...notes, ...commands] }
+  }
+
+  /** The command adds one source, and replaces nothing. */
+  allowCommand(caller: string, service: string, namespace: string | undefined): string {
+    const existing = this.#existing(service, namespace)
+    if (existing) {
+      const [path, value] = sourcesOf(existing).length > 0 ? ['/spec/sources/-', allow(caller)] : ['/spec/sources', [allow(caller)]]
+      const { name, namespace: at } = existing.metadata
+      return `kubectl patch serviceintentions.${apiGroup} ${name} -n ${at} --type json -p ${quoted([{ op: 'add', path, value }])}`
+    }
+    if (this.#mayCreate(service, namespace)) return `echo ${quoted(this.#resource(service, namespace, [caller]))} | kubectl create -f -`
+    const { partitionName } = this.#scope.parts.tables
+    return `isthmus intention create ${partitionName === 'default' ? '' : `--partition ${partitionName} `}${shellWord(caller)} ${shellWord(service)}`
+  }
+
+  #existing(service: string, namespace: string | undefined): CustomResource | undefined {
+    const places = new Set([this.#scope.cluster.settings.namespace, namespace])
+    return this.#resources.find(
+      each => places.has(each.metadata.namespace) && isSameName(entryName('service-intentions', each, ''), service),
+    )
+  }
+
+  #mayCreate(service: string, namespace: string | undefined): boolean {
+    const stored = this.#scope.parts.tables.configEntry('service-intentions', service).value
+    return namespace !== undefined && (!stored || stored.meta?.[sourceMeta] !== undefined)
+  }
+
+  #resource(service: string, namespace: string | undefined, callers: readonly string[]): object {
+    const existing = this.#existing(service, namespace)
+    const { name = this.#freeName(service, namespace), namespace: at = namespace, labels, annotations } = existing?.metadata ?? {}
+    // `kubectl apply` removes the labels and annotations that it has set before, unless they are repeated.
+    const { [lastApplied]: _, ...kept } = annotations ?? {}
+    return {
+      apiVersion: `${apiGroup}/${apiVersion}`,
+      kind: kind.kind,
+      metadata: { name, namespace: at, ...(labels && { labels }), ...(Object.keys(kept).length > 0 && { annotations: kept }) },
+      spec: { destination: { name: service }, ...existing?.spec, sources: [...sourcesOf(existing), ...callers.map(allow)] },
+    }
+  }
+
+  /** A resource with the name of the service may be about another destination. A service name may have "_", and a resource name "." instead. */
+  #freeName(service: string, namespace: string | undefined): string {
+    let name = service.replaceAll('_', '.u')
+    while (this.#resources.some(({ metadata }) => metadata.namespace === namespace && metadata.name === name)) name += '.callers'
+    return name
+  }
+}
+
+const allow = (name: string) => ({ name, action: 'allow' })
+const quoted = (value: object) => shellWord(JSON.stringify(value))
+
+function sourcesOf(resource: CustomResource | undefined): Record<string, unknown>[] {
+  const sources = resource?.spec?.['sources']
+  return Array.isArray(sources) ? sources.filter(isObject) : []
+}

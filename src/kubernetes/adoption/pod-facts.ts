@@ -1,0 +1,67 @@
+/** The facts about a pod that diagnoses and the preflight need, beyond those that route calls. */
+import { isObject } from '../../lib/shape.ts'
+import type { Handler, Labels, PodTemplate, Service } from '../api/objects.ts'
+import { Annotations, portOf } from '../inject/annotations.ts'
+import { workloadOf } from '../service-names.ts'
+
+export const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
+
+/** The longest time for which a terminating pod waits for its callers. */
+export const drainSeconds = 10
+
+export interface PodFacts {
+  /** As kubectl takes it, such as `deployment/web`. */
+  owner: string
+  /** The annotation `connect-service` has chosen its name. */
+  isNamed: boolean
+  openPorts: number[]
+  namedPorts: Record<string, number>
+  /** A container has a preStop hook that does not wait for the drain. */
+  hasOwnHook: boolean
+}
+
+export function podFactsOf(pod: PodTemplate): PodFacts {
+  const { containers, initContainers = [] } = pod.spec
+  const all = [...containers, ...initContainers]
+  const annotations = new Annotations(pod.metadata?.annotations)
+  return {
+    owner: ownerOf(pod),
+    isNamed: annotations.text('connect-service') !== undefined,
+    openPorts: (annotations.text(openPortsAnnotation) ?? '').split(',').flatMap(each => portOf(each.trim(), all) ?? []),
+    namedPorts: Object.fromEntries(
+      all.flatMap(each => each.ports ?? []).flatMap(each => (each.name ? [[each.name, each.containerPort]] : [])),
+    ),
+    hasOwnHook: containers.some(({ lifecycle }) => lifecycle?.preStop && !outlastsDrain(lifecycle.preStop)),
+  }
+}
+
+/** The sidecar runs an HTTP hook after the drain. Other hooks must sleep for long enough. */
+function outlastsDrain({ httpGet, sleep, exec }: Handler): boolean {
+  const seconds = isObject(sleep) ? sleep['seconds'] : /\bsleep\W+(\d+)/.exec(JSON.stringify(exec ?? ''))?.[1]
+  return httpGet ? !httpGet.host : Number(seconds) >= drainSeconds
+}
+
+function ownerOf(pod: PodTemplate): string {
+  const name = workloadOf(pod)
+  const owner = pod.metadata?.ownerReferences?.find(each => each.controller)
+  if (!owner) return `pod/${pod.metadata?.name ?? name}`
+  const parent = owner.kind === 'Job' ? 'cronjob' : pod.metadata?.labels?.['rollouts-pod-template-hash'] ? 'rollout' : 'deployment'
+  return `${owner.name === name ? owner.kind.toLowerCase() : parent}/${name}`
+}
+
+export function selects({ spec: { selector = {} } }: Service, labels: Labels): boolean {
+  const wanted = Object.entries(selector)
+  return wanted.length > 0 && wanted.every(([key, value]) => labels[key] === value)
+}
+
+/** The TCP ports of a pod that a Service leads to. */
+export function targetsOf(service: Service, labels: Labels, { namedPorts }: Pick<PodFacts, 'namedPorts'>): number[] {
+  return (selects(service, labels) ? (service.spec.ports ?? []) : []).flatMap(({ port, targetPort = port, protocol = 'TCP' }) => {
+    const target = typeof targetPort === 'number' ? targetPort : Object.hasOwn(namedPorts, targetPort) && namedPorts[targetPort]
+    return protocol === 'TCP' && target ? [target] : []
+  })
+}
+
+export function isExposed({ spec }: Service): boolean {
+  return spec.type === 'NodePort' || spec.type === 'LoadBalancer'
+}

@@ -1,0 +1,20 @@
+/** Finds out whether the app of a terminating pod has ended before its callers had left. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { checkTcp } from '../../checks/tcp.ts'
+import { hostPort } from '../../lib/address.ts'
+import type { RunningSidecar } from '../../proxy/sidecar.ts'
+
+export type Draining = Pick<RunningSidecar, 'callers' | 'appPort' | 'endInbound'>
+
+const pollMs = 100
+const timeoutMs = 1000
+
+/** Call it when the drain begins. An app that exits also closes the connections of TCP callers, so its port is tried once the last caller is gone. */
+export async function isDrainLost(sidecar: Draining, appHosts: readonly string[], ended: Promise<unknown>): Promise<boolean> {
+  const port = sidecar.appPort()
+  if (sidecar.callers() === 0 || port === undefined) return false
+  const isOver = ended.then(() => true)
+  while (sidecar.callers() > 0) if (await Promise.race([isOver, delay(pollMs, false)])) break
+  const attempts = appHosts.map(host => checkTcp({ tcp: hostPort(host, port), timeoutMs }, AbortSignal.timeout(2 * timeoutMs)))
+  return (await Promise.all(attempts)).every(({ status }) => status !== 'passing')
+}

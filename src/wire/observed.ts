@@ -1,0 +1,38 @@
+/** The reports of a pod's sidecar about its callers, and the intentions that a server suggests from them. */
+import * as z from 'zod'
+
+/** PUT ObservedReport -> ObservedReply. */
+export const observedPath = (proxyId: string) => `/v1/internal/isthmus/observed/${encodeURIComponent(proxyId)}`
+export const suggestionsPath = '/v1/isthmus/suggestions'
+
+export const maxSightings = 100
+
+export const Sighting = z.discriminatedUnion('kind', [
+  /** A call with mTLS. `caller` is a SPIFFE id. `isRefused` is set only for a call that no intention has decided. */
+  z.object({ kind: z.literal('call'), caller: z.string().max(2048), hasIntention: z.boolean(), isRefused: z.boolean() }),
+  /** A connection without mTLS. With `mayWait`, the sidecar repeats the sighting if the server asks for that. */
+  z.object({
+    kind: z.literal('plaintext'),
+    address: z.union([z.ipv4(), z.ipv6()]),
+    port: z.number().int().min(1).max(65_535),
+    isRefused: z.boolean(),
+    mayWait: z.boolean().optional(),
+  }),
+  /** The app of a terminating pod has closed its port while callers were connected. */
+  z.object({ kind: z.literal('lost-drain') }),
+])
+export type Sighting = z.infer<typeof Sighting>
+
+export const ObservedReport = z.object({ sightings: z.array(Sighting).max(maxSightings) })
+
+/** `again`: the positions of the sightings whose source the server cannot name yet. */
+export const ObservedReply = z.object({ again: z.array(z.number()) })
+
+export interface Suggestions {
+  /** ServiceIntentions of Kubernetes. Absent on other clusters. */
+  Resources?: object[]
+  /** Config entries, on clusters without Kubernetes. */
+  Entries?: object[]
+  /** Calls and plaintext callers that need another step. */
+  Notes: { Text: string; Next: string }[]
+}

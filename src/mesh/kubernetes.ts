@@ -34,6 +34,12 @@ export interface ClusterPort {
 export const podModes = ['observe', 'enforce'] as const
 export type PodMode = (typeof podModes)[number]
 
+export interface Observed {
+  /** The namespace of each service in the mode `observe`, by `nameKey`. */
+  namespaces: ReadonlyMap<string, string>
+  gateways: string[]
+}
+
 /** A pod with a sidecar, stored under each of its addresses. Readiness is no part of it. */
 export interface PodRecord {
   namespace: string

@@ -242,3 +242,44 @@ t.test("capture exempts only the sidecar's own group, and leaves only declared U
   )
   t.match(warnings.join(), /UDP port 8125 is open without mTLS/)
 })
+
+t.test('comma-separated annotations give further ports their own names and sidecars', async t => {
+  const { config, spec, warnings } = inject({ 'connect-service': 'web, web-admin', 'connect-service-port': 'http,admin' })
+  t.match(config, { service: 'web', port: 8080, furtherNames: [{ service: 'web-admin', port: 9090 }] })
+  t.ok(
+    (spec.initContainers![0] as any).args.includes('--exclude-inbound-port=20001'),
+    'the second sidecar port is not redirected to the first',
+  )
+  t.same(warnings, [], 'no port is closed')
+  for (const [given, numbers] of [
+    ['a,b', '8080'],
+    ['a,a', '8080,9090'],
+    ['a,b', '8080,8080'],
+    ['a,b', ''],
+  ])
+    t.throws(
+      () => inject({ 'connect-service': given!, 'connect-service-port': numbers! }),
+      /a different port for each/,
+      `${given} at ${numbers}`,
+    )
+})
+
+t.test("probes reach an app that listens on the pod's address, or on loopback", async t => {
+  const listen = async (host: string) => {
+    const server = createServer((_, response) => response.end())
+    t.teardown(() => void server.close().closeAllConnections())
+    await once(server.listen(0, host), 'listening')
+    return (server.address() as AddressInfo).port
+  }
+  for (const host of ['127.0.0.2', '127.0.0.1']) {
+    const port = await listen(host)
+    const { config } = inject({}, { startupProbe: { tcpSocket: { port } }, readinessProbe: { httpGet: { port } } })
+    const unused = () => Promise.reject(new Error('not asked'))
+    const server = await startProbeServer({ host: '127.0.0.2', port: 0 }, { ...config, notReady: unused, metrics: unused, drained: unused })
+    t.teardown(() => server.close().closeAllConnections())
+    for (const [i, { protocol }] of config.probes.entries()) {
+      const url = `http://127.0.0.2:${(server.address() as AddressInfo).port}/probes/${i}`
+      t.equal((await fetch(url, { headers: { 'x-isthmus-probe-key': 'key' } })).status, 200, `${protocol} at ${host}`)
+    }
+  }
+})

@@ -3,6 +3,7 @@ import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/kubernetes.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
+import { gatewayNames } from '../catalog/observed-services.ts'
 import type { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
@@ -37,8 +38,7 @@ export function withPod(self: Self, instance: CheckServiceNode, reads: ReadSet, 
 }
 
 function observing({ transparent, defaultAction }: Self, reads: ReadSet, tables: SnapshotTables): Partial<Self> {
-  const kinds = defaultAction === 'deny' ? (['ingress-gateway', 'api-gateway'] as const) : []
-  const gateways = kinds.flatMap(kind => reads.read(tables.configEntries(kind)).map(each => each.name))
+  const gateways = defaultAction === 'deny' ? gatewayNames(tables, reads) : []
   return {
     defaultAction: 'allow',
     ...(gateways.length > 0 && { deniedByDefault: gateways }),

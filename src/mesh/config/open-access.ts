@@ -16,6 +16,8 @@ export interface AccessRules {
   intentions: readonly ServiceIntentions[]
   /** For local callers that no intention matches. */
   allowsByDefault: boolean
+  /** See `Observed.namespaces`. */
+  observed?: ReadonlyMap<string, string>
   /** Whether an export lets that peer or partition reach the service, which may be `*`. */
   isExported(service: string, to: Origin): boolean
   nowMs: number
@@ -72,7 +74,17 @@ export function accessOf(caller: Caller, service: string, rules: AccessRules): O
     return isInForce(rule.source, rules) ? allowed({ ...caller, name }, called, ruleText(rule, name, called)) : []
   })
   const isDecided = matching.some(each => covers(each, caller.name, service))
-  return isLocal(caller) && rules.allowsByDefault && !isDecided ? [...open, allowed(caller, service, 'by the default policy')] : open
+  if (!isLocal(caller)) return open
+  const byDefault = rules.allowsByDefault && !isDecided ? [allowed(caller, service, 'by the default policy')] : []
+  return [...open, ...byDefault, ...observing(service, rules)]
+}
+
+function observing(service: string, { observed = new Map() }: AccessRules): OpenAccess[] {
+  const namespaces = new Set([...observed].flatMap(([name, namespace]) => (overlaps(name, service) ? namespace : [])))
+  return [...namespaces].map(namespace => ({
+    Text: `the namespace ${namespace} is in the mode observe: its pods accept plaintext from any caller, whatever the intentions say.`,
+    Advice: `To end it: kubectl label namespace ${namespace} isthmus.mesh/inject=enforce --overwrite`,
+  }))
 }
 
 /** The shares that a peer keeps: each at the `changed` services, and the others in one item. */

@@ -20,12 +20,14 @@ import type { ServiceName, Verdict } from './why-report.ts'
 import { targetName } from './why-route.ts'
 import { relativeTo } from '../config/entry-partition.ts'
 import { otherPartition } from '../partition-name.ts'
-import { shown } from '../service-name.ts'
+import type { Observed } from '../kubernetes.ts'
+import { nameKey, shown } from '../service-name.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {
   datacenter: string
   defaultAction: 'allow' | 'deny'
+  observed?: Observed
   /** True for a service that has no sidecar, and that no terminating gateway links. */
   isUnlinked?: (service: string) => boolean
   /** Why a call of a local service cannot get to its target in a peer or another partition; undefined if no reason is known. */
@@ -186,14 +188,15 @@ export class Outcomes {
       const httpLike = isHttpLike(protocolOf(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()))
       const { sources } = compileSources(name => this.#entries.get('service-intentions', name), service)
       const peers = new Map(this.#callers(service, 'peer').map(peer => [peer, { trustDomain: peerDomain(peer), exportedPartition: '' }]))
-      const { defaultAction } = this.#context
+      const { defaultAction, observed } = this.#context
+      const isObserved = defaultAction === 'deny' && observed?.namespaces.has(nameKey(service))
       const partitions = this.#callers(service, 'partition')
       const authorizer = compileIntentions(sources, {
         localTrustDomain: ownDomain,
         localPartition: this.#entries.partition,
         partitions,
         peers,
-        defaultAction,
+        ...(isObserved ? { defaultAction: 'allow', deniedByDefault: observed!.gateways } : { defaultAction }),
         httpLike,
       })
       this.#sidecars.set(service, (sidecar = { authorizer, httpLike }))

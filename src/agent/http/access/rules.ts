@@ -4,6 +4,7 @@ import { isLocal, type AccessRules, type Origin } from '../../../mesh/config/ope
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { consumersIn, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'
+import { observedServices } from '../../catalog/observed-services.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { AgentParts } from '../parts.ts'
 
@@ -13,6 +14,7 @@ export function accessRules(tables: Tables, acl: Pick<AgentParts['acl'], 'defaul
   return {
     intentions: tables.configEntries('service-intentions').value.filter(each => by.allows('intention', 'read', each.name)),
     allowsByDefault: acl.defaultIntentionPolicy === 'allow',
+    observed: new Map([...observedServices(tables).namespaces].filter(([name]) => by.allows('intention', 'read', name))),
     isExported: (service, to) =>
       service === '*'
         ? exportsOf(exports).some(each => isSameOrigin(each.to, to))

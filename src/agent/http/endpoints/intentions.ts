@@ -10,7 +10,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import { encode } from '../../../lib/shape.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { Intention, isConnectionAllowed, listIntentions, matchIntentions, withPartitions } from '../../../mesh/config/intention.ts'
-import { isSameName } from '../../../mesh/service-name.ts'
+import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { entriesFrom, entriesTo } from '../../catalog/intention-entries.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { readHeaders } from '../catalog-reads.ts'
@@ -25,6 +25,7 @@ import type { Call, Route } from '../route.ts'
 import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../needs.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
+import { observedServices } from '../../catalog/observed-services.ts'
 import { callingPartitions } from '../../catalog/partition-exports.ts'
 
 const kind = 'service-intentions'
@@ -206,8 +207,11 @@ function check(call: Call): Reply {
   const entries = entriesTo(call.unfiltered, destination.name).value
   const { partition } = source
   const { acl, ca, config } = call.agent
-  if (partition === undefined)
-    return json({ Allowed: isConnectionAllowed(entries, source.name, destination.name, acl.defaultIntentionPolicy) })
+  if (partition === undefined) {
+    const { namespaces, gateways } = observedServices(call.unfiltered)
+    const isObserved = namespaces.has(nameKey(destination.name)) && !gateways.some(each => isSameName(each, source.name))
+    return json({ Allowed: isConnectionAllowed(entries, source.name, destination.name, isObserved ? 'allow' : acl.defaultIntentionPolicy) })
+  }
   const callers = callingPartitions(call.unfiltered, destination.name, { datacenter: config.datacenter, trustDomain: ca.trustDomain }).value
   return json({ Allowed: callers.includes(partition) && isConnectionAllowed(entries, source.name, destination.name, 'deny', partition) })
 }

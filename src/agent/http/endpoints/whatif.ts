@@ -19,6 +19,7 @@ import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 import { readRegistrations } from '../ui/registrations.ts'
+import { observedServices } from '../../catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../lib/slices.ts'
@@ -57,7 +58,13 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
     before,
     after,
     services,
-    { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy, registered, obstacle: remote.obstacle },
+    {
+      datacenter: agent.config.datacenter,
+      defaultAction: agent.acl.defaultIntentionPolicy,
+      observed: observedServices(unfiltered),
+      registered,
+      obstacle: remote.obstacle,
+    },
     scope,
   )
   const found = await runInSlices(steps)

@@ -8,6 +8,7 @@ import { consumersIn, partitionConsumersIn } from '../../../mesh/routing/exporte
 import { requestFacts } from '../../../mesh/routing/forwarded.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/service-name.ts'
 import type { Neighbour, TopologyView } from '../../../wire/ui-views.ts'
+import { observedServices } from '../../catalog/observed-services.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
 import { failoversOf } from './failovers.ts'
 import { backendName, VisibleGateways } from './gateway-views.ts'
@@ -25,7 +26,11 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   const { agent, unfiltered, caller, query } = call
   const self = { service: query.get('name'), peer: query.get('peer') }
   const entries = new EntrySet(reads.read(unfiltered.configEntries()), unfiltered.partitionName)
-  const outcomes = new Outcomes(entries, { datacenter: agent.config.datacenter, defaultAction: agent.acl.defaultIntentionPolicy })
+  const outcomes = new Outcomes(entries, {
+    datacenter: agent.config.datacenter,
+    defaultAction: agent.acl.defaultIntentionPolicy,
+    observed: observedServices(unfiltered),
+  })
   const judge = (source: ServiceName, destination: ServiceName): Omit<Neighbour, keyof ServiceName> => {
     if (destination.partition && !reads.read(unfiltered.foreign(destination.partition).exports(destination.service)))
       return { verdict: 'unreachable', isPerRequest: false, targets: [] }

@@ -1,0 +1,16 @@
+/** The services whose pods are in the mode `observe` (mesh/kubernetes.ts). Whatever answers "may this caller call?" must know them, or it reports open access as closed. */
+import type { Observed } from '../../mesh/kubernetes.ts'
+import { nameKey } from '../../mesh/service-name.ts'
+import { ReadSet } from './read-set.ts'
+import type { Tables } from './tables.ts'
+
+export function observedServices(tables: Pick<Tables, 'pods' | 'configEntries'>): Observed {
+  const pods = tables.pods().value.filter(each => each.mode === 'observe')
+  const namespaces = new Map(pods.flatMap(({ names, namespace }) => names.map(each => [nameKey(each.service), namespace])))
+  return { namespaces, gateways: gatewayNames(tables, new ReadSet()) }
+}
+
+/** These gateways call with the identity of a service, but for clients outside the cluster, so `observe` allows them nothing. */
+export function gatewayNames(tables: Pick<Tables, 'configEntries'>, reads: ReadSet): string[] {
+  return (['ingress-gateway', 'api-gateway'] as const).flatMap(kind => reads.read(tables.configEntries(kind)).map(each => each.name))
+}

@@ -108,9 +108,24 @@ export interface RouteEndpoint {
 }
 
 /**
- * The /24 or /64 of an address, as its leading digits. A sidecar knows the networks that contain pods of the mesh, and asks about an address in one of them at
- * its first use. A list of all addresses would change in every sidecar with every pod.
+ * The networks and ports that pods of the mesh have had. A sidecar asks about an address within both at its first use. A list of all addresses would change in
+ * every sidecar with every pod; these lists only grow, and soon stop changing.
  */
+export interface PodRanges {
+  /** See `podNetworkOf`. */
+  networks: string[]
+  /** Contains `anyPort` once there are too many. */
+  ports: number[]
+}
+
+export const anyPort = 0
+
+export function compilePodRanges(all: readonly PodRanges[]): (address: string, port: number) => boolean {
+  const [networks, ports] = [new Set(all.flatMap(each => each.networks)), new Set(all.flatMap(each => each.ports))]
+  return (address, port) => (ports.has(port) || ports.has(anyPort)) && networks.has(podNetworkOf(address))
+}
+
+/** The /24 or /64 of an address, as its leading digits. */
 export function podNetworkOf(address: string): string {
   if (!address.includes(':')) return address.slice(0, address.lastIndexOf('.'))
   const [head = [], tail = []] = address.split('::').map(part => part.split(':').filter(Boolean))

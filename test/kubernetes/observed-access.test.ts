@@ -27,7 +27,7 @@ t.test('in the mode observe', async t => {
   t.ok(await isAllowed('web'), 'a local caller is allowed')
   t.notOk(await isAllowed('edge'), 'a gateway is not')
   const preview = await (await send('POST', '/v1/isthmus/whatif', { Write: [intentions('deny')] })).text()
-  t.match(preview, /"allowed".*"denied"/, 'whatif sees that a new denial changes something')
+  t.match(preview, /"Before":{"Verdict":"allow".*"After":{"Verdict":"deny"/, 'whatif sees that a new denial changes something')
   t.match(await revoke(), /shop is in the mode observe.*inject=enforce/, 'a revocation says that plaintext stays open')
   t.notOk(await isAllowed('web'), 'the denial applies to calls with an identity')
 })

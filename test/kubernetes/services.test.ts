@@ -46,7 +46,8 @@ async function start(t: Test, label = 'enforce', settings: Partial<Settings> = {
   function backendsOf(key: string): string[] {
     const plan = planOf(caller, key)
     const { upstream: only, backends = [{ upstream: only, plaintext: undefined }], refusal } = plan.names.get(key)!
-    if (!plan.captured.has(key) && !plan.podNetworks.has(podNetworkOf(key.split(':')[0]!))) return ['not captured']
+    const [host, port] = key.split(':') as [string, string]
+    if (!plan.captured.has(key) && !plan.mayBePod(host, Number(port))) return ['not captured']
     if (refusal) return [refusal.reason]
     return backends.map(({ upstream = '', plaintext }) => {
       if (plaintext) return `plaintext ${plaintext.address}:${plaintext.port}`
@@ -88,7 +89,8 @@ t.test('each port of a Service leads to the port and the pods that Kubernetes ha
   first.setReady(false)
   await leads(`${all}:9090`, [`9090.port.api tcp at ${at(second)}`], 'an unready pod gets no calls')
   await leads(`${first.address}:8080`, [`8080.pod.api http at ${at(first)}`], 'its address is still in the mesh')
-  await leads(`${first.address}:5005`, ['outside'], 'a port that no Service targets is not')
+  await leads(`${first.address}:5005`, ['not captured'], 'a port that no Service targets needs no question')
+  await leads(`${other.address}:9090`, ['outside'], 'a port that is in the mesh only at other pods')
   second.change({ metadata: { deletionTimestamp: 'now' } })
   await leads(`${all}:80`, [`8080.pod.api http at ${at(second)}`], 'the last pod serves while it terminates')
   for (const each of [first, second]) each.remove()
@@ -254,6 +256,22 @@ t.test('a record of format 5 leads to its pods until it is replaced', async t =>
   const record = { namespace: 'shop', name: 'one', uid: '1', addresses: ['127.2.0.9'], hosts: [], ports }
   await parts.catalog.change({ ops: [putRecord(keys.clusterIp('shop', 'one'), record)] })
   await leads('127.2.0.9:80', [`api tcp at ${second.address}:20000`], 'only the selected pod')
+})
+
+t.test('a restore does not bring back the mode of its backup', async t => {
+  const { startPod, setLabel, parts, api, cluster } = await start(t, 'observe')
+  const { address } = await startPod('api')
+  const mode = () => parts.tables.pod(address).value?.mode
+  await eventually(() => mode() === 'observe')
+  const archive = await (await parts.backup.save()).archive.toArray()
+  setLabel('enforce')
+  await eventually(() => mode() === 'enforce')
+  // No controller can correct the record afterwards.
+  api.failing = /endpointslices/
+  api.endWatches(false)
+  await eventually(() => !cluster.slices.isCurrent)
+  await parts.backup.restore(archive, { keyProof: '', isManagement: true })
+  t.equal(mode(), 'enforce')
 })
 
 t.test('the network of an address', async t => {

@@ -150,4 +150,27 @@ t.test('connections are spread over the backends, or stay with one by session af
   t.same(await reached(1), [left[0]!.upstream], 'the other takes over when that one leaves')
   await change({ backends, affinityMs: 600_000 }, 'third-change')
   t.same(await reached(20), [left[0]!.upstream], 'and keeps the caller when it returns')
+  scene.west.tell('caller', [['upstream', chosen!, { ...upstream, sni: apiInternalSni, endpoints: 'none' }]])
+  await change({ backends }, 'fourth-change')
+  t.same(await reached(20), [left[0]!.upstream], 'a backend without endpoints is skipped')
+
+  const web = { ...upstream, protocol: 'http', sni: apiInternalSni }
+  scene.west.tell('caller', [['upstream', 'web', web]])
+  await change({ backends: [{ upstream: 'web', weight: 1 }] }, 'fifth-change')
+  const kept = connectTcp(caller.port('http proxy')!, '127.0.0.1')
+  kept.write(`CONNECT ${key} HTTP/1.1\r\nhost: ${key}\r\n\r\n`)
+  await once(kept, 'data')
+  kept.write('GET / HTTP/1.1\r\nhost: api\r\n\r\n')
+  let heard = ''
+  kept.on('data', (chunk: Buffer) => (heard += chunk.toString())).on('error', () => {})
+  await until(() => heard.endsWith('0\r\n\r\n'))
+  scene.west.tell('caller', [
+    ['name', key, { backends }],
+    ['upstream', 'web', null],
+  ])
+  await change({ backends }, 'sixth-change')
+  await reached(1)
+  if (!kept.destroyed) kept.end('GET / HTTP/1.1\r\nhost: api\r\n\r\n')
+  await until(() => kept.destroyed)
+  t.notMatch(heard, / 503 /, 'an idle connection to a backend that has left is closed, and gets no error')
 })

@@ -90,6 +90,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
       isLocal(key) ||
       isOfNodes(key) ||
       isOfServers(key) ||
+      isOfKubernetes(key) ||
       (key === keys.aclMode() && !takesMode) ||
       key === keys.leader() ||
       key === keys.generation() ||
@@ -299,4 +300,9 @@ function clusterOf(record: { value: Uint8Array } | undefined): unknown {
 
 function parse(value: Uint8Array): unknown {
   return JSON.parse(Buffer.from(value).toString())
+}
+
+/** These records follow the Kubernetes cluster. An old one could reopen a pod whose namespace has since left the mode `observe`. */
+function isOfKubernetes(key: string): boolean {
+  return /^(?:cluster-ip|service-route|pod|pod-ranges)\//.test(keyInPartition(key))
 }

@@ -84,6 +84,8 @@ const listed: ReadonlySet<string> = new Set([
   'peering',
   'trust-bundle',
   'virtual-ip',
+  'pod',
+  'service-route',
   'cluster-ip',
   'member',
   'partitions',

@@ -64,8 +64,8 @@ export const keys = {
   serviceRoute: (namespace: string, name: string, port: number) => `service-route/${part(namespace)}/${part(name)}/${port}`,
   /** -> PodRecord, with its address. */
   pod: (address: string) => `pod/${part(address)}`,
-  /** -> { network }: see `podNetworkOf`. */
-  podNetwork: (network: string) => `pod-network/${part(network)}`,
+  /** -> PodRanges. */
+  podRanges: () => 'pod-ranges/all',
   /** -> Partition, for each but the default one. */
   partition: (name: string) => `partitions/${part(name)}`,
   /** -> CaConfiguration. */

@@ -5,7 +5,7 @@
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/protocol.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
-import type { ClusterIp, PodRecord, ServiceRoute } from '../../mesh/kubernetes.ts'
+import type { ClusterIp, PodRanges, PodRecord, ServiceRoute } from '../../mesh/kubernetes.ts'
 import { restartsOf } from '../../mesh/gateway-restarts.ts'
 import type { Node } from '../../mesh/node.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -67,7 +67,7 @@ export class Tables {
   readonly #clusterIps: RecordTable<ClusterIp>
   readonly #serviceRoutes: RecordTable<ServiceRoute>
   readonly #pods: RecordTable<PodRecord & { address: string }>
-  readonly #podNetworks: RecordTable<{ network: string }>
+  readonly #podRanges: RecordTable<PodRanges>
   readonly #partitions: RecordTable<Partition>
   /** The holder of each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
@@ -88,7 +88,7 @@ export class Tables {
     { prefix: 'cluster-ip/', apply: change => this.#clusterIps.apply(change) },
     { prefix: 'service-route/', apply: change => this.#serviceRoutes.apply(change) },
     { prefix: 'pod/', apply: change => this.#pods.apply(change) },
-    { prefix: 'pod-network/', apply: change => this.#podNetworks.apply(change) },
+    { prefix: 'pod-ranges/', apply: change => this.#podRanges.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
     {
@@ -130,7 +130,7 @@ export class Tables {
     this.#clusterIps = new RecordTable(topics, 'cluster-ip')
     this.#serviceRoutes = new RecordTable(topics, 'service-route')
     this.#pods = new RecordTable(topics, 'pod')
-    this.#podNetworks = new RecordTable(topics, 'pod-network')
+    this.#podRanges = new RecordTable(topics, 'pod-ranges')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
     this.#private = ownTables(topics, this)
@@ -417,8 +417,8 @@ export class Tables {
     return this.#pods.list()
   }
 
-  podNetworks(): Reading<{ network: string }[]> {
-    return this.#podNetworks.list()
+  podRanges(): Reading<PodRanges | undefined> {
+    return this.#podRanges.get('all')
   }
 
   kv(key: string): Reading<KvRecord | undefined> {
@@ -514,7 +514,7 @@ export class Tables {
       this.#clusterIps,
       this.#serviceRoutes,
       this.#pods,
-      this.#podNetworks,
+      this.#podRanges,
       this.#caRoots,
       this.#partitions,
       ...this.#private,

@@ -9,6 +9,7 @@ import {
   podSni,
   targetAt,
   type ClusterPort,
+  type PodRanges,
   type PodRecord,
   type PodTarget,
   type RouteEndpoint,
@@ -32,7 +33,7 @@ export interface ServicePort extends ClusterPort {
 export interface ClusterAddresses {
   /** By `host:port`. */
   ports: Map<string, ServicePort>
-  podNetworks: string[]
+  podRanges: PodRanges[]
 }
 
 /** Empty unless the sidecar is in a pod. An app that is not captured sends DNS names to its sidecar's HTTP proxy. */
@@ -42,10 +43,10 @@ export function clusterAddresses(
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): ClusterAddresses {
-  const found: ClusterAddresses = { ports: new Map(), podNetworks: [] }
+  const found: ClusterAddresses = { ports: new Map(), podRanges: [] }
   for (const source of meta?.[podMeta.uid] ? partitionsOf(builder, context) : []) {
     const { partition } = source
-    if (isTransparent) found.podNetworks.push(...builder.read(source.read(tables => tables.podNetworks())).map(each => each.network))
+    if (isTransparent) found.podRanges.push(...rangesOf(source, builder))
     for (const { namespace, name, addresses, hosts, ports } of builder.read(source.read(tables => tables.clusterIps()))) {
       const hostNames = isTransparent ? [] : namespace === meta![podMeta.namespace] ? [name, ...hosts] : hosts
       for (const each of ports.filter(port => mayCall(port, source, builder, context)))
@@ -53,6 +54,11 @@ export function clusterAddresses(
     }
   }
   return found
+}
+
+function rangesOf(source: ForeignTables, builder: SnapshotBuilder): PodRanges[] {
+  const stored = builder.read(source.read(tables => tables.podRanges()))
+  return stored ? [{ networks: stored.networks, ports: stored.ports }] : []
 }
 
 export interface PodCaller {

@@ -34,16 +34,16 @@ export function addSubscribedNames(
   })
   const captured =
     isTransparent || subscribed.includes(names.captured) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
-  const { ports, podNetworks } = builder.part(part => clusterAddresses(instance, isTransparent, part, context))
-  if (captured.size + ports.size + podNetworks.length > 0)
-    builder.add('captured', caller, { addresses: [...captured.keys(), ...ports.keys()], ...(podNetworks.length > 0 && { podNetworks }) })
+  const { ports, podRanges } = builder.part(part => clusterAddresses(instance, isTransparent, part, context))
+  if (captured.size + ports.size + podRanges.length > 0)
+    builder.add('captured', caller, { addresses: [...captured.keys(), ...ports.keys()], ...(podRanges.length > 0 && { podRanges }) })
   if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {
     const podCaller = { instance, resolve: (name: string) => resolve(name, part), builder: part, context }
     const [port, real] = [ports.get(key), captured.get(key)]
     if (port) return addServicePort(key, port, podCaller)
-    const ofPod = podNetworks.length > 0 ? addPodAddress(key, podCaller) : undefined
+    const ofPod = podRanges.length > 0 ? addPodAddress(key, podCaller) : undefined
     if (real && !ofPod?.upstream) return { upstream: addCaptured(key, real, caller, part, context) }
     if (ofPod) return ofPod
     const name: UpstreamName | undefined =

@@ -1,7 +1,7 @@
 /** Makes the records and the checks of pods follow them. A readiness change touches only that pod's check. */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { podCheck, podNetworkOf, type PodName } from '../../mesh/kubernetes.ts'
+import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podRecordOf } from '../pod-records.ts'
@@ -9,18 +9,20 @@ import { plainName } from '../service-names.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
+const maxListedPorts = 1000
+
 export function followPods(scope: Scope): void {
   const { pods, services, slices, namespaces, configMaps } = scope.cluster
   const { tables } = scope.parts
   const inNamespace = (name?: string) =>
     [...pods.items.values()].flatMap(pod => ((name ?? pod.namespace) === pod.namespace ? pod.addresses : []))
-  /** By address. A sidecar that registers again gets a critical check, which has to be corrected. */
+  /** By address. A sidecar that registers again gets a critical check, and a restore brings back an old one. */
   const watches = new Map<string, { uid: string; close(): void }>()
   const watchNodes = (address: string, pod: MeshPod | undefined) => {
     if (watches.get(address)?.uid === pod?.uid) return
     watches.get(address)?.close()
     if (!pod) return void watches.delete(address)
-    const topics = pod.names.flatMap(each => tables.node(each.node).topics)
+    const topics = pod.names.flatMap(each => tables.checksOfNode(each.node).topics)
     const watch = tables.subscribe(
       () => topics,
       () => queue.add(address),
@@ -51,16 +53,21 @@ async function reconcile(scope: Scope, address: string, pod: MeshPod | undefined
   const record = pod && podRecordOf(scope.cluster, pod)
   const stored = tables.pod(address).value
   if (record && !isSameRecord(stored, { ...record, address })) {
-    const network = podNetworkOf(address)
-    const isKnown = tables.podNetworks().value.some(each => each.network === network)
-    const ops = [
-      putRecord(keys.pod(address), { ...record, address }),
-      ...(isKnown ? [] : [putRecord(keys.podNetwork(network), { network })]),
-    ]
-    await catalog.change({ ops })
+    const before = tables.podRanges().value
+    const ranges = widened(before, address, record)
+    const ofRanges = isSameRecord(before, ranges) ? [] : [putRecord(keys.podRanges(), ranges)]
+    await catalog.change({ ops: [putRecord(keys.pod(address), { ...record, address }), ...ofRanges] })
   } else if (!record && stored) await catalog.change({ ops: [{ op: 'delete', key: keys.pod(address) }] })
   for (const [i, { node }] of pod?.names.entries() ?? [])
     await writeCheck(scope, node, { ...healthOf(pod!, record?.names[i]), notes: pod!.address ?? '' })
+}
+
+function widened(ranges: PodRanges | undefined, address: string, pod: PodRecord): PodRanges {
+  const ports = new Set([...(ranges?.ports ?? []), ...pod.ports, ...pod.names.flatMap(each => each.port ?? [])])
+  return {
+    networks: [...new Set([...(ranges?.networks ?? []), podNetworkOf(address)])],
+    ports: ports.has(anyPort) || ports.size > maxListedPorts ? [anyPort] : [...ports],
+  }
 }
 
 async function writeCheck(

@@ -20,6 +20,7 @@ import { RequestHash } from '../balance/request-hash.ts'
 import { RoundRobin } from '../balance/round-robin.ts'
 import type { EdgeListener } from '../edge/listener.ts'
 import { importRefusal } from '../imports.ts'
+import { compilePodRanges } from '../kubernetes.ts'
 import { isHttpLike } from '../protocol.ts'
 import { compileRoutes } from '../gateway-routes.ts'
 import { Memo } from '../memo.ts'
@@ -140,8 +141,8 @@ export interface SidecarPlan {
   names: ReadonlyMap<string, NameResource>
   /** Real addresses that lead into the mesh, as `host:port`. */
   captured: ReadonlySet<string>
-  /** See `podNetworkOf`. */
-  podNetworks: ReadonlySet<string>
+  /** False for an address and port that cannot be those of a pod in the mesh. See `PodRanges`. */
+  mayBePod(address: string, port: number): boolean
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
@@ -257,8 +258,8 @@ class Compiler {
       chains: this.#chains(),
       names: new Map(allOf(this.#resources, 'name').map(({ name, value }) => [name, value])),
       ...this.#memo.part('captured', this.#version('captured', self.service), () => {
-        const { addresses, podNetworks } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
-        return { captured: new Set(addresses), podNetworks: new Set(podNetworks) }
+        const { addresses, podRanges = [] } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
+        return { captured: new Set(addresses), mayBePod: compilePodRanges(podRanges) }
       }),
       jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
       listeners: allOf(this.#resources, 'listener').map(({ value }) => value),

@@ -345,8 +345,11 @@ const kinds = {
   upstream: UpstreamResource,
   chain: ChainResource,
   name: NameResource,
-  /** Real addresses that lead into the mesh, as `host:port`, and the networks in which others may (`podNetworkOf`). */
-  captured: z.object({ addresses: z.array(z.string()), podNetworks: z.array(z.string()).optional() }),
+  /** Real addresses that lead into the mesh, as `host:port`, and the `PodRanges` of each partition, in which others may. */
+  captured: z.object({
+    addresses: z.array(z.string()),
+    podRanges: z.array(z.object({ networks: z.array(z.string()), ports: z.array(z.number()) })).optional(),
+  }),
   'jwt-provider': JwtProviderResource,
   endpoints: Endpoints,
   exported: SniRoute,

@@ -1,14 +1,21 @@
 /** Chooses the backend for a connection to a Kubernetes Service, as kube-proxy chooses an endpoint: at random, or by session affinity. */
 import { LRUCache } from 'lru-cache'
-import { addressOf, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
+import { addressOf, type Backend } from '../../mesh/plan/snapshot.ts'
 import { nameLimits } from '../../wire/name-subscriptions.ts'
 
 export class BackendChoice {
   /** The id of the last backend of each Service port with session affinity. */
   #last: LRUCache<string, string> | undefined
 
-  pick(key: string, { backends = [], affinityMs }: NameResource, allowsPlaintext: boolean): Backend | undefined {
-    const usable = allowsPlaintext ? backends : backends.filter(each => each.upstream)
+  /** Backends that cannot be reached are used only if no other is left. The instances of a mesh name may change before this list does. */
+  pick(
+    key: string,
+    backends: readonly Backend[],
+    affinityMs: number | undefined,
+    reaches: (backend: Backend) => boolean,
+  ): Backend | undefined {
+    const reachable = backends.filter(reaches)
+    const usable = reachable.length > 0 ? reachable : backends
     if (affinityMs === undefined) return atRandom(usable)
     const last = (this.#last ??= new LRUCache({ max: nameLimits.count })).get(key)
     const chosen = usable.find(each => idOf(each) === last) ?? atRandom(usable)

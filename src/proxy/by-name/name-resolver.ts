@@ -7,9 +7,8 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { hostPort, splitHostPort, type HostPort } from '../../lib/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/shell-word.ts'
-import { podNetworkOf } from '../../mesh/kubernetes.ts'
 import { hostOf } from '../../mesh/mesh-names.ts'
-import { names, type NameRefusal, type NameResource, type Self } from '../../mesh/plan/snapshot.ts'
+import { names, type Backend, type NameRefusal, type NameResource, type Self } from '../../mesh/plan/snapshot.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { nameLimits } from '../../wire/name-subscriptions.ts'
 import { BackendChoice } from './backend-choice.ts'
@@ -46,10 +45,12 @@ export class NameResolver {
     return plan?.kind === 'sidecar' && plan.captured.has(key) ? key : undefined
   }
 
-  /** True if the address may be that of a pod in the mesh. `route` finds out. */
-  isInPodNetwork(address: string): boolean {
-    const { plan } = this.#control
-    return plan?.kind === 'sidecar' && plan.podNetworks.size > 0 && plan.podNetworks.has(podNetworkOf(address))
+  /** The key of an address that may be that of a pod in the mesh; `route` finds out. Undefined if that would wait for an agent that is away. */
+  podKey({ host, port }: HostPort): string | undefined {
+    const { plan, connected } = this.#control
+    if (plan?.kind !== 'sidecar' || !plan.mayBePod(host, port)) return undefined
+    const key = hostPort(host, port)
+    return connected || plan.names.has(key) ? key : undefined
   }
 
   /** The upstream, if the current plan has it. */
@@ -66,16 +67,13 @@ export class NameResolver {
     return this.#find(key, true) ?? this.#resolve(key, true)
   }
 
-  /** False if a first call to the key would have to wait for an agent that is away. */
-  canLookUp(key: string): boolean {
-    return this.#control.connected || this.#control.names?.has(key) === true
-  }
-
   #find(key: string, allowsPlaintext: boolean): UpstreamPort | HostPort | undefined {
     const name = this.#control.names?.get(key)
-    const backend = name?.backends && this.#choice.pick(key, name, allowsPlaintext)
+    const portOf = ({ upstream }: Backend) => this.#outbound.named(nameKey(upstream!))
+    const usable = name?.backends?.filter(each => allowsPlaintext || each.upstream)
+    const backend = usable && this.#choice.pick(key, usable, name!.affinityMs, each => !each.upstream || portOf(each)?.reaches() === true)
     const plaintext = backend?.plaintext && { host: backend.plaintext.address, port: backend.plaintext.port }
-    const upstream = plaintext ? undefined : this.#outbound.named(backend ? nameKey(backend.upstream!) : key)
+    const upstream = plaintext ? undefined : backend ? portOf(backend) : this.#outbound.named(key)
     // A client agent also sends the names that other processes of this proxy have asked for.
     if ((backend || upstream?.isOnDemand) && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
     return plaintext ?? upstream

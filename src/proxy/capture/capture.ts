@@ -185,11 +185,10 @@ export class Capture {
     const { outbound, resolver } = this.#parts
     const to = originalDestination(client)
     const key = to && (isVirtualAddress(to.host) ? to.host : resolver.capturedKey(to))
-    const isOfPod =
-      key === undefined && to !== undefined && resolver.isInPodNetwork(to.host) && resolver.canLookUp(hostPort(to.host, to.port))
-    if (key === undefined && !isOfPod) return this.#serveOutside(client, to)
+    const podKey = key === undefined && to ? resolver.podKey(to) : undefined
+    if (key === undefined && podKey === undefined) return this.#serveOutside(client, to)
     outbound.track(client)
-    void this.#serveMesh(client, key ?? hostPort(to!.host, to!.port), isOfPod ? to : undefined)
+    void this.#serveMesh(client, key ?? podKey!, key === undefined ? to : undefined)
   }
 
   /** `otherwise` is called without the mesh unless the agent knows it as a pod's port. A pod with a sidecar refuses such a call by itself. */

@@ -88,6 +88,12 @@ export function refusedTunnel(router: Router): Refused | undefined {
   return routed && refusalOf(router.target(routed.resolver)?.plan.problem)
 }
 
+/** True also if the target depends on the request. */
+export function reachesTarget(router: Router): boolean {
+  const routed = router.route(noRequest)
+  return routed === undefined || router.target(routed.resolver)?.reaches === true
+}
+
 /** Why the peer refuses a connection, if its terms say so. */
 export function shareEndOf(router: Router): string | undefined {
   const routed = router.route(noRequest)

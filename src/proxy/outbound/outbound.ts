@@ -25,7 +25,7 @@ import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { Client } from './outbound-request.ts'
-import { dialForRequests, refusedTunnel, serveOutboundTcp, shareEndOf } from './outbound-tcp.ts'
+import { dialForRequests, reachesTarget, refusedTunnel, serveOutboundTcp, shareEndOf } from './outbound-tcp.ts'
 import { PlainHttp1 } from './plain-http1.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Router } from './router.ts'
@@ -71,6 +71,8 @@ export interface UpstreamPort {
   adopt(socket: ClientSocket): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
+  /** False if it is known that no endpoint can be reached. */
+  reaches(): boolean
   /** Set if no import allows a connection to it. An HTTP upstream refuses each request instead, because routes may lead elsewhere. */
   refusal(): Refused | undefined
 }
@@ -253,6 +255,7 @@ export class Outbound {
       ...planned,
       http1,
       refusal: () => (isHttpLike(protocol) ? undefined : refusedTunnel(open.router)),
+      reaches: () => reachesTarget(open.router),
       key: keyOf(planned),
       connections,
       port: () => listen.port || open.listener?.port,
@@ -348,7 +351,8 @@ function drainListener(open: OpenListener, next: ListenerPlan | undefined): void
   for (const [socket, served] of open.connections) {
     served?.reauthorize()
     retire(socket, served)
-    if (next && next.protocol !== open.protocol) served?.closeWhenIdle?.()
+    // An idle connection could only get errors from now on. That of a Kubernetes Service may find another backend when it is opened again.
+    if (next ? next.protocol !== open.protocol : open.isOnDemand) served?.closeWhenIdle?.()
   }
 }
 

@@ -180,7 +180,9 @@ function describeDecision(
   const isResource = pod && (!entry || (isObject(entry['Meta']) && entry['Meta']['external-source'] === 'kubernetes'))
   const allowIt = isResource ? allowByResource(caller, service, pod.namespace) : byCommand
   const origin =
-    pod?.mode === 'observe' ? `the namespace ${pod.namespace} has the mode observe${decision.allow ? '' : ', which allows gateways nothing'}` : `default_intention_policy ${defaultAction}`
+    pod?.mode === 'observe'
+      ? `the namespace ${pod.namespace} has the mode observe${decision.allow ? '' : ', which allows gateways nothing'}`
+      : `default_intention_policy ${defaultAction}`
   if (decision.malformed)
     return {
       text: 'the path is malformed: the sidecar answers with 400',

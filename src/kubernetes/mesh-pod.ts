@@ -46,7 +46,7 @@ export function meshPodOf(pod: Pod): MeshPod | undefined {
     uid,
     labels,
     service,
-    workload: workloadOf(pod),
+    workload: config.cronJob ?? workloadOf(pod),
     facts: podFactsOf(pod),
     notice,
     node: nodeName(service, name, uid),

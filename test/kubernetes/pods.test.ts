@@ -158,6 +158,13 @@ t.test('the webhook claims nothing, refuses what it cannot inject, and renews it
   }
   t.match(await review('shop'), /"uid":"1","allowed":true.*"patch":/)
   t.equal(api.objects.get(namesPath)!['data'], undefined)
+  const owned = (kind: string, name: string) => ({
+    metadata: { ownerReferences: [{ kind, name, controller: true }] },
+    spec: { containers: [] },
+  })
+  api.put('/apis/batch/v1/namespaces/shop/jobs/by-hand', owned('CronJob', 'report'))
+  const { patch } = JSON.parse(await review('shop', owned('Job', 'by-hand'))).response
+  t.match(Buffer.from(patch, 'base64').toString(), '"isthmus.mesh/service":"report"', 'a manual run has the name of its CronJob')
   api.put('/api/v1/namespaces/typo', { metadata: { labels: { 'isthmus.mesh/inject': 'true' } } })
   t.match(await review('typo'), /"allowed":false.*inject=enabled/)
   t.match(await review('shop', {}), /"allowed":false/)

@@ -2,6 +2,7 @@
 import { isObject } from '../../lib/shape.ts'
 import type { Handler, Labels, PodTemplate, Service } from '../api/objects.ts'
 import { Annotations, portOf } from '../inject/annotations.ts'
+import { podConfigOf } from '../pod/pod-config.ts'
 import { workloadOf } from '../service-names.ts'
 
 export const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
@@ -42,7 +43,7 @@ function outlastsDrain({ httpGet, sleep, exec }: Handler): boolean {
 }
 
 function ownerOf(pod: PodTemplate): string {
-  const name = workloadOf(pod)
+  const name = podConfigOf(pod)?.cronJob ?? workloadOf(pod)
   const owner = pod.metadata?.ownerReferences?.find(each => each.controller)
   if (!owner) return `pod/${pod.metadata?.name ?? name}`
   const parent = owner.kind === 'Job' ? 'cronjob' : pod.metadata?.labels?.['rollouts-pod-template-hash'] ? 'rollout' : 'deployment'

@@ -22,6 +22,8 @@ export interface InjectOptions {
   resourceRules?: readonly ResourceRule[]
   /** For the template in a manifest, which has no owner yet. */
   workload?: string | undefined
+  /** The owner of the pod's Job, which only a server can look up. */
+  cronJob?: string | undefined
   /** Only a server knows which names are free. */
   chooseName?: (wanted: WantedName) => ChosenName
 }
@@ -124,7 +126,7 @@ function nameOf(pod: PodTemplate, annotated: string | undefined, options: Inject
   if (annotated !== undefined) checkServiceName(annotated)
   const given = annotated ?? (pod.spec.serviceAccountName || 'default')
   const isDerived = given === 'default'
-  const name = isDerived ? (options.workload ?? workloadOf(pod)) : given
+  const name = isDerived ? (options.workload ?? options.cronJob ?? workloadOf(pod)) : given
   if (!name) throw refused(`the pod has no name; set serviceAccountName, or the annotation ${apiGroup}/connect-service`)
   if (options.chooseName) return options.chooseName({ name, isDerived })
   if (!isDerived && !nameProblem(name)) return { service: name }
@@ -155,6 +157,7 @@ function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations,
     furtherNames: further.map(({ service }, i) => ({ service, port: chosenPorts[i + 1]! })),
     openPorts: annotations.list(openPortsAnnotation, 'numbers or names of ports', text => portOf(text, apps)),
     routesByPort: true,
+    cronJob: options.cronJob,
     ...(podModes.some(each => each === namespace.labels?.[labels.inject]) && { isAdopted: true }),
     tags: annotations.list('service-tags', 'tags', text => text),
     meta,

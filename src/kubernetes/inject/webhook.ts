@@ -89,13 +89,17 @@ async function admit(pod: PodTemplate, name: string, cluster: Cluster, chooseNam
   const { settings, names, rootsPem: ca } = cluster
   const { metadata: namespace } = await cluster.meshNamespace(name)
   const resourceRules = cluster.resourceRules(name)
-  const {
-    service,
-    names: all,
-    patch,
-    warnings,
-  } = injectPod(pod, { settings, ca, namespace, resourceRules, chooseName, probeKey: randomUUID() })
+  const cronJob = await cronJobOf(pod, name, cluster)
+  const injection = injectPod(pod, { settings, ca, namespace, resourceRules, chooseName, cronJob, probeKey: randomUUID() })
+  const { service, patch, warnings } = injection
   if (service === undefined) return { allowed: true, warnings }
-  for (const each of all ?? [service]) names.check(each, name)
+  for (const each of injection.names ?? [service]) names.check(each, name)
   return { allowed: true, warnings, patchType: 'JSONPatch', patch: Buffer.from(JSON.stringify(patch)).toString('base64') }
+}
+
+/** A run that was started by hand has any name, and must get the identity of the scheduled ones. */
+async function cronJobOf(pod: PodTemplate, namespace: string, { client }: Cluster): Promise<string | undefined> {
+  const job = pod.metadata?.ownerReferences?.find(each => each.controller && each.kind === 'Job')
+  const found = job && (await client.find<PodTemplate>(`/apis/batch/v1/namespaces/${namespace}/jobs/${encodeURIComponent(job.name)}`))
+  return found?.metadata?.ownerReferences?.find(each => each.kind === 'CronJob')?.name
 }

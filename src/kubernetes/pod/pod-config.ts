@@ -26,6 +26,8 @@ export const PodConfig = z.object({
   service: z.string(),
   /** Why `service` is a qualified name. */
   notice: z.string().optional(),
+  /** The owner of the pod's Job. */
+  cronJob: z.string().optional(),
   server: z.string(),
   partition: z.string().optional(),
   port: port.optional(),

@@ -113,6 +113,7 @@ t.test('in a partition of its own, a namespace repeats a name without getting it
   const exported = [{ peer: 'west' }, { partition: 'staging' }]
   await apply('isthmus', resource('ExportedServices', 'default', { services: [{ name: 'api', consumers: exported }] }))
   await responds(t, twin, 'http://api.virtual.default.ap.consul', /^403 /)
+  await responds(t, twin, 'http://api.shop', /^403 /)
   await sh('kubectl delete -n staging pod/client')
 })
 

@@ -6,6 +6,7 @@ import t from 'tap'
 const needs: Record<string, string[]> = {
   tutorial: [],
   services: ['tutorial'],
+  ports: ['tutorial'],
   pods: ['tutorial'],
   disruptions: ['tutorial', 'pods'],
 }

@@ -8,6 +8,8 @@ kind: ClusterRole
 metadata: { name: isthmus }
 rules:
   - { apiGroups: [''], resources: [pods, services, namespaces], verbs: [get, list, watch] }
+  # To name a pod after the CronJob that owns its Job.
+  - { apiGroups: [batch], resources: [jobs], verbs: [get] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [''], resources: [limitranges, resourcequotas], verbs: [list, watch] }
   - { apiGroups: [''], resources: [events], verbs: [create] }

@@ -1,9 +1,10 @@
 /** The flags that limit the requests of a caller or a peer. */
 import { InvalidArgumentError, type Command } from 'commander'
+import { readRate } from '../mesh/config/rate.ts'
 import { wholeNumber } from './command.ts'
 
 export interface QuotaFlags {
-  rate?: { count: number; seconds: number }
+  rate?: NonNullable<ReturnType<typeof readRate>>
   burst?: number
   concurrency?: number
 }
@@ -22,14 +23,14 @@ export function withQuotaFlags(command: Command): Command {
 /** The members that the flags set, in the API's form. */
 export function quotaOf({ rate, burst, concurrency }: QuotaFlags): Record<string, number> {
   return {
-    ...(rate && { RequestsPerSecond: rate.count / rate.seconds, RequestsMaxBurst: rate.seconds > 1 ? rate.count : 0 }),
+    ...(rate && { RequestsPerSecond: rate.requestsPerSecond, RequestsMaxBurst: rate.requestsMaxBurst }),
     ...(burst !== undefined && { RequestsMaxBurst: burst }),
     ...(concurrency !== undefined && { MaxConcurrentRequests: concurrency }),
   }
 }
 
 function parseRate(text: string): QuotaFlags['rate'] {
-  const [, count, unit = 's'] = /^(\d{1,9})(?:\/(s|m|min|h))?$/.exec(text) ?? []
-  if (count === undefined) throw new InvalidArgumentError('write a rate such as 100/s, 600/m or 1000/h.')
-  return { count: Number(count), seconds: { s: 1, h: 3600 }[unit] ?? 60 }
+  const rate = readRate(text)
+  if (rate === undefined) throw new InvalidArgumentError('write a rate such as 100/s, 600/m or 1000/h.')
+  return rate
 }

@@ -14,6 +14,7 @@ import { followServices } from './controllers/cluster-ips.ts'
 import { followConfigEntries } from './controllers/config-entries.ts'
 import { followDeletedPods } from './controllers/deleted-pods.ts'
 import { postEvents } from './controllers/events.ts'
+import { followExternalNames } from './controllers/external-names.ts'
 import { followPods } from './controllers/instances.ts'
 import { followPeerings } from './controllers/peerings.ts'
 import { publish } from './controllers/publish.ts'
@@ -29,6 +30,7 @@ const controllers = [
   followPods,
   followDeletedPods,
   followServices,
+  followExternalNames,
   followConfigEntries,
   followPeerings,
   locateCalls,

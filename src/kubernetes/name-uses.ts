@@ -2,6 +2,9 @@
 import type { Tables } from '../agent/catalog/tables.ts'
 import { isObject } from '../lib/shape.ts'
 import { configEntryName } from '../mesh/config/config-entry-check.ts'
+import { isOfCommand, resourcesOfItem } from '../mesh/config/claims.ts'
+import type { ConfigEntry } from '../mesh/config/config-entry.ts'
+import { entryOfItems, hasItems, itemsOf, type Item } from '../mesh/config/entry-items.ts'
 import { podMeta } from '../mesh/kubernetes.ts'
 import { isSameName } from '../mesh/service-name.ts'
 import { sourceMeta } from './resources/status.ts'
@@ -38,10 +41,17 @@ function matchesAll(match: object): boolean {
 
 /** Names a rule for this name that the namespace has not written: an entry of any kind, or a share of a peer. */
 export function foreignRuleFor(tables: Tables, service: string, namespace: string): string | undefined {
-  const entry = tables.configEntries().value.find(each => !each.meta?.[sourceMeta]?.startsWith(`${namespace}/`) && mentions(each, service))
+  const entry = tables.configEntries().value.find(each => mentions(foreignPart(each, namespace), service))
   if (entry) return `${entry.kind}/${configEntryName(entry)}`
   const peering = tables.peerings().value.find(each => each.terms?.grants.some(({ caller }) => isSameName(caller, service)))
   return peering && `a share of the peer ${peering.name}`
+}
+
+/** The entry without what the resources of the namespace define. */
+function foreignPart(entry: ConfigEntry, namespace: string): ConfigEntry | undefined {
+  if (!hasItems(entry)) return entry.meta?.[sourceMeta]?.startsWith(`${namespace}/`) ? undefined : entry
+  const isForeign = (item: Item) => isOfCommand(entry, item) || resourcesOfItem(entry, item).some(by => by.split('/')[1] !== namespace)
+  return entryOfItems(entry.kind, entry.name, itemsOf(entry).filter(isForeign))
 }
 
 /** Every field counts, so that a new one is not overlooked. Those beside a `peer` name that peer's services. */

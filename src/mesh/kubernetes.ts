@@ -9,6 +9,20 @@ export const podStatusPort = 20_200
 /** A check of the pod's node. Only servers write it, and it is critical until they have seen the pod. Its notes are the pod's address. */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 
+/** A Kubernetes Service of the type ExternalName. `domain` is that of the cluster. */
+export interface ExternalName {
+  namespace: string
+  name: string
+  domain: string
+  target: string
+}
+
+/** The expiry that the `for` of a Share resource got for one caller. It outlives the resource, so that a re-created one does not renew the share. */
+export interface SharePeriod {
+  forMs: number
+  expiresAt: string
+}
+
 /** A Kubernetes Service, with the ports that lead into the mesh. One without such a port is stored for its names, which win over imported host patterns. */
 export interface ClusterIp {
   namespace: string

@@ -27,6 +27,8 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   replaceRequests: z.boolean().optional(),
   members: names,
   hostHeader: z.string().optional(),
+  /** Peers whose suspension is lifted (mesh/config/suspension.ts). Such a request has no services or callers. */
+  resume: names,
 })
 
 /** The response to both. */
@@ -67,4 +69,8 @@ export interface ShareRow {
   Members?: string[] | undefined
   /** The Host that the app gets from all callers. */
   HostHeader?: string | undefined
+  /** The Kubernetes resource that defines the intention, as kubectl takes it. */
+  Resource?: string | undefined
+  /** The row is not a share: it says that Kubernetes resources cannot share the service with the peer. */
+  Suspension?: { Text: string; Advice: string } | undefined
 }

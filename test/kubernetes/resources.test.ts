@@ -91,7 +91,7 @@ t.test('removing the last source or consumer revokes its access', async t => {
     t.equal(stored(), undefined)
   }
   const exported = (...consumers: object[]) => apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers }] })
-  t.same([await exported({ peer: 'west' }), await exported()], ['True', 'True'])
+  t.same([await exported({ peer: 'west' }), await exported()], ['True there is no peering west yet', 'True'])
   t.same(parts.tables.configEntry('exported-services', 'default').value!.services, [])
 })
 
@@ -108,6 +108,7 @@ t.test('an ImportedServices resource is the entry of its peer, and stays when it
 
 t.test('an expired source becomes a denial', async t => {
   const { parts, apply } = await startScene(t)
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
   const sources = [{ name: 'web', peer: 'west', action: 'allow', expiresAt: new Date(Date.now() + 500).toISOString() }]
   t.match(await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources }), /^True/)
   await eventually(() => parts.tables.configEntry('service-intentions', 'api').value?.sources[0]?.action === 'deny')
@@ -117,6 +118,7 @@ t.test('an expired source becomes a denial', async t => {
 
 t.test('a clock that is set back does not revive an expired source', async t => {
   const { parts, apply } = await startScene(t)
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
   const nowMs = Date.now()
   const web = { name: 'web', peer: 'west', action: 'allow', expiresAt: new Date(nowMs + 3_600_000).toISOString() }
   const actionAfter = async (...sources: object[]) => {

@@ -11,7 +11,7 @@ import { Closing } from '../../src/lib/closing.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { podCheck, podMeta } from '../../src/mesh/kubernetes.ts'
 import { ProxyConfig } from '../../src/mesh/service.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp, type AgentPartsOptions } from '../support/agent-parts.ts'
 import { eventually } from '../support/until.ts'
 import { FakeApi } from './fake-api.ts'
 import { FakeSlices } from './fake-slices.ts'
@@ -19,10 +19,15 @@ import { FakeSlices } from './fake-slices.ts'
 export const namesPath = corePath('isthmus', 'configmaps', 'isthmus-names')
 export const customPath = (namespace: string, rest: string) => `/apis/isthmus.mesh/v1alpha1/namespaces/${namespace}/${rest}`
 
-export async function startScene(t: { teardown(close: () => Promise<void>): void }, more: Partial<Settings> = {}, datacenter = 'east') {
+export async function startScene(
+  t: { teardown(close: () => Promise<void>): void },
+  more: Partial<Settings> = {},
+  datacenter = 'east',
+  options: AgentPartsOptions = {},
+) {
   const closing = new Closing()
   t.teardown(() => closing.close())
-  const agent = closing.keep(await agentWithHttp({ acl: {}, datacenter, defaultAction: 'deny' }), each => each.close())
+  const agent = closing.keep(await agentWithHttp({ acl: {}, datacenter, defaultAction: 'deny', ...options }), each => each.close())
   const { parts } = agent
   const api = await new FakeApi().start(agent, closing)
   api.put(namesPath)

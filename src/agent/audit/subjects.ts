@@ -33,6 +33,7 @@ export const subjects: readonly Subject[] = [
     group: configGroups[kind] ?? 'config',
     value: configEntry,
   })),
+  { prefix: keys.suspension(''), kind: 'suspension', group: 'exports', value: only('services', 'since') },
   {
     prefix: keys.peering(''),
     kind: 'peering',

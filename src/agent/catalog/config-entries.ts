@@ -5,6 +5,9 @@
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import { ownPortMark } from '../../mesh/acl/defaults-permissions.ts'
+import { keepClaims } from '../../mesh/config/claims.ts'
+import type { ItemEntry } from '../../mesh/config/entry-items.ts'
+import type { Suspension } from '../../mesh/config/suspension.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../mesh/config/restrictions.ts'
@@ -14,8 +17,9 @@ import { isHttpLike, protocolOf } from '../../mesh/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { importsFormat, newerMembersFormat } from './open-store.ts'
-import type { Compare, Op, Store } from '../store/store.ts'
+import type { Compare, Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
+import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
 import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { keys } from './keys.ts'
@@ -32,8 +36,11 @@ const newerMembers =
   /"(contains)":"[^"]|"(ignoreCase|caseInsensitive|disableAutoHostRewrite)":true|"(requestNormalization|rateLimits)":\{|"(expiresAt|peerLimits|requestsPerSecond)":|"(\w+Timeout)Ms":-/
 
 export class ConfigEntries {
-  /** Called with a stored entry before it is changed or deleted. A controller that owns the entry throws. */
-  beforeChange: ((current: ConfigEntry) => void) | undefined
+  /**
+   * Set on Kubernetes, and called before a stored entry is changed or deleted. The controller throws if it would undo that change. `overridden`: the peers
+   * whose resources the change suspends.
+   */
+  beforeChange: ((current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]) => void) | undefined
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
@@ -60,7 +67,7 @@ export class ConfigEntries {
     const name = configEntryName(given)
     return this.#commit(given.kind, () => {
       const current = this.#tables.configEntry(given.kind, name).value
-      const next = keepRestrictions(isComplete ? undefined : current, given)
+      const next = keepClaims(current, keepRestrictions(isComplete ? undefined : current, given))
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
@@ -74,52 +81,85 @@ export class ConfigEntries {
     })
   }
 
-  /** Stores what `compute` makes of the entries of shares, in one transaction. Returns the entries that differ. */
-  changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<{ before?: ShareEntry; after: ShareEntry }[]> {
-    const tables = this.#tables
-    return this.#commit('exported-services', () => {
-      const compare = new Map<string, Compare>()
-      const read = <K extends ShareEntry['kind']>(kind: K, name: string): EntryOf<K> | undefined => {
-        const key = keys.configEntry(kind, name)
-        const entry: EntryOf<K> | undefined = tables.configEntry(kind, name).value
-        compare.set(key, unchanged(key, entry))
-        return entry
-      }
-      const partition = tables.partitionName
-      const next = compute({
-        partition,
-        exports: read('exported-services', partition),
-        intentions: name => read('service-intentions', name),
-        resolver: name => tables.configEntry('service-resolver', name).value,
-        defaults: name => tables.configEntry('service-defaults', name).value,
-        protocol: name => tables.protocol(name).value,
-        isService: name =>
-          [tables.instances(name), tables.connectInstances(name)].some(each => each.value.length > 0) ||
-          (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, name).value),
-      })
-      const ops: Op[] = []
-      const result = next.flatMap(entry => {
+  /**
+   * Stores what `compute` makes of the entries of shares, in one transaction. Returns the entries that differ. `suspends`: the same transaction stores the
+   * suspensions that this function returns, and the change may override the Kubernetes resources of their peers.
+   */
+  async changeShares(
+    compute: (entries: ShareEntries) => ShareEntry[],
+    isDryRun = false,
+    suspends?: (entries: ChangeView) => Suspension[],
+  ): Promise<{ before?: ShareEntry; after: ShareEntry }[]> {
+    const changes = await this.#change(isDryRun, view => {
+      const suspensions = suspends?.(view) ?? []
+      const peers = suspensions.map(each => each.peer)
+      const entries = compute(view).map(entry => {
         const { kind, name } = entry
-        const before = read(kind, name)
         // The Meta of an entry survives its last export.
         const isEmpty =
           kind === 'service-intentions'
             ? entry.sources.length === 0
             : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
-        const after = isEmpty ? entry : this.#checked(entry)
-        if (isEmpty ? before === undefined : isSameRecord(before, after)) return []
-        for (const each of this.#checkTogether(kind, name, isEmpty ? undefined : after, next)) compare.set(each.key, each)
+        return { kind, name, given: entry, entry: isEmpty ? undefined : keepClaims(view.entry(kind, name), this.#checked(entry), peers) }
+      })
+      return { entries, suspensions }
+    })
+    return changes.map(({ before, change }) => ({ ...(before && { before: before as ShareEntry }), after: change.entry ?? change.given }))
+  }
+
+  /** Stores entries with the claims that they have, in one transaction. For the controller of Kubernetes resources. */
+  async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
+    await this.#change(false, view => {
+      const entries = compute(view).map(({ kind, name, entry }) => ({ kind, name, entry: entry && this.#checked(entry) }))
+      return { entries, suspensions: [] }
+    })
+  }
+
+  /** The servers of an earlier release, which ignore imports and suspensions. */
+  get unawareServers(): string[] {
+    return this.#olderServers?.(importsFormat) ?? []
+  }
+
+  /** Lets Kubernetes resources share with the peer again. */
+  resume(peer: string): Promise<void> {
+    return this.#commit('exported-services', () => ({ result: undefined, ops: [{ op: 'delete', key: keys.suspension(peer) }] }))
+  }
+
+  #change<C extends EntryChange>(
+    isDryRun: boolean,
+    compute: (view: ChangeView) => { entries: C[]; suspensions: Suspension[] },
+  ): Promise<{ before: ItemEntry | undefined; change: C }[]> {
+    return this.#commit('exported-services', () => {
+      const compare = new Map<string, Compare>()
+      const view = changeView(this.#tables, compare)
+      const { entries, suspensions } = compute(view)
+      const overridden = suspensions.map(each => each.peer)
+      const ops = suspensions.flatMap(each =>
+        isSameRecord(view.suspension(each.peer), each) ? [] : putRecord(keys.suspension(each.peer), each),
+      )
+      const result = entries.flatMap(change => {
+        const { kind, name, entry } = change
+        const before = view.entry(kind, name)
+        if (entry ? isSameRecord(before, entry) : before === undefined) return []
+        for (const each of this.#checkTogether(kind, name, entry, entries, overridden)) compare.set(each.key, each)
         const key = keys.configEntry(kind, name)
-        ops.push(isEmpty ? { op: 'delete', key } : putRecord(key, after))
-        if (beginsChain(kind)) {
+        ops.push(entry ? putRecord(key, entry) : { op: 'delete', key })
+        if (entry && beginsChain(kind)) {
           const claim = this.#virtualIps.claim('', name)
           ops.push(...claim.ops)
           for (const each of claim.compare) compare.set(each.key, each)
         }
-        return [{ ...(before && { before }), after }]
+        return [{ before, change }]
       })
       return isDryRun ? { result } : { result, ops, compare: [...compare.values()] }
     })
+  }
+
+  /** The form in which a complete `write` would store the entry. Throws if it is invalid by itself. */
+  validated<E extends ConfigEntry>(entry: E): E {
+    const next = keepRestrictions(undefined, this.#checked(entry)) as E
+    refuseUnenforced(next, this.#tables)
+    return next
   }
 
   /** The stored form. Throws if the entry is invalid by itself. */
@@ -185,15 +225,20 @@ export class ConfigEntries {
   }
 
   /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */
-  #checkTogether(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined, together: readonly ShareEntry[] = []): Compare[] {
+  #checkTogether(
+    kind: ConfigEntryKind,
+    name: string,
+    next: ConfigEntry | undefined,
+    together: readonly EntryChange[] = [],
+    overridden: readonly string[] = [],
+  ): Compare[] {
     const current = this.#tables.configEntry(kind, name).value
-    if (current) this.beforeChange?.(current)
+    if (current) this.beforeChange?.(current, next, overridden)
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
-    const others = together.map(entry => ({ kind: entry.kind, name: entry.name, entry }))
-    const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }, others) : undefined
+    const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }, together) : undefined
     if (problem !== undefined) throw new MeshError('invalid', problem)
     if (kind !== 'service-defaults' && kind !== 'proxy-defaults') return []
     const compare: Compare[] = []
@@ -256,7 +301,7 @@ export class ConfigEntries {
   }
 
   #refuseIfMisread(entry: ConfigEntry): void {
-    const unaware = entry.kind === 'imported-services' ? (this.#olderServers?.(importsFormat) ?? []) : []
+    const unaware = entry.kind === 'imported-services' ? this.unawareServers : []
     if (unaware.length > 0)
       throw new MeshError('invalid', `the servers ${unaware.join(', ')} would not enforce imported-services; update them first`)
     const older = this.#olderServers?.(newerMembersFormat) ?? []

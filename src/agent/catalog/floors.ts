@@ -87,6 +87,9 @@ const listed: ReadonlySet<string> = new Set([
   'pod',
   'service-route',
   'cluster-ip',
+  'external-name',
+  'suspension',
+  'share-period',
   'member',
   'partitions',
 ])

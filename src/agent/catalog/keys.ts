@@ -66,6 +66,13 @@ export const keys = {
   pod: (address: string) => `pod/${part(address)}`,
   /** -> PodRanges. */
   podRanges: () => 'pod-ranges/all',
+  /** -> ExternalName. */
+  externalName: (namespace: string, name: string) => `external-name/${part(namespace)}/${part(name)}`,
+  /** -> Suspension, of the Kubernetes resources that share with a peer. */
+  suspension: (peer: string) => `suspension/${part(peer)}`,
+  /** -> SharePeriod. */
+  sharePeriod: (peer: string, service: string, caller: string) =>
+    `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,
   /** -> Partition, for each but the default one. */
   partition: (name: string) => `partitions/${part(name)}`,
   /** -> CaConfiguration. */

@@ -4,6 +4,7 @@ import { messageOf } from '../../lib/errors.ts'
 import { expiryPollMs } from '../../lib/expiry.ts'
 import type { Logger } from '../../lib/log.ts'
 import { whenDue } from '../../lib/validity.ts'
+import { sourceMeta } from '../../mesh/config/claims.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { expire, hasLostTerms } from '../../mesh/config/shares.ts'
 import { actingAs } from '../audit/actor.ts'
@@ -87,7 +88,7 @@ export class ShareExpiry {
     for (const { name, sources, meta, modifyIndex } of tables.configEntries('service-intentions').value) {
       if (this.#subscription === undefined || !sources.some(hasLostTerms) || this.#searched.get(name) === modifyIndex) continue
       // The controller has the terms in the resource, and would undo this write.
-      if (meta?.['k8s-resource'] !== undefined) continue
+      if (meta?.[sourceMeta] !== undefined) continue
       try {
         const changes = (history ??= await audit.history('service-intentions'))
         await actingAs(undefined, () => configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes)))

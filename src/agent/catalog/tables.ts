@@ -5,7 +5,8 @@
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/protocol.ts'
 import type { HealthCheck } from '../../mesh/check.ts'
-import type { ClusterIp, PodRanges, PodRecord, ServiceRoute } from '../../mesh/kubernetes.ts'
+import type { Suspension } from '../../mesh/config/suspension.ts'
+import type { ClusterIp, ExternalName, PodRanges, PodRecord, ServiceRoute, SharePeriod } from '../../mesh/kubernetes.ts'
 import { restartsOf } from '../../mesh/gateway-restarts.ts'
 import type { Node } from '../../mesh/node.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
@@ -68,6 +69,9 @@ export class Tables {
   readonly #serviceRoutes: RecordTable<ServiceRoute>
   readonly #pods: RecordTable<PodRecord & { address: string }>
   readonly #podRanges: RecordTable<PodRanges>
+  readonly #externalNames: RecordTable<ExternalName>
+  readonly #suspensions: RecordTable<Suspension & { modifyIndex: number }>
+  readonly #sharePeriods: RecordTable<SharePeriod>
   readonly #partitions: RecordTable<Partition>
   /** The holder of each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
@@ -89,6 +93,9 @@ export class Tables {
     { prefix: 'service-route/', apply: change => this.#serviceRoutes.apply(change) },
     { prefix: 'pod/', apply: change => this.#pods.apply(change) },
     { prefix: 'pod-ranges/', apply: change => this.#podRanges.apply(change) },
+    { prefix: 'external-name/', apply: change => this.#externalNames.apply(change) },
+    { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
+    { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
     {
@@ -131,6 +138,9 @@ export class Tables {
     this.#serviceRoutes = new RecordTable(topics, 'service-route')
     this.#pods = new RecordTable(topics, 'pod')
     this.#podRanges = new RecordTable(topics, 'pod-ranges')
+    this.#externalNames = new RecordTable(topics, 'external-name')
+    this.#suspensions = new RecordTable(topics, 'suspension')
+    this.#sharePeriods = new RecordTable(topics, 'share-period')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
     this.#private = ownTables(topics, this)
@@ -421,6 +431,18 @@ export class Tables {
     return this.#podRanges.get('all')
   }
 
+  externalNames(): Reading<ExternalName[]> {
+    return this.#externalNames.list()
+  }
+
+  suspensions(): Reading<(Suspension & { modifyIndex: number })[]> {
+    return this.#suspensions.list()
+  }
+
+  sharePeriod(peer: string, service: string, caller: string): SharePeriod | undefined {
+    return this.#sharePeriods.get(peer, service, caller).value
+  }
+
   kv(key: string): Reading<KvRecord | undefined> {
     return this.#kv.get(key)
   }
@@ -515,6 +537,9 @@ export class Tables {
       this.#serviceRoutes,
       this.#pods,
       this.#podRanges,
+      this.#externalNames,
+      this.#suspensions,
+      this.#sharePeriods,
       this.#caRoots,
       this.#partitions,
       ...this.#private,

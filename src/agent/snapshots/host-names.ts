@@ -1,21 +1,42 @@
 /**
  * The imported host names that a sidecar resolves. In a pod, local Kubernetes Services win over patterns, whether or not they have a ready pod: two clusters
- * often have the same member names, and a local broker that restarts must not be replaced by the peer's.
+ * often have the same member names, and a local broker that restarts must not be replaced by the peer's. A Service of the type ExternalName
+ * is a further host of the mesh name or imported host that it leads to.
  */
-import { domainOf, serviceOfHost } from '../../mesh/imported-hosts.ts'
+import { domainOf, serviceOfHost, type ImportedHost } from '../../mesh/imported-hosts.ts'
 import { importedHosts } from '../../mesh/imports.ts'
-import { podMeta } from '../../mesh/kubernetes.ts'
-import type { HostNames } from '../../mesh/mesh-names.ts'
+import { podMeta, type ExternalName } from '../../mesh/kubernetes.ts'
+import { parseMeshName, type HostNames } from '../../mesh/mesh-names.ts'
 import type { NodeService } from '../../mesh/service.ts'
 import type { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
-/** `meta` is that of the sidecar's registration. */
-export function hostNamesOf(
-  meta: NodeService['meta'],
-  reads: ReadSet,
-  tables: Pick<SnapshotTables, 'configEntries' | 'clusterIps'>,
-): HostNames {
+type Source = Pick<SnapshotTables, 'configEntries' | 'clusterIps' | 'externalNames'>
+
+/** `sidecar` is the registration of the sidecar. */
+export function hostNamesOf(sidecar: Pick<NodeService, 'meta' | 'proxy'>, reads: ReadSet, tables: Source): HostNames {
+  const imported = importedNames(sidecar.meta, reads, tables)
+  const aliases = sidecar.meta?.[podMeta.uid] ? reads.read(tables.externalNames()).flatMap(each => aliasesOf(each, sidecar, imported)) : []
+  if (aliases.length === 0) return imported
+  const localHosts = imported.localHosts?.filter(host => !aliases.some(each => each.host === host))
+  // The first exact host wins, so a namespace cannot redirect a host that the operator has imported.
+  return { importedHosts: [...(imported.importedHosts ?? []), ...aliases], ...(localHosts?.length && { localHosts }) }
+}
+
+/** With capture, the app's resolver completes a short name. Without it, the sidecar gets the name as it is in the URL. */
+function aliasesOf(
+  { namespace, name, domain, target }: ExternalName,
+  { meta, proxy }: Pick<NodeService, 'meta' | 'proxy'>,
+  imported: HostNames,
+): ImportedHost[] {
+  const found = parseMeshName(target, { ...imported, datacenter: '' })
+  if (!found || found.partition) return []
+  const short = [`${name}.${namespace}.svc`, `${name}.${namespace}`, ...(namespace === meta?.[podMeta.namespace] ? [name] : [])]
+  const hosts = [`${name}.${namespace}.svc.${domain}`, ...(proxy.mode === 'transparent' ? [] : short)]
+  return hosts.map(host => ({ host, peer: found.peer, service: found.service }))
+}
+
+function importedNames(meta: NodeService['meta'], reads: ReadSet, tables: Source): HostNames {
   const all = importedHosts(reads.read(tables.configEntries('imported-services')))
   if (all.length === 0) return {}
   if (!meta?.[podMeta.uid] || all.every(each => domainOf(each) === each.host)) return { importedHosts: all }

@@ -145,7 +145,7 @@ function sidecarSelf(
     ...(mesh?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
     ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
     ...consentOf(instance.service, builder, context),
-    ...(instance.service.kind === 'connect-proxy' && hostNamesOf(instance.service.meta, builder, tables)),
+    ...(instance.service.kind === 'connect-proxy' && hostNamesOf(instance.service, builder, tables)),
     ...(metrics && { metrics }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),

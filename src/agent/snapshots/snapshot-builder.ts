@@ -28,6 +28,8 @@ export type SnapshotTables = Pick<
   | 'protocol'
   | 'peering'
   | 'peerings'
+  | 'externalNames'
+  | 'suspensions'
   | 'trustBundle'
   | 'importedServices'
   | 'preparedQueries'

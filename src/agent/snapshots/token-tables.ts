@@ -52,6 +52,8 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     protocol: service => tables.protocol(service),
     peering: name => tables.peering(name),
     peerings: () => tables.peerings(),
+    externalNames: () => tables.externalNames(),
+    suspensions: () => tables.suspensions(),
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
     preparedQueries: () => tables.preparedQueries(),

@@ -6,6 +6,7 @@ import { encode } from '../../lib/shape.ts'
 import { membersOf } from '../../mesh/config/share-members.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { isSuspended, resumeAdvice, suspensionText } from '../../mesh/config/suspension.ts'
 import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from '../../mesh/config/shares.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/freshness.ts'
@@ -190,7 +191,8 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
     if (entry && source)
       return hasExpired(source) ? { text: expiryText(entry, source), next: renewalAdvice(entry, source, Date.now()) } : undefined
   }
-  return undefined
+  const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
+  return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined
 }
 
 /** The sidecars of a service, those on this node first. */

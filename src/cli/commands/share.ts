@@ -32,6 +32,7 @@ interface Flags extends QuotaFlags {
   replace?: boolean
   members?: string[]
   hostHeader?: string
+  resume?: string[]
   dryRun?: boolean
   format: string
 }
@@ -56,6 +57,11 @@ export function registerShare(program: Command, context: CliContext): void {
       HostHeader: flags.hostHeader,
     }
     const Limits = quotaOf(flags)
+    if (flags.resume) {
+      if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits }).some(each => each !== undefined))
+        throw new UserError('Write it as: isthmus share --resume PEER')
+      return change(call, 'PUT', { Resume: flags.resume })
+    }
     if (Object.values({ ...terms, ...Limits, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
       return list(call)
     if (args.length === 0 || flags.with === undefined) throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER')
@@ -85,6 +91,7 @@ export function registerShare(program: Command, context: CliContext): void {
     .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
   withFormat(withQuotaFlags(share))
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')
+    .option('--resume <peer>', 'let Kubernetes resources share with this peer again, after unshare --peer', commaSeparated)
     .option(...dryRun)
 
   const unshare = agentCommand<Flags>(program, 'unshare', 'Revoke shares, also on open connections', context, async call => {
@@ -120,7 +127,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)
   // A server of an earlier release has no report.
-  if (!result.Access && !flags.dryRun && Diff.length > 0) await warnOfDetached(call, Services)
+  if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)
 }
 
 /** A mistyped name must not look like a revocation. */
@@ -146,9 +153,11 @@ async function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff,
 
 async function list({ client, flags, args, context }: AgentCall<Flags>): Promise<void> {
   const all = await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath))
-  const rows = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
+  const chosen = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so callers are missing'])
-  if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(rows))
+  if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(chosen))
+  const rows = chosen.filter(row => !row.Suspension)
+  printNotes(context, [...new Set(chosen.flatMap(({ Suspension }) => (Suspension ? `${Suspension.Text}; ${Suspension.Advice}` : [])))])
   if (rows.length === 0)
     return say(
       context,
@@ -162,7 +171,8 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
     row.ExpiresAt || 'never',
   ])
   say(context, table([['Service', 'Caller', 'Access', 'Limits per instance', 'Expires'], ...cells]))
-  const details = rows.flatMap(({ Service, Peer, Members, HostHeader }) => [
+  const details = rows.flatMap(({ Service, Peer, Caller, Members, HostHeader, Resource }) => [
+    ...(Resource ? [`${Service} for ${Caller}@${Peer} comes from Kubernetes: kubectl get ${Resource}`] : []),
     ...(Members ? [`Members of ${Service} for ${Peer}: ${Members.join(', ')}`] : []),
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])

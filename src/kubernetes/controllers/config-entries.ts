@@ -1,26 +1,31 @@
 /**
  * Writes config entries from custom resources. A namespace configures only the services that it owns. An invalid resource keeps its last valid entry, and
- * an entry is deleted only when complete lists show that its resource is gone.
+ * an entry is deleted only when complete lists show that its resource is gone. In the entries of shares and imports, a resource has only its part (entry-parts.ts).
  */
 import { currentActor } from '../../agent/audit/actor.ts'
+import { ownNotes, relatedNotes, subsetNotes } from '../../agent/http/endpoints/write-notes.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
-import { Mesh, type ConfigEntryKind } from '../../mesh/config/config-entry.ts'
-import { entryNotes } from '../../mesh/config/entry-notes.ts'
-import { omittedRestrictions } from '../../mesh/config/restrictions.ts'
-import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
-import { deniedIfExpired, expiryOf, hasExpired, isCaller } from '../../mesh/config/shares.ts'
+import { Mesh, type ConfigEntry, type ConfigEntryKind } from '../../mesh/config/config-entry.ts'
+import { hasItems, isItemKind, itemsOf, type ItemEntry, type ItemKind } from '../../mesh/config/entry-items.ts'
+import { omittedRestrictions, restrictionNotes } from '../../mesh/config/restrictions.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
 import { nameKey } from '../../mesh/service-name.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
-import { resourceKinds } from '../resources/kinds.ts'
+import { entryKinds, sharingKinds, type ResourceKind } from '../resources/kinds.ts'
+import { entryNameNotes } from '../resources/name-notes.ts'
 import { entryName, entryOf } from '../resources/specs.ts'
-import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { asResource, isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { EntryParts, refuseUndone, resourceMeta, withExpiry, type Plan } from './entry-parts.ts'
+import { applySharing } from './sharing.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
-const kinds = resourceKinds.filter(each => each.entry)
+const kinds = [...entryKinds, ...sharingKinds]
 /** A token would otherwise name the server's pod, which peers cannot reach. */
 const throughGateways = { peerThroughMeshGateways: true }
+
+/** For each name, the resource that has precedence. */
+type Holders = Map<string, string>
 
 export function followConfigEntries(scope: Scope): void {
   const { resources, configMaps, namespaces } = scope.cluster
@@ -31,47 +36,87 @@ export function followConfigEntries(scope: Scope): void {
     reconcile: () => reconcile(scope),
   })
   // Each write starts another pass, which resolves dependencies between entries.
-  queue.follow(configMaps).follow(namespaces).followTopics('config')
+  queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'peering')
   for (const mirror of mirrors) queue.follow(mirror, specChange)
   // A revocation through the API would be undone at once. While Kubernetes is unavailable, it is the only way.
-  scope.parts.configEntries.beforeChange = ({ kind, meta }) => {
-    const [namespace, name] = meta?.[sourceMeta]?.split('/') ?? []
-    const plural = kinds.find(each => each.entry === kind)?.plural
-    if (name && plural && currentActor()?.from !== undefined && mirrors.every(each => each.isCurrent))
-      throw new MeshError('conflict', `Kubernetes manages this ${kind} entry; run: kubectl edit ${plural} ${name} -n ${namespace}`)
+  scope.parts.configEntries.beforeChange = (current, next, overridden) => {
+    if (currentActor()?.from === undefined || !mirrors.every(each => each.isCurrent)) return
+    if (hasItems(current)) return refuseUndone(current, next as ItemEntry | undefined, overridden)
+    const [namespace, name] = current.meta?.[sourceMeta]?.split('/') ?? []
+    const plural = entryKinds.find(each => each.entry === current.kind)?.plural
+    if (name && plural)
+      throw new MeshError('conflict', `Kubernetes manages this ${current.kind} entry; run: kubectl edit ${plural} ${name} -n ${namespace}`)
   }
 }
 
 async function reconcile(scope: Scope): Promise<void> {
-  const { tables, configEntries } = scope.parts
+  const entryParts = new EntryParts(scope, kinds)
   const retried: unknown[] = []
-  for (const resourceKind of kinds) {
-    const kind = resourceKind.entry!
-    const holders = new Map<string, string>()
+  for (const kind of kinds) {
+    const holders: Holders = new Map()
     const failed = new Set<string>()
-    for (const resource of resourcesOf(scope, resourceKind)) {
-      const errors = await report(scope, resourceKind, resource, apply(scope, kind, resource, holders))
+    for (const resource of resourcesOf(scope, kind)) {
+      const applied = kind.entry ? apply(scope, entryParts, kind, resource, holders) : applySharing(scope, entryParts, kind, resource)
+      const errors = await report(scope, kind, resource, applied)
       if (errors.length > 0) failed.add(keyOf(resource))
-      retried.push(...errors.filter(each => !(each instanceof MeshError && ['invalid', 'permission-denied'].includes(each.code))))
+      retried.push(
+        ...errors.filter(each => !(each instanceof MeshError && ['invalid', 'bad-request', 'permission-denied'].includes(each.code))),
+      )
     }
-    for (const entry of tables.configEntries(kind).value) {
-      const [name, source] = [configEntryName(entry), entry.meta?.[sourceMeta]]
-      if (source === undefined || holders.has(nameKey(name)) || (failed.has(source) && !hasLostName(scope, source, name))) continue
-      if (kind === 'mesh' && hasGateway(scope)) await asResource(source, 'config delete', () => writeDefaultMesh(scope))
-      else
-        await asResource(source, 'config delete', () => configEntries.delete(kind, name, entry.modifyIndex)).catch((error: unknown) =>
-          retried.push(error),
-        )
-    }
+    if (kind.entry && !isItemKind(kind.entry)) retried.push(...(await collect(scope, kind.entry, holders, failed)))
   }
-  if (hasGateway(scope) && !tables.configEntry('mesh', 'mesh').value) await writeDefaultMesh(scope)
+  retried.push(...(await entryParts.collect()))
+  if (hasGateway(scope) && !scope.parts.tables.configEntry('mesh', 'mesh').value) await writeDefaultMesh(scope)
   if (retried.length > 0) throw retried[0]
 }
 
-/** `holders`: for each name, the resource that has precedence. */
-async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResource, holders: Map<string, string>): Promise<string[]> {
+/** Deletes the entries whose resource is gone. Returns the errors. */
+async function collect(scope: Scope, kind: ConfigEntryKind, holders: Holders, failed: ReadonlySet<string>): Promise<unknown[]> {
+  const { tables, configEntries } = scope.parts
+  const errors: unknown[] = []
+  for (const entry of tables.configEntries(kind).value) {
+    const [name, source] = [configEntryName(entry), entry.meta?.[sourceMeta]]
+    if (source === undefined || holders.has(nameKey(name)) || (failed.has(source) && !hasLostName(scope, source, name))) continue
+    const remove = () =>
+      kind === 'mesh' && hasGateway(scope) ? writeDefaultMesh(scope) : configEntries.delete(kind, name, entry.modifyIndex)
+    await asResource(source, 'config delete', remove).catch((error: unknown) => errors.push(error))
+  }
+  return errors
+}
+
+async function apply(
+  scope: Scope,
+  entryParts: EntryParts,
+  resourceKind: ResourceKind,
+  resource: CustomResource,
+  holders: Holders,
+): Promise<string[]> {
+  const kind = resourceKind.entry!
+  const name = entryName(kind, resource, scope.parts.tables.partitionName)
+  let entry: ConfigEntry | undefined
+  const defined = async () => (entry = await define(scope, kind, resource, holders))
+  const hold = () => holders.set(nameKey(name), keyOf(resource))
+  const notes: string[] = []
+  if (isItemKind(kind))
+    notes.push(...(await entryParts.apply(resourceKind, resource, async () => planOf(scope, kind, name, await defined()), hold)))
+  else await writeWhole(scope, (await defined())!, keyOf(resource))
+  hold()
+  if (!entry) return notes
+  const source = notesSource(scope)
+  return [
+    ...ownNotes(entry, source.datacenter, source.tables.partitionName),
+    ...restrictionNotes(undefined, entry),
+    ...relatedNotes(entry, source),
+    ...subsetNotes(entry, source),
+    ...entryNameNotes(source.tables, entry),
+    ...notes,
+  ]
+}
+
+/** Undefined for intentions without sources. Throws if the resource may not define its entry. */
+async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResource, holders: Holders): Promise<ConfigEntry | undefined> {
   const { cluster, parts } = scope
-  const { tables, configEntries } = parts
+  const { tables } = parts
   const [source, namespace, isTenants] = [keyOf(resource), resource.metadata.namespace!, !isOperators(scope, resource)]
   const name = entryName(kind, resource, tables.partitionName)
   if (name === '' && kind === 'service-intentions')
@@ -84,37 +129,41 @@ async function apply(scope: Scope, kind: ConfigEntryKind, resource: CustomResour
   const holder = holders.get(nameKey(name))
   if (holder !== undefined) throw new MeshError('invalid', `${holder} already defines ${kind} ${name}; merge the two resources`)
   const stored = tables.configEntry(kind, name).value
-  if (isTenants && stored && stored.meta?.[sourceMeta] === undefined)
+  if (isTenants && stored && !hasItems(stored) && stored.meta?.[sourceMeta] === undefined)
     throw new MeshError('invalid', `the entry was written outside Kubernetes; run: isthmus config delete --kind ${kind} --name ${name}`)
   // An invalid resource must not keep the entry of another one alive, unless it is the operator's.
   if (!isTenants || stored?.meta?.[sourceMeta]?.startsWith(`${namespace}/`)) holders.set(nameKey(name), source)
   const defined = entryOf(kind, resource, tables.partitionName)
-  if (!defined) {
-    holders.set(nameKey(name), source)
-    if (stored) await asResource(source, 'config delete', () => configEntries.delete(kind, name, stored.modifyIndex))
-    return []
-  }
-  const entry = { ...defined, meta: { 'external-source': 'kubernetes', [sourceMeta]: source } }
+  if (!defined) return undefined
+  const entry = { ...defined, meta: resourceMeta(source) }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
-  if (entry.kind === 'service-intentions') {
-    const expired = stored?.kind === 'service-intentions' ? stored.sources.filter(hasExpired) : []
-    // A recorded expiry stands, even if the clock was set back.
-    const isRecorded = ({ name: caller, peer = '', expiresAt }: IntentionSource) =>
-      expired.some(each => isCaller(each, { name: caller, peer }) && expiryOf(each) === expiresAt)
-    entry.sources = entry.sources.map(each => deniedIfExpired(each, isRecorded(each) ? Infinity : Date.now()))
-  }
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
-  const [omitted] = stored?.meta?.[sourceMeta] ? [] : omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName))
+  // The sources of commands stay as they are.
+  const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions'
+  const [omitted] = isReplaced ? omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName)) : []
   if (omitted)
     throw new MeshError(
       'invalid',
       `this would remove ${omitted[0]}, set outside Kubernetes; add that field to the resource, with an empty value to remove it`,
     )
+  return entry
+}
+
+function planOf(scope: Scope, kind: ItemKind, name: string, defined: ConfigEntry | undefined): Plan {
+  const entry = defined && (scope.parts.configEntries.validated(defined) as ItemEntry)
+  return ({ view }) => {
+    const items = itemsOf(entry).map(item =>
+      item.type === 'source' ? Object.assign(item, { source: withExpiry(item.source, view.intentions(name)) }) : item,
+    )
+    return { parts: [{ kind, name, items, isWhole: true }] }
+  }
+}
+
+async function writeWhole({ parts: { tables, configEntries } }: Scope, entry: ConfigEntry, source: string): Promise<void> {
+  const stored = tables.configEntry(entry.kind, configEntryName(entry)).value
   const write = () => configEntries.write(entry, stored?.modifyIndex ?? 0, { isComplete: true })
   if (configEntries.compare(entry) !== 'same' && !(await asResource(source, 'config write', write)))
     throw new MeshError('conflict', 'the entry was changed at the same time; retrying')
-  holders.set(nameKey(name), source)
-  return entryNotes(entry)
 }
 
 function hasLostName({ cluster }: Scope, source: string, name: string): boolean {

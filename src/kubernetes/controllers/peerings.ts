@@ -3,12 +3,11 @@ import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
-import { resourceKinds } from '../resources/kinds.ts'
+import { peeringKinds as kinds } from '../resources/kinds.ts'
 import { parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
-const kinds = resourceKinds.filter(each => !each.entry)
 /** On a Secret: the name and id of the peering that its token is for. */
 const peeringAnnotation = `${apiGroup}/peering`
 const digestMeta = 'k8s-token-digest'

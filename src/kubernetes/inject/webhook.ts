@@ -17,9 +17,7 @@ import { readLimited } from '../../lib/read-limited.ts'
 import type { CustomResource, KubeObject, PodTemplate } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import { labels } from '../conventions.ts'
-import { resourceKinds } from '../resources/kinds.ts'
-import { entryOf, parseSpec, PeeringSpec } from '../resources/specs.ts'
-import { partitionOfResource } from '../resources/status.ts'
+import { validateResource } from '../resources/validate.ts'
 import { serverHost } from '../settings.ts'
 import { injectPod, type InjectOptions } from './inject-pod.ts'
 import { PodNames } from './pod-names.ts'
@@ -30,6 +28,7 @@ const Review = z.object({
     uid: z.string(),
     namespace: z.string().regex(/^[a-z0-9-]{1,63}$/),
     object: z.unknown(),
+    oldObject: z.unknown().optional(),
     dryRun: z.boolean().default(false),
   }),
 })
@@ -58,9 +57,10 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
 }
 
 async function review(message: IncomingMessage, cluster: Cluster, podNames: PodNames): Promise<object> {
-  const { uid, namespace, object, dryRun } = Review.parse(JSON.parse((await readLimited(message, maxBytes)).toString())).request
+  const { uid, namespace, object, oldObject, dryRun } = Review.parse(JSON.parse((await readLimited(message, maxBytes)).toString())).request
   const decide = async () => {
-    if (message.url!.startsWith('/validate')) return validate(object as CustomResource, cluster)
+    if (message.url!.startsWith('/validate'))
+      return { allowed: true, warnings: validateResource(object as CustomResource, oldObject as CustomResource | null, cluster) }
     if (message.url!.startsWith('/namespace')) return validateLabel(object as KubeObject, cluster)
     return admit(object as PodTemplate, namespace, cluster, wanted => podNames.choose(wanted, namespace, dryRun))
   }
@@ -69,14 +69,6 @@ async function review(message: IncomingMessage, cluster: Cluster, podNames: PodN
     status: { code: 403, message: messageOf(error) },
   }))
   return { apiVersion: 'admission.k8s.io/v1', kind: 'AdmissionReview', response: { uid, ...response } }
-}
-
-/** Checks only the resource itself, so that resources can be applied in any order. */
-function validate(resource: CustomResource, { settings }: Cluster): object {
-  const entry = resourceKinds.find(each => each.kind === resource.kind)?.entry
-  if (entry) entryOf(entry, resource, partitionOfResource(settings, resource))
-  else parseSpec(PeeringSpec, resource.spec)
-  return { allowed: true }
 }
 
 /** A wrong label would otherwise show only when a pod is deleted and its successor is refused. */

@@ -2,12 +2,15 @@
  * Generates the CustomResourceDefinitions from the schemas of config entries. Unknown fields are preserved, so that the controller refuses them: an
  * intention whose misspelled condition was pruned would allow more than it says.
  */
+import type * as z from 'zod'
 import { wireSchema, type JsonSchema } from '../../lib/wire-schema.ts'
 import { configEntryKinds } from '../../mesh/config/config-entry.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { resourceKinds, type ResourceKind } from './kinds.ts'
+import { ImportSpec, PeerPolicySpec, ShareSpec } from './sharing-specs.ts'
 import { Destination, isManagedField, PeeringSpec } from './specs.ts'
 
+const specs: Record<string, z.ZodType> = { Share: ShareSpec, Import: ImportSpec, PeerPolicy: PeerPolicySpec }
 const open = { 'x-kubernetes-preserve-unknown-fields': true }
 const synced = '.status.conditions[?(@.type=="Synced")]'
 
@@ -18,7 +21,7 @@ export function definitionsTemplate(): string {
 }
 
 function definitionOf({ kind, plural, entry }: ResourceKind): object {
-  const fields = Object.entries(wireSchema(entry ? configEntryKinds[entry] : PeeringSpec)['properties'] as JsonSchema)
+  const fields = Object.entries(wireSchema(entry ? configEntryKinds[entry] : (specs[kind] ?? PeeringSpec))['properties'] as JsonSchema)
   const properties = Object.fromEntries(fields.filter(([name]) => !isManagedField(name)))
   if (entry === 'service-intentions') properties['Destination'] = wireSchema(Destination)
   if (entry === 'imported-services') properties['Peer'] = { type: 'string' }

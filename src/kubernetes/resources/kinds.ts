@@ -1,4 +1,4 @@
-/** The custom resources, with the kinds and plurals of consul-k8s. */
+/** The custom resources, with the kinds and plurals of consul-k8s where it has them. */
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import type { KubeObject } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
@@ -6,11 +6,11 @@ import { apiGroup, apiVersion } from '../conventions.ts'
 export interface ResourceKind {
   kind: string
   plural: string
-  /** Absent for peerings. */
+  /** Set for a resource that has the fields of a config entry. */
   entry?: ConfigEntryKind
 }
 
-export const resourceKinds: readonly ResourceKind[] = [
+export const entryKinds: readonly ResourceKind[] = [
   { kind: 'Mesh', plural: 'meshes', entry: 'mesh' },
   { kind: 'ProxyDefaults', plural: 'proxydefaults', entry: 'proxy-defaults' },
   { kind: 'JWTProvider', plural: 'jwtproviders', entry: 'jwt-provider' },
@@ -23,9 +23,21 @@ export const resourceKinds: readonly ResourceKind[] = [
   { kind: 'ImportedServices', plural: 'importedservices', entry: 'imported-services' },
   { kind: 'IngressGateway', plural: 'ingressgateways', entry: 'ingress-gateway' },
   { kind: 'TerminatingGateway', plural: 'terminatinggateways', entry: 'terminating-gateway' },
+]
+
+export const peerPolicyKind: ResourceKind = { kind: 'PeerPolicy', plural: 'peerpolicies' }
+export const sharingKinds: readonly ResourceKind[] = [
+  peerPolicyKind,
+  { kind: 'Share', plural: 'shares' },
+  { kind: 'Import', plural: 'imports' },
+]
+
+export const peeringKinds: readonly ResourceKind[] = [
   { kind: 'PeeringAcceptor', plural: 'peeringacceptors' },
   { kind: 'PeeringDialer', plural: 'peeringdialers' },
 ]
+
+export const resourceKinds: readonly ResourceKind[] = [...entryKinds, ...sharingKinds, ...peeringKinds]
 
 /** Of one object, or of the collection in all namespaces. */
 export function resourcePath({ plural }: ResourceKind, object?: KubeObject): string {

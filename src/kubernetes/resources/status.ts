@@ -10,8 +10,7 @@ import { apiGroup } from '../conventions.ts'
 import { partitionOfNamespace, type Settings } from '../settings.ts'
 import { resourcePath, type ResourceKind } from './kinds.ts'
 
-/** A key in the metadata of entries and peerings: the resource that they come from. It replaces finalizers. */
-export const sourceMeta = 'k8s-resource'
+export { sourceMeta } from '../../mesh/config/claims.ts'
 
 /** Attributes a write to a custom resource in the audit log. Who edited the resource is in the audit log of Kubernetes. */
 export function asResource<T>(source: string, operation: string, write: () => Promise<T>): Promise<T> {
@@ -45,6 +44,11 @@ export function specChange(current: CustomResource | undefined, former: CustomRe
   const version = ({ metadata }: Partial<CustomResource> = {}) =>
     JSON.stringify([metadata?.uid, metadata?.generation, metadata?.annotations])
   return version(current) === version(former) ? undefined : ''
+}
+
+/** The source of the warnings about a resource. */
+export function notesSource({ cluster: { agent }, parts: { tables } }: Scope) {
+  return { tables, visible: tables, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
 }
 
 /** `applied` resolves with notes for the user. Returns the errors: its own, and that of writing the status. */

@@ -44,14 +44,14 @@ export function omittedRestrictions(stored: ConfigEntry | undefined, entry: Conf
   return missing(keepRestrictions(stored, entry), entry)
 }
 
-/** `entry` is undefined for a deletion. */
-export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigEntry | undefined): string[] {
-  const omitted = entry ? omittedRestrictions(stored, entry) : []
+/** `entry` is undefined for a deletion. A write that `isComplete` keeps nothing that it omits. */
+export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigEntry | undefined, { isComplete = false } = {}): string[] {
+  const omitted = entry && !isComplete ? omittedRestrictions(stored, entry) : []
   const hasDatedDenial = sourcesOf(entry).some(each => each.expiresAt && each.action === 'deny')
   return [
     ...(hasDatedDenial ? ['a denial does not end at ExpiresAt: that time applies if the caller is allowed again'] : []),
     ...omitted.map(([what, removal]) => `this write keeps ${what}; to remove that, write ${removal}`),
-    ...missing(stored, entry && keepRestrictions(stored, entry)).map(([what]) => `this removes ${what}`),
+    ...missing(stored, entry && keepRestrictions(isComplete ? undefined : stored, entry)).map(([what]) => `this removes ${what}`),
   ]
 }
 

@@ -19,6 +19,10 @@ export interface MemberEntries {
 
 const memberFilter = (member: string) => `Service.Meta["${podMeta.name}"] == "${member}" or Service.Meta.${memberMeta} == "${member}"`
 
+export function isMemberSubset(name: string, { filter }: { filter?: string | undefined }): boolean {
+  return filter === memberFilter(name)
+}
+
 export function membersOf({ resolver }: Pick<MemberEntries, 'resolver'>, service: string): string[] {
   return Object.entries(resolver(service)?.subsets ?? {}).flatMap(([name, { filter }]) =>
     filter === memberFilter(name) && isRedirect(resolver(name), service, name) ? name : [],

@@ -9,6 +9,7 @@ import { shellWord } from '../../lib/shell-word.ts'
 import { hostHeaderMeta } from '../match/host-rewrite.ts'
 import { consumersIn, neverExported } from '../routing/exported.ts'
 import { isSameName } from '../service-name.ts'
+import { isOfCommand, kubectlName, resourcesOfItem, withCommandsNeed } from './claims.ts'
 import { ExportedServices, type ServiceDefaults } from './config-entry.ts'
 import { expiryMsOf, IntentionSource, ServiceIntentions, type Permission } from './intention-entry.ts'
 import { quotaText, type Quota } from './quotas.ts'
@@ -71,12 +72,19 @@ export function share(entries: ShareEntries, services: readonly string[], caller
       const before: ExpiredSource | undefined = sources[at]
       const lapsed = membersOf(entries, service).filter(each => before?.beforeExpiry?.members?.includes(each))
       sources = at < 0 ? [...sources, source] : sources.with(at, source)
-      for (const name of [service, ...lapsed, ...(terms.members ?? [])]) exports = withExport(exports, name, caller.peer)
+      for (const name of [service, ...lapsed, ...(terms.members ?? [])]) {
+        exports = withExport(exports, name, caller.peer)
+        if (isOfCommand(entry, { type: 'source', source })) exports = withCommandsNeed(exports, exportItem(name, caller.peer), true)
+      }
     }
     return { ...entry, sources }
   })
   const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withHostHeader(entries, each, terms)])
   return [exports, ...intentions, ...others]
+}
+
+function exportItem(service: string, peer: string) {
+  return { type: 'export', service, peer } as const
 }
 
 function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: ShareTerms): ServiceDefaults[] {
@@ -158,7 +166,7 @@ function withExport(entry: ExportedServices, service: string, peer: string): Exp
 
 /**
  * Revokes the access of callers, by service; a caller without a name is the whole peer. One that a wildcard would still let in gets a denial.
- * A peer loses the export, and those of the members, with its last caller.
+ * A peer loses the export, and those of the members, with its last caller, unless an ExportedServices resource lists it.
  */
 export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, readonly PeerCaller[]>): ShareEntry[] {
   const remaining = (service: string) => {
@@ -189,8 +197,15 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
         sources.splice(denial.name === '*' ? sources.length : 0, 0, denial)
       }
       // Other services may rely on an export of `*`.
-      if (exports && !hasCallers(peer) && (service !== '*' || name === ''))
-        for (const each of [service, ...membersOf(entries, service)]) exports = withoutExport(exports, each, peer)
+      if (!exports || (service === '*' && name !== '')) continue
+      const isNeeded = sources.some(
+        source => source.peer === peer && grantsAccess(source) && isOfCommand(entries.intentions(service), { type: 'source', source }),
+      )
+      for (const each of [service, ...membersOf(entries, service)]) {
+        const isListed = name !== '' && resourcesOfItem(exports, exportItem(each, peer)).some(by => by.startsWith('exportedservices/'))
+        if (!hasCallers(peer) && !isListed) exports = withoutExport(exports, each, peer)
+        else if (!isNeeded) exports = withCommandsNeed(exports, exportItem(each, peer), false)
+      }
     }
     return { ...(entries.intentions(service) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })), sources }
   })
@@ -247,14 +262,16 @@ export function expiryText({ name }: ServiceIntentions, source: IntentionSource)
 }
 
 /** How to renew an expired source, or to extend one that will expire. Ends with the command, which for one that expired early keeps its end. */
-export function renewalAdvice({ name, meta }: ServiceIntentions, source: IntentionSource, nowMs = Infinity): string {
+export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource, nowMs = Infinity): string {
   const verb = hasExpired(source) ? 'renew' : 'extend'
-  const [namespace, resource] = meta?.['k8s-resource']?.split('/').map(shellWord) ?? []
-  if (resource) return `to ${verb} it, set a later expiresAt: kubectl edit serviceintentions ${resource} -n ${namespace}`
+  const item = { type: 'source', source } as const
+  const [resource] = isOfCommand(entry, item) ? [] : resourcesOfItem(entry, item)
+  const field = resource?.startsWith('share/') ? 'another for, or a later until' : 'a later expiresAt'
+  if (resource) return `to ${verb} it, set ${field}: kubectl edit ${kubectlName(resource)}`
   const leftMinutes = Math.floor((Date.parse(expiryOf(source) ?? '') - nowMs) / 60_000)
   const left = leftMinutes < 600 ? `${leftMinutes}m` : `${Math.floor(leftMinutes / 60)}h`
   const ttl = hasExpiredEarly(source, nowMs) ? left : '30d'
-  const command = `isthmus share ${shellWord(name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for ${ttl}`
+  const command = `isthmus share ${shellWord(entry.name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for ${ttl}`
   if (grantOf(source)) return `to ${verb} it on the same terms: ${command}`
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
   return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`

@@ -67,7 +67,7 @@ export interface WhyScene {
   indexOf(kind: ConfigEntryKind, name: string): number | undefined
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
-  /** Set if the intention that decides on this caller of a peer has expired. */
+  /** Set if the intention that decides on this caller of a peer has expired, or if the resources that could share the service are suspended. */
   expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
   chain(service: string): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined

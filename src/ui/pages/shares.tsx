@@ -32,6 +32,7 @@ function useShares(): Loaded<ShareRow[]> {
 
 function termsOf(row: ShareRow): string {
   const { Access, Exported, Limits } = row
+  if (row.Suspension) return `${row.Suspension.Text}; ${row.Suspension.Advice}`
   // The text of an expired share has its former terms in parentheses.
   if (isExpired(row)) return `was ${/\((.*)\)$/s.exec(Access)?.[1] ?? 'shared'}`
   return [!Exported && 'not exported', Access, Limits].filter(Boolean).join('; ')
@@ -101,7 +102,7 @@ export function SharesCard({ service, peer }: ServiceName) {
           <Table
             name="shares"
             rows={rows.filter(isShown)}
-            id={row => JSON.stringify([row.Service, row.Peer, row.Caller])}
+            id={row => JSON.stringify([row.Service, row.Peer, row.Caller, row.Suspension])}
             empty={<Empty title={peer ? `Nothing is shared with ${peer}` : 'Not shared with any peer'} />}
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.Service} peer="" /> },

@@ -6,6 +6,7 @@ import { hostNamesOf } from '../../../src/agent/snapshots/host-names.ts'
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { podMeta } from '../../../src/mesh/kubernetes.ts'
 import { parseImportedHost } from '../../../src/mesh/mesh-names.ts'
+import { ProxyConfig } from '../../../src/mesh/service.ts'
 import { World } from './world.ts'
 
 t.test('local Kubernetes Services win over patterns, and exact hosts over them', async t => {
@@ -30,7 +31,7 @@ t.test('local Kubernetes Services win over patterns, and exact hosts over them',
       ports: [],
     })
   const serviceAt = (host: string, meta: Record<string, string> = { [podMeta.uid]: 'u' }) =>
-    parseImportedHost(host, hostNamesOf(meta, new ReadSet(), world.tables))?.service
+    parseImportedHost(host, hostNamesOf({ meta, proxy: ProxyConfig.parse({}) }, new ReadSet(), world.tables))?.service
   t.equal(serviceAt('kafka-0.brokers.shop.svc'), undefined, 'a member of a local headless Service')
   t.equal(serviceAt('kafka-0.remote.shop.svc'), 'kafka-0', 'a member under another name')
   t.equal(serviceAt('Cart.shop.svc.'), undefined, 'a local Service')

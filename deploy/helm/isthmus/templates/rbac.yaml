@@ -50,5 +50,5 @@ metadata:
   labels: { rbac.authorization.k8s.io/aggregate-to-edit: 'true' }
 rules:
   - apiGroups: [isthmus.mesh]
-    resources: [servicedefaults, serviceintentions, serviceresolvers, servicesplitters, servicerouters]
+    resources: [servicedefaults, serviceintentions, serviceresolvers, servicesplitters, servicerouters, shares, imports]
     verbs: [get, list, watch, create, update, patch, delete]

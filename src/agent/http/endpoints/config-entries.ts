@@ -15,18 +15,14 @@ import {
   parseConfigEntry,
 } from '../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../mesh/config/config-entry-check.ts'
-import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../mesh/config/entry-notes.ts'
 import type { InlineCertificate } from '../../../mesh/config/gateway-entry.ts'
-import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../mesh/config/restrictions.ts'
-import { resolverTimeoutNotes } from '../../../mesh/config/timeout-notes.ts'
-import { beginsChain } from '../../catalog/chains.ts'
-import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
-import { edgeNotes, shownEntry } from '../../catalog/edge-sources.ts'
+import { shownEntry } from '../../catalog/edge-sources.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import { blockingRead } from '../blocking.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
 import { protocolNotes } from './protocol-notes.ts'
+import { ownNotes, relatedNotes, subsetNotes } from './write-notes.ts'
 import { badRequest } from '../errors.ts'
 import { applyFilter } from '../filter.ts'
 import { parseJson } from '../json.ts'
@@ -57,20 +53,22 @@ async function write(call: Call): Promise<Reply> {
   demandOperator(call, changedGuardedSetting(stored, normal))
   const exposesOwnPortOnly = isLimitedToOwnPort(call, stored, normal)
   const exports = () => call.agent.tables.configEntry('exported-services', call.partition).value
+  const source = {
+    tables: call.unfiltered,
+    visible: call.agent.tables,
+    datacenter: call.agent.config.datacenter,
+    trustDomain: call.agent.ca.trustDomain,
+  }
   const notes = [
-    ...entryNotes(entry),
+    ...ownNotes(entry, call.agent.config.datacenter, call.unfiltered.partitionName),
     ...restrictionNotes(stored, normal),
     ...renewalNotes(stored, keepRestrictions(stored, normal), exports),
-    ...datacenterNotes(entry, call.agent.config.datacenter),
-    ...peerHashNotes(entry, () => call.agent.tables.configEntries().value),
-    ...resolverTimeoutNotes(entry, () => call.agent.tables.configEntries().value),
-    ...edgeNotes(entry, call.unfiltered),
+    ...relatedNotes(entry, source),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
-    ...sharedCaNotes(entry, call.unfiltered.partitionName),
   ]
   const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
   const isWritten = await call.agent.configEntries.write(entry, cas, { exposesOwnPortOnly })
-  return json(isWritten, noteHeader([...notes, ...(isWritten ? [...closing, ...subsetNotes(entry, call)] : [])]))
+  return json(isWritten, noteHeader([...notes, ...(isWritten ? [...closing, ...subsetNotes(entry, source)] : [])]))
 }
 
 /** Throws if there is a `setting`, and the token lacks `mesh:write`. */
@@ -87,12 +85,6 @@ function isLimitedToOwnPort(call: Call, stored: ConfigEntry | undefined, next: C
   const foreign = ports.size > 0 && paths.some(each => !ports.has(each.localPathPort))
   demandOperator(call, foreign ? "Expose.Paths to another port than the app's" : undefined)
   return !call.caller.overlooks && !call.caller.may('mesh', 'write')
-}
-
-function subsetNotes(entry: ConfigEntry, { agent, unfiltered }: Call): string[] {
-  if (!beginsChain(entry.kind) || !('name' in entry)) return []
-  const request = { service: entry.name, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
-  return emptySubsetNotes(request, unfiltered, agent.tables)
 }
 
 function checkKeyPair({ certificate, privateKey }: InlineCertificate): void {

@@ -27,7 +27,8 @@ async function offboard(call: Call): Promise<Reply> {
   // The entry and its hosts stay: without them, every service could call the next peering of that name, and the hosts would be resolved by DNS.
   const imports = tables.configEntry('imported-services', peer).value
   const hasCallers = imports?.services.some(each => each.callers.length > 0)
-  if (imports && hasCallers) agent.configEntries.beforeChange?.(imports)
+  const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []
+  if (imports && hasCallers) agent.configEntries.beforeChange?.(imports, { ...imports, services }, [])
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.
   const Removed = [
     ...(peering && peering.state !== 'DELETING'
@@ -46,7 +47,6 @@ async function offboard(call: Call): Promise<Reply> {
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')
   if (imports && hasCallers) {
-    const services = imports.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : []))
     if (!(await agent.configEntries.write({ ...imports, services }, imports.modifyIndex)))
       throw new MeshError('conflict', `the imports of ${peer} were changed at the same time; repeat the command`)
   }

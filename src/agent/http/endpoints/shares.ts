@@ -1,7 +1,7 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
-import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { compareText } from '../../../lib/order.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
+import { kubectlName, resourcesOfItem } from '../../../mesh/config/claims.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
@@ -20,16 +20,14 @@ import {
   type ShareEntries,
   type ShareEntry,
 } from '../../../mesh/config/shares.ts'
-import { memberNamesOf } from '../../../mesh/config/share-members.ts'
-import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../../mesh/config/source-address.ts'
-import { hostHeaderOf, isHostHeader } from '../../../mesh/match/host-rewrite.ts'
-import { parseServiceName } from '../../../mesh/explain/why-report.ts'
-import { isHttpLike } from '../../../mesh/protocol.ts'
-import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
-import { isSameName, memberMeta, nameKey } from '../../../mesh/service-name.ts'
+import { resumeAdvice, suspensionText, widened, type Suspension } from '../../../mesh/config/suspension.ts'
+import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { consumersIn } from '../../../mesh/routing/exported.ts'
+import { isSameName, nameKey } from '../../../mesh/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../wire/shares.ts'
 import { refineActor } from '../../audit/actor.ts'
-import { readChain } from '../../catalog/chains.ts'
+import { changeView, type ChangeView } from '../../catalog/change-view.ts'
+import { callerOf, demandHttp, distinct, readShareRequest, shareNotes, targetsOf, type NotesSource } from '../../catalog/share-request.ts'
 import { reportAccess } from '../access/report.ts'
 import { badRequest } from '../errors.ts'
 import { permission } from '../needs.ts'
@@ -37,8 +35,6 @@ import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 
-/** A member needs up to five writes, and etcd allows 128 in a transaction. */
-const maxMembers = 20
 const texts = { prefix: 'Request decode failed' }
 
 function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
@@ -77,12 +73,19 @@ function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] 
     .sort((a, b) => compareText(a.Service, b.Service) || compareText(a.Peer, b.Peer) || compareText(a.Caller, b.Caller))
 }
 
+function suspensionRows(suspension: Suspension): ShareRow[] {
+  const row = { Peer: suspension.peer, Caller: '', Access: 'denied', Exported: false, ExpiresAt: '', Limits: '', PeerLimits: '' }
+  const Suspension = { Text: suspensionText(suspension), Advice: resumeAdvice(suspension) }
+  return (suspension.services ?? ['*']).map(Service => Object.assign({ Service, Suspension }, row))
+}
+
 function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
   const { paths, methods } = requestTermsOf(source) ?? {}
   const isDenied = accessText(source) === 'denied' || wasDenied(source)
   return {
     Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
+    Resource: resourcesOfItem(entry, { type: 'source', source }).map(kubectlName)[0],
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,
@@ -91,67 +94,59 @@ function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<Sha
 }
 
 async function put(call: Call): Promise<Reply> {
-  const { dryRun, ttlMs, ...request } = decodeBody(call.body, ShareRequest, texts)
-  const [services, callers] = [distinct(request.services), request.callers.map(callerOf)]
-  if (services.length === 0 || callers.length === 0) throw badRequest('name at least one service, and one caller such as web@east')
-  if (ttlMs !== undefined && ttlMs < 1000) throw badRequest('a share lasts for at least 1s')
-  const unusual = request.paths.find(path => !/^\/[^*?#]*$/.test(path))
-  if (unusual !== undefined)
-    throw badRequest(`the path ${JSON.stringify(unusual)} must begin with / and have no * or query: /v1 includes all below it`)
-  const isTcp = (service: string) => !isHttpLike(call.unfiltered.protocol(service).value)
-  if (request.paths.length + request.methods.length > 0 && services.some(isTcp))
-    throw badRequest(
-      `paths and methods need an HTTP service, and ${services.find(isTcp)} is tcp: start it with --protocol http, or share it separately`,
-    )
-  const members = [...new Set(request.members)]
-  if (members.length > 0 && (services.length > 1 || services[0] === '*'))
-    throw badRequest('members belong to one service: share it separately')
-  if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)
-  const { hostHeader } = request
-  if (hostHeader && !isHostHeader(hostHeader))
-    throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
-  if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
-  if (hostHeader && services.some(isTcp))
-    throw badRequest(`a Host header needs an HTTP service, and ${services.find(isTcp)} is tcp: start it with --protocol http`)
+  const { dryRun, ttlMs, resume, ...request } = decodeBody(call.body, ShareRequest, texts)
+  if (resume.length > 0) return resumeResources(call, resume, { ...request, dryRun })
+  const { services, callers, members } = readShareRequest({ ...request, ttlMs })
+  demandHttp({ ...request, services }, call.unfiltered)
   const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const hasExpiry = (service: string, caller: PeerCaller) =>
     call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
   if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
     refineActor({ operation: 'share renewal' })
   const result = await change(call, dryRun, entries => share(entries, services, callers, { ...request, members, expiresAt }))
-  for (const service of services) {
-    for (const { name, peer, limits, expiresAt: end } of call.agent.tables.configEntry('service-intentions', service).value?.sources ?? [])
-      if (name === '*' && (end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
-        result.Warnings.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
-    if (isTcp(service) && !hasSourceAddress(service, call))
-      result.Warnings.push(
-        `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser. To connect from another address, start its sidecar with --source-address 127.0.0.6 (Proxy.Config.${sourceAddressKey})`,
-      )
-    for (const target of targetsOf(service, call).filter(each => !services.includes(each)))
-      result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: share it, too`)
-  }
-  const present = new Set(call.agent.tables.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
-  const absent = members.filter(each => !present.has(each))
-  if (absent.length > 0)
-    result.Warnings.push(
-      `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
-    )
-  if (call.unfiltered.gateways().value.length === 0)
-    result.Warnings.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
+  result.Warnings.push(...shareNotes({ services, callers, members }, notesSource(call)))
+  for (const suspension of call.unfiltered.suspensions().value)
+    if (callers.some(each => each.peer === suspension.peer))
+      result.Warnings.push(`${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)
   return json({ ...result, Access: await reportAccess(call) })
 }
 
-/** True if every sidecar of the service connects from another address than 127.0.0.1. `check` reports those that cannot. */
-function hasSourceAddress(service: string, { unfiltered }: Call): boolean {
-  const sidecars = unfiltered.connectInstances(service).value
-  const ofService = unfiltered.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
-  return sidecars.length > 0 && sidecars.every(each => (sourceAddressOf(each.service.proxy, ofService) ?? ipv4Loopback) !== ipv4Loopback)
+async function resumeResources(
+  call: Call,
+  given: string[],
+  request: { services: string[]; callers: string[]; dryRun: boolean | undefined },
+): Promise<Reply> {
+  if (request.services.length + request.callers.length > 0)
+    throw badRequest('resume applies to all services and callers of the peer: name none')
+  const suspensions = given.map(peer => {
+    const found = call.unfiltered.suspensions().value.find(each => each.peer === nameKey(peer))
+    if (!found) throw badRequest(`the resources that share with ${peer} are not suspended; "isthmus share" lists the suspensions`)
+    return found
+  })
+  demandIntentions(call, suspensions)
+  refineActor({ operation: 'share resume' })
+  if (!request.dryRun) for (const { peer } of suspensions) await call.agent.configEntries.resume(peer)
+  return json({ Diff: suspensions.map(each => `- ${suspensionLine(each)}`), Warnings: [] } satisfies ShareResult)
 }
 
-function targetsOf(service: string, { unfiltered, agent, caller }: Call): string[] {
-  const compiled = readChain(unfiltered, { service, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }).value
-  const targets = compiled.ok ? Object.values(compiled.chain.targets).filter(each => isOwnTarget(each, compiled.chain)) : []
-  return distinct(targets.map(each => each.service)).filter(each => !isSameName(each, service) && caller.may('service', 'read', each))
+function demandIntentions({ caller }: Call, suspensions: readonly Suspension[]): void {
+  const names = suspensions.flatMap(each => each.services ?? '*')
+  caller.demandAll(names.flatMap(name => writePermissions({ kind: 'service-intentions', name })))
+}
+
+function suspensionLine({ peer, services }: Suspension): string {
+  return `suspension/${peer}: no Kubernetes resource shares ${services?.join(', ') ?? 'a service'}`
+}
+
+function notesSource({ unfiltered, agent, caller }: Call): NotesSource {
+  const { datacenter } = agent.config
+  return {
+    tables: unfiltered,
+    visible: agent.tables,
+    datacenter,
+    trustDomain: agent.ca.trustDomain,
+    mayRead: name => caller.may('service', 'read', name),
+  }
 }
 
 async function remove(call: Call): Promise<Reply> {
@@ -169,13 +164,26 @@ async function remove(call: Call): Promise<Reply> {
     const services = distinct(given.length > 0 ? given : ofNamed)
     return unshare(entries, new Map(services.map(each => [each, callers.length > 0 ? callers : distinct(peersOf(each)).map(wholePeer)])))
   }
+  // A mistyped peer gets no suspension.
+  const isKnown = (peer: string) =>
+    call.unfiltered.peering(peer).value ?? rowsOf(call.unfiltered, call.partition).some(each => each.Peer === peer)
+  const suspended = call.agent.configEntries.beforeChange ? distinct(request.peers).map(nameKey).filter(isKnown) : []
+  const since = new Date().toISOString().replace(/\.\d+/, '')
+  const suspends = (view: ChangeView) => suspended.map(peer => widened(view.suspension(peer), peer, request.services, since))
+  const before = new Set(call.unfiltered.suspensions().value.map(suspensionLine))
+  const suspensions = suspends(changeView(call.unfiltered))
   const Unmatched: string[] = []
   const matches = async (services: readonly string[], callers: typeof named) =>
-    diffOf(await call.agent.configEntries.changeShares(entries => permitted(call, revocation(entries, services, callers)), true)).length > 0
+    (await change(call, true, entries => revocation(entries, services, callers), suspends)).Diff.length > 0
   for (const service of request.services) if (!(await matches([service], named))) Unmatched.push(service)
   for (const each of named)
     if (!(await matches(request.services, [each]))) Unmatched.push(each.name ? `${each.name}@${each.peer}` : each.peer)
-  const result = await change(call, request.dryRun, entries => revocation(entries, request.services, named))
+  const result = await change(call, request.dryRun, entries => revocation(entries, request.services, named), suspends)
+  result.Diff.push(...suspensions.map(suspensionLine).flatMap(line => (before.has(line) ? [] : `+ ${line}`)))
+  result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
+  const unaware = suspensions.length > 0 ? call.agent.configEntries.unawareServers : []
+  if (unaware.length > 0)
+    result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)
   // Also without a change: the operator may have mistyped a name, or repeat a revocation that was not confirmed.
   if (!request.dryRun) {
     const services = request.services.length > 0 ? request.services : ['*']
@@ -183,14 +191,19 @@ async function remove(call: Call): Promise<Reply> {
     result.Access = await reportAccess(call, { ...concerned, peers: named.map(each => each.peer) })
   }
   for (const service of request.services) {
-    for (const target of targetsOf(service, call).filter(each => !request.services.includes(each)))
+    for (const target of targetsOf(service, notesSource(call)).filter(each => !request.services.includes(each)))
       result.Warnings.push(`requests for ${service} are routed to ${target}, whose own intentions apply: unshare it, too`)
   }
   return json({ ...result, Unmatched })
 }
 
-async function change(call: Call, isDryRun: boolean | undefined, compute: (entries: ShareEntries) => ShareEntry[]): Promise<ShareResult> {
-  const changes = await call.agent.configEntries.changeShares(entries => permitted(call, compute(entries)), isDryRun)
+async function change(
+  call: Call,
+  isDryRun: boolean | undefined,
+  compute: (entries: ShareEntries) => ShareEntry[],
+  suspends?: (view: ChangeView) => Suspension[],
+): Promise<ShareResult> {
+  const changes = await call.agent.configEntries.changeShares(entries => permitted(call, compute(entries)), isDryRun, suspends)
   const Diff = diffOf(changes)
   // `top` reports an Envoy that comes later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
@@ -235,25 +248,13 @@ function linesOf(entry: ShareEntry): string[] {
   })
 }
 
-function callerOf(text: string): PeerCaller {
-  const name = /[\s,]/.test(text) ? undefined : parseServiceName(text)
-  if (name?.peer) return { name: name.service, peer: name.peer }
-  throw badRequest(
-    `${JSON.stringify(text)} is not a service of a peer: write SERVICE@PEER, or '*@PEER' for all. For local callers, use "isthmus intention"`,
-  )
-}
-
-function distinct(names: readonly string[]): string[] {
-  return [...new Map(names.map(each => [nameKey(each), each])).values()]
-}
-
 export const shareRoutes: Route[] = [
   {
     method: 'GET',
     path: sharesPath,
     needs: permission('mesh', 'read'),
     what: 'lists which services of peers can call which services here',
-    handler: call => json(rowsOf(call.agent.tables, call.partition)),
+    handler: call => json([...rowsOf(call.agent.tables, call.partition), ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]),
   },
   {
     method: 'PUT',

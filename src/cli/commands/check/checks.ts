@@ -210,6 +210,7 @@ async function checkShares(client: AgentClient, sameAgent: string, nowMs: number
   const results: Result[] = []
   const unreachable: (Unreachable & { row: ShareRow })[] = []
   for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
+    if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
     const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
     if (result && 'report' in result) unreachable.push({ ...result, row })
     else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))

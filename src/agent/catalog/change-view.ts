@@ -1,0 +1,52 @@
+/** The entries from which a change of shares or imports is computed. Reading one adds the condition that it is unchanged at the commit. */
+import { claimsOf, withClaims } from '../../mesh/config/claims.ts'
+import type { EntryOf } from '../../mesh/config/config-entry.ts'
+import type { ItemEntry, ItemKind } from '../../mesh/config/entry-items.ts'
+import type { ShareEntries } from '../../mesh/config/shares.ts'
+import type { Suspension } from '../../mesh/config/suspension.ts'
+import type { Compare } from '../store/store.ts'
+import { unchanged } from './commit.ts'
+import { keys } from './keys.ts'
+import type { Tables } from './tables.ts'
+
+export interface ChangeView extends ShareEntries {
+  entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined
+  suspension(peer: string): Suspension | undefined
+}
+
+/** Without `entry`, it is deleted. */
+export interface EntryChange {
+  kind: ItemKind
+  name: string
+  entry: ItemEntry | undefined
+}
+
+export function changeView(tables: Tables, compare = new Map<string, Compare>()): ChangeView {
+  function read<T extends { modifyIndex: number }>(key: string, record: T | undefined): T | undefined {
+    compare.set(key, unchanged(key, record))
+    return record
+  }
+  function entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined {
+    const stored = read<ItemEntry>(keys.configEntry(kind, name), tables.configEntry<ItemKind>(kind, name).value)
+    // The implied claims of an earlier release must not extend to the items that this change adds.
+    return (stored && withClaims(stored, claimsOf(stored))) as EntryOf<K> | undefined
+  }
+  const partition = tables.partitionName
+  return {
+    partition,
+    entry,
+    suspension: peer =>
+      read(
+        keys.suspension(peer),
+        tables.suspensions().value.find(each => each.peer === peer),
+      ),
+    exports: entry('exported-services', partition),
+    intentions: name => entry('service-intentions', name),
+    resolver: name => tables.configEntry('service-resolver', name).value,
+    defaults: name => tables.configEntry('service-defaults', name).value,
+    protocol: name => tables.protocol(name).value,
+    isService: name =>
+      [tables.instances(name), tables.connectInstances(name)].some(each => each.value.length > 0) ||
+      (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, name).value),
+  }
+}

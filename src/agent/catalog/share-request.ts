@@ -1,0 +1,129 @@
+/** Checks a request to share, and words its warnings. The share command and the Share resource both use these functions. */
+import { ipv4Loopback } from '../../lib/dial/loopback.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { quotaText } from '../../mesh/config/quotas.ts'
+import { memberNamesOf } from '../../mesh/config/share-members.ts'
+import type { PeerCaller, ShareTerms } from '../../mesh/config/shares.ts'
+import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../mesh/config/source-address.ts'
+import { parseServiceName } from '../../mesh/explain/why-report.ts'
+import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
+import { isHttpLike } from '../../mesh/protocol.ts'
+import { isOwnTarget } from '../../mesh/routing/exported.ts'
+import { isSameName, memberMeta, nameKey } from '../../mesh/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/service.ts'
+import { readChain } from './chains.ts'
+import type { Tables } from './tables.ts'
+
+/** A member needs up to five writes, and etcd allows 128 in a transaction. */
+const maxMembers = 20
+const badRequest = (text: string) => new MeshError('bad-request', text)
+
+export interface Shared {
+  services: string[]
+  callers: PeerCaller[]
+  members: string[]
+}
+
+/** Throws if the request is invalid by itself. */
+export function readShareRequest(request: ShareTerms & { services: string[]; callers: string[]; ttlMs?: number | undefined }): Shared {
+  const { ttlMs, paths = [], hostHeader } = request
+  const [services, callers, members] = [distinct(request.services), request.callers.map(callerOf), [...new Set(request.members)]]
+  if (services.length === 0 || callers.length === 0) throw badRequest('name at least one service, and one caller such as web@east')
+  if (ttlMs !== undefined && ttlMs < 1000) throw badRequest('a share lasts for at least 1s')
+  const unusual = paths.find(path => !/^\/[^*?#]*$/.test(path))
+  if (unusual !== undefined)
+    throw badRequest(`the path ${JSON.stringify(unusual)} must begin with / and have no * or query: /v1 includes all below it`)
+  if (members.length > 0 && (services.length > 1 || services[0] === '*'))
+    throw badRequest('members belong to one service: share it separately')
+  if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)
+  if (hostHeader && !isHostHeader(hostHeader))
+    throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
+  if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
+  return { services, callers, members }
+}
+
+/** Throws if the terms need HTTP and a service is tcp. `remedy` says how to change its protocol. */
+export function demandHttp(
+  { services, paths = [], methods = [], hostHeader }: ShareTerms & { services: string[] },
+  tables: Tables,
+  remedy = 'start it with --protocol http',
+): void {
+  const tcp = services.find(each => isTcp(each, tables))
+  if (tcp === undefined) return
+  if (paths.length + methods.length > 0)
+    throw badRequest(`paths and methods need an HTTP service, and ${tcp} is tcp: ${remedy}, or share it separately`)
+  if (hostHeader) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
+}
+
+export interface NotesSource {
+  tables: Tables
+  /** The tables as the reader of the notes may see them. */
+  visible: Pick<Tables, 'configEntry' | 'connectInstances'>
+  mayRead: (service: string) => boolean
+  datacenter: string
+  trustDomain: string
+}
+
+/** Call it after the share is stored. */
+export function shareNotes({ services, callers, members }: Shared, source: NotesSource): string[] {
+  const { tables, visible } = source
+  const notes: string[] = []
+  for (const service of services) {
+    for (const { name, peer, limits, expiresAt: end } of visible.configEntry('service-intentions', service).value?.sources ?? [])
+      if (name === '*' && (end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
+        notes.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
+    if (isTcp(service, tables) && !hasSourceAddress(service, tables))
+      notes.push(
+        `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser. To connect from another address, ${sourceAddressAdvice(service, tables)}`,
+      )
+    for (const target of targetsOf(service, source).filter(each => !services.includes(each)))
+      notes.push(`requests for ${service} are routed to ${target}, whose own intentions apply: share it, too`)
+  }
+  const present = new Set(visible.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
+  const absent = members.filter(each => !present.has(each))
+  if (absent.length > 0)
+    notes.push(
+      `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
+    )
+  if (tables.gateways().value.length === 0) notes.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
+  return notes
+}
+
+function isTcp(service: string, tables: Tables): boolean {
+  return !isHttpLike(tables.protocol(service).value)
+}
+
+/** True if every sidecar of the service connects from another address than 127.0.0.1. `check` reports those that cannot. */
+function hasSourceAddress(service: string, tables: Tables): boolean {
+  const sidecars = tables.connectInstances(service).value
+  const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
+  const hasOwn = ({ node, service: { proxy } }: CheckServiceNode) =>
+    tables.pod(node.address).value?.mode !== undefined || (sourceAddressOf(proxy, ofService) ?? ipv4Loopback) !== ipv4Loopback
+  return sidecars.length > 0 && sidecars.every(hasOwn)
+}
+
+function sourceAddressAdvice(service: string, tables: Tables): string {
+  const [namespace] = tables.connectInstances(service).value.flatMap(({ node }) => tables.pod(node.address).value?.namespace ?? [])
+  return namespace === undefined
+    ? `start its sidecar with --source-address 127.0.0.6 (Proxy.Config.${sourceAddressKey})`
+    : `run: kubectl label namespace ${namespace} isthmus.mesh/inject=enforce --overwrite`
+}
+
+/** The other local services that the requests for a service are routed to. */
+export function targetsOf(service: string, { tables, datacenter, trustDomain, mayRead }: NotesSource): string[] {
+  const compiled = readChain(tables, { service, datacenter, trustDomain }).value
+  const targets = compiled.ok ? Object.values(compiled.chain.targets).filter(each => isOwnTarget(each, compiled.chain)) : []
+  return distinct(targets.map(each => each.service)).filter(each => !isSameName(each, service) && mayRead(each))
+}
+
+export function callerOf(text: string): PeerCaller {
+  const name = /[\s,]/.test(text) ? undefined : parseServiceName(text)
+  if (name?.peer) return { name: name.service, peer: name.peer }
+  throw badRequest(
+    `${JSON.stringify(text)} is not a service of a peer: write SERVICE@PEER, or '*@PEER' for all. For local callers, use "isthmus intention"`,
+  )
+}
+
+export function distinct(names: readonly string[]): string[] {
+  return [...new Map(names.map(each => [nameKey(each), each])).values()]
+}

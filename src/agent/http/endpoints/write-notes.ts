@@ -1,0 +1,34 @@
+/** The warnings about an entry that hold as long as it is stored. `config write` and Kubernetes resources both show them. */
+import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
+import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../mesh/config/entry-notes.ts'
+import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
+import { resolverTimeoutNotes } from '../../../mesh/config/timeout-notes.ts'
+import { beginsChain } from '../../catalog/chains.ts'
+import { edgeNotes } from '../../catalog/edge-sources.ts'
+import type { Tables } from '../../catalog/tables.ts'
+import { emptySubsetNotes } from '../../snapshots/empty-subsets.ts'
+
+interface Source {
+  tables: Tables
+  /** The tables as the reader of the notes may see them. */
+  visible: Pick<Tables, 'configEntries' | 'connectInstances'>
+  datacenter: string
+  trustDomain: string
+}
+
+/** These notes reveal nothing that is stored. */
+export function ownNotes(entry: ConfigEntry, datacenter: string, partition: string): string[] {
+  return [...entryNotes(entry), ...datacenterNotes(entry, datacenter), ...sharedCaNotes(entry, partition)]
+}
+
+/** Notes on how the entry works together with the others. */
+export function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
+  const all = () => visible.configEntries().value
+  return [...peerHashNotes(entry, all), ...resolverTimeoutNotes(entry, all), ...edgeNotes(entry, tables)]
+}
+
+/** Call it after the entry is stored. */
+export function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
+  if (!beginsChain(entry.kind) || !('name' in entry)) return []
+  return emptySubsetNotes({ service: entry.name, datacenter, trustDomain }, tables, visible)
+}

@@ -1,0 +1,160 @@
+/** Writes the parts that resources define in entries which commands and other resources also write. All parts of one resource change in one transaction. */
+import { changeView, type ChangeView } from '../../agent/catalog/change-view.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { compareText } from '../../lib/order.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { claimedChanges, claimsOf, kubectlName, resourcesOfItem, sourceMeta } from '../../mesh/config/claims.ts'
+import { ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import { hasItems, itemsOf, itemText, peerOfItem, type Item, type ItemEntry } from '../../mesh/config/entry-items.ts'
+import type { IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { deniedIfExpired, expiryOf, grantsAccess, hasExpired, isCaller } from '../../mesh/config/shares.ts'
+import { protocolOf } from '../../mesh/protocol.ts'
+import { nameKey } from '../../mesh/service-name.ts'
+import { keyOf, type CustomResource } from '../api/objects.ts'
+import type { ResourceKind } from '../resources/kinds.ts'
+import { mergePart, type Part, type Writer } from '../resources/merge.ts'
+import { asResource, isOperators, resourcesOf } from '../resources/status.ts'
+import { PeerRules } from './peer-rules.ts'
+import type { Scope } from './work-queue.ts'
+
+/** A plan is computed again after a conflict, so it must read the entries from `view`. */
+export interface Planning {
+  view: ChangeView
+  rules: PeerRules
+  /** True if all items of the part would be in effect. */
+  fits: (part: Part) => boolean
+}
+
+/** `problems` explains what the resource asks for and the parts leave out. */
+export type Plan = (planning: Planning) => { parts: Part[]; problems?: string[] }
+
+type Place = Pick<Part, 'kind' | 'name'>
+const placeKey = ({ kind, name }: Place) => `${kind}/${nameKey(name)}`
+const idOf = (kind: ResourceKind, resource: CustomResource) => `${kind.kind.toLowerCase()}/${keyOf(resource)}`
+
+/** Lasts for one pass over the resources. */
+export class EntryParts {
+  readonly #scope: Scope
+  /** The precedence of each resource that exists; the lowest wins. */
+  readonly #ranks: Map<string, number>
+  /** The entries in which each resource has items. */
+  readonly #places = new Map<string, Place[]>()
+
+  constructor(scope: Scope, kinds: readonly ResourceKind[]) {
+    this.#scope = scope
+    const all = kinds.flatMap(kind =>
+      resourcesOf(scope, kind).map(each => ({ id: idOf(kind, each), tier: isOperators(scope, each) ? '0' : '1' })),
+    )
+    this.#ranks = new Map(all.sort((a, b) => compareText(a.tier, b.tier)).map(({ id }, rank) => [id, rank]))
+    for (const entry of scope.parts.tables.configEntries().value.filter(hasItems)) {
+      for (const id of new Set(Object.values(claimsOf(entry)).flatMap(each => each.by)))
+        this.#places.set(id, [...(this.#places.get(id) ?? []), { kind: entry.kind, name: entry.name }])
+    }
+  }
+
+  /** Resolves with notes. Rejects if a part of the resource has no effect. If `define` rejects, the resource keeps those of its items that it may still have. */
+  async apply(kind: ResourceKind, resource: CustomResource, define: () => Promise<Plan>, onWritten?: () => void): Promise<string[]> {
+    const id = idOf(kind, resource)
+    const { problems, notes } = await define()
+      .then(plan => this.#write(id, plan, operationsOf(id)[0]))
+      .catch(async (error: unknown) => {
+        await this.#write(id, ({ view }) => ({ parts: this.#heldParts(id, view) }), operationsOf(id)[1])
+        throw error
+      })
+    onWritten?.()
+    if (problems.length > 0) throw new MeshError('permission-denied', [...new Set(problems)].join('; '))
+    return notes
+  }
+
+  /** Removes the items of resources that no longer exist. Returns the errors. */
+  async collect(): Promise<unknown[]> {
+    const errors: unknown[] = []
+    for (const id of this.#places.keys())
+      if (!this.#ranks.has(id))
+        await this.#write(id, () => ({ parts: [] }), operationsOf(id)[1]).catch((error: unknown) => errors.push(error))
+    return errors
+  }
+
+  #heldParts(id: string, view: ChangeView): Part[] {
+    return (this.#places.get(id) ?? []).map(({ kind, name }) => {
+      const entry = view.entry(kind, name)
+      return { kind, name, items: itemsOf(entry).filter(item => resourcesOfItem(entry, item).includes(id)) }
+    })
+  }
+
+  async #write(id: string, plan: Plan, operation: string): Promise<{ problems: string[]; notes: string[] }> {
+    const { tables, configEntries } = this.#scope.parts
+    let outcome = this.#merge(id, plan, changeView(tables))
+    if (outcome.changes.length === 0) return outcome
+    const write = () => configEntries.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
+    await asResource(id.slice(id.indexOf('/') + 1), operation, write)
+    return outcome
+  }
+
+  #merge(id: string, plan: Plan, view: ChangeView) {
+    const namespace = id.split('/')[1]!
+    const rank = (each: string) => this.#ranks.get(each) ?? Infinity
+    const isOfOperator = namespace === this.#scope.cluster.settings.namespace
+    const writer: Writer = { id, namespace, isOperators: isOfOperator, outranks: other => rank(id) < rank(other) }
+    const rules = new PeerRules(this.#scope, writer, view)
+    const merge = (part: Part) => {
+      const refusals = part.items.map(item => rules.refusal(part, item))
+      const accepted = { ...part, items: part.items.filter((_, at) => refusals[at] === undefined) }
+      const stored = view.entry(part.kind, part.name)
+      const merged = mergePart(stored, accepted, writer, { carrier: this.#carrier(part), isByExport: item => rules.isByExport(part, item) })
+      const changes = merged.entry === stored ? [] : [{ kind: part.kind, name: part.name, entry: merged.entry }]
+      return { changes, notes: merged.notes, problems: [...refusals.flatMap(each => each ?? []), ...merged.conflicts] }
+    }
+    const { parts, problems = [] } = plan({ view, rules, fits: part => merge(part).problems.length === 0 })
+    const byPlace = new Map<string, Part>((this.#places.get(id) ?? []).map(place => [placeKey(place), { ...place, items: [] }]))
+    for (const part of parts)
+      byPlace.set(placeKey(part), { ...part, items: [...(byPlace.get(placeKey(part))?.items ?? []), ...part.items] })
+    const merged = [...byPlace.values()].map(merge)
+    return {
+      changes: merged.flatMap(each => each.changes),
+      notes: [...new Set(merged.flatMap(each => each.notes))],
+      problems: [...problems, ...merged.flatMap(each => each.problems)],
+    }
+  }
+
+  /** Service defaults that only carry a Host header leave the protocol as it is without them. */
+  #carrier({ kind, name }: Place): object | undefined {
+    if (kind !== 'service-defaults') return undefined
+    const { tables, configEntries } = this.#scope.parts
+    const protocol = protocolOf(undefined, tables.configEntry('proxy-defaults', 'global').value)
+    const [settings] = itemsOf(configEntries.validated(ServiceDefaults.parse({ kind, name, protocol })))
+    return settings?.type === 'settings' ? settings.fields : undefined
+  }
+}
+
+/** The words of the audit log for a write and for a removal. */
+function operationsOf(id: string): [string, string] {
+  const kind = id.split('/')[0]!
+  return kind === 'share' || kind === 'import' ? [kind, `un${kind}`] : ['config write', 'config delete']
+}
+
+/** The source, or its denial once it has expired. A recorded expiry stands, even if the clock was set back. */
+export function withExpiry(source: IntentionSource, stored: ServiceIntentions | undefined): IntentionSource {
+  const { name, peer = '', expiresAt } = source
+  const isRecorded = stored?.sources.some(each => hasExpired(each) && isCaller(each, { name, peer }) && expiryOf(each) === expiresAt)
+  return deniedIfExpired(source, isRecorded ? Infinity : Date.now())
+}
+
+/** The metadata that marks the entry of a resource. */
+export const resourceMeta = (source: string) => ({ 'external-source': 'kubernetes', [sourceMeta]: source })
+
+/** Throws if a client's change would be undone by a resource. `overridden`: the peers that the change suspends. */
+export function refuseUndone(current: ItemEntry, next: ItemEntry | undefined, overridden: readonly string[]): void {
+  const isMark = (item: Item) => item.type === 'meta' && Object.hasOwn(resourceMeta(''), item.name)
+  const isDenial = (item: Item) => item.type === 'source' && !grantsAccess(item.source)
+  for (const { item, claim, isRemoved } of claimedChanges(current, next)) {
+    const peer = peerOfItem(item)
+    if (claim.by.length === 0 || isMark(item) || overridden.includes(peer ?? '')) continue
+    if (claim.isOfCommand && (!isRemoved || isDenial(item))) continue
+    const override = peer && !isDenial(item) ? `, or override all resources with: isthmus unshare --peer ${shellWord(peer)}` : ''
+    throw new MeshError(
+      'conflict',
+      `Kubernetes manages ${itemText(item)} in ${current.kind}/${current.name}; run: kubectl edit ${kubectlName(claim.by[0]!)}${override}`,
+    )
+  }
+}

@@ -1,0 +1,181 @@
+/** Applies Share, Import and PeerPolicy resources. A Share gets its entries from the same function as `isthmus share`. */
+import { putRecord } from '../../agent/catalog/commit.ts'
+import { keys } from '../../agent/catalog/keys.ts'
+import { demandHttp, shareNotes } from '../../agent/catalog/share-request.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { claimsOf } from '../../mesh/config/claims.ts'
+import { itemKey, itemsOf } from '../../mesh/config/entry-items.ts'
+import { entryNotes } from '../../mesh/config/entry-notes.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
+import { expiryText, grantsAccess, share, type PeerCaller, type ShareEntries } from '../../mesh/config/shares.ts'
+import { isSuspended } from '../../mesh/config/suspension.ts'
+import type { SharePeriod } from '../../mesh/kubernetes.ts'
+import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
+import { protocolOf } from '../../mesh/protocol.ts'
+import type { CustomResource } from '../api/objects.ts'
+import type { ResourceKind } from '../resources/kinds.ts'
+import type { Part } from '../resources/merge.ts'
+import { nameNotes } from '../resources/name-notes.ts'
+import { importsOf, policyNotes, policyOf, shareOf, type ShareDefinition } from '../resources/sharing-specs.ts'
+import { isOperators, notesSource, operatorsOnly } from '../resources/status.ts'
+import { withExpiry, type EntryParts, type Plan, type Planning } from './entry-parts.ts'
+import { policyRefusal } from './peer-rules.ts'
+import type { Scope } from './work-queue.ts'
+
+export function applySharing(scope: Scope, parts: EntryParts, kind: ResourceKind, resource: CustomResource): Promise<string[]> {
+  const apply = (define: () => Promise<Plan>) => parts.apply(kind, resource, define)
+  if (kind.kind === 'Share')
+    return apply(() => defineShare(scope, resource)).then(notes => [...notes, ...notesOfShare(scope, shareOf(resource))])
+  if (kind.kind === 'Import')
+    return apply(() => defineImport(scope, resource)).then(notes => [...notes, ...notesOfImport(scope, importsOf(resource))])
+  return apply(async () => definePolicy(scope, resource)).then(() => policyNotes(resource))
+}
+
+async function defineShare(scope: Scope, resource: CustomResource): Promise<Plan> {
+  const { cluster, parts } = scope
+  const definition = shareOf(resource)
+  const { services, callers, members, terms, forMs } = definition
+  const allowed = callers.filter(({ peer }) => !policyRefusal(cluster, resource.metadata.namespace!, 'shareFrom', peer))
+  if (allowed.length > 0) {
+    await claimNames(scope, resource, [...services, ...members])
+    demandHttp({ ...terms, services }, parts.tables, 'set "protocol: http" in its ServiceDefaults')
+  }
+  if (forMs !== undefined) for (const service of services) for (const caller of allowed) await startPeriod(scope, service, caller, forMs)
+  return planning => {
+    const plans = services.flatMap(service => callers.map(caller => planShare(scope, planning, service, caller, definition)))
+    return { parts: plans.flatMap(each => each.parts), problems: plans.flatMap(each => each.problems ?? []) }
+  }
+}
+
+/** Only another duration starts a new period. */
+async function startPeriod(
+  { parts: { tables, catalog } }: Scope,
+  service: string,
+  { name, peer }: PeerCaller,
+  forMs: number,
+): Promise<void> {
+  const suspension = tables.suspensions().value.find(each => each.peer === peer)
+  if (isSuspended(suspension, service) || tables.sharePeriod(peer, service, name)?.forMs === forMs) return
+  const period: SharePeriod = { forMs, expiresAt: new Date(Date.now() + forMs).toISOString().replace(/\.\d+/, '') }
+  await catalog.change({ ops: [putRecord(keys.sharePeriod(peer, service, name), period)] })
+}
+
+function planShare(scope: Scope, planning: Planning, service: string, caller: PeerCaller, definition: ShareDefinition): ReturnType<Plan> {
+  const { tables, configEntries } = scope.parts
+  const { view, rules, fits } = planning
+  const { terms, members, forMs } = definition
+  const refusal = rules.shareRefusal(service, caller.peer)
+  if (refusal !== undefined) return { parts: [], problems: [refusal] }
+  const period = forMs === undefined ? undefined : tables.sharePeriod(caller.peer, service, caller.name)
+  if (period?.forMs !== forMs) throw new MeshError('conflict', 'the share was resumed or allowed at the same time; retrying')
+  const expiresAt = period?.expiresAt ?? terms.expiresAt
+  const entries = share(withoutShares(scope, view, members), [service], [caller], { ...terms, members, expiresAt })
+  const problems: string[] = []
+  const parts = entries.map((given): Part => {
+    const entry = configEntries.validated(given)
+    const { kind, name } = entry
+    if (entry.kind === 'service-intentions') {
+      const source = withExpiry(entry.sources[0]!, view.intentions(service))
+      if (!grantsAccess(source)) problems.push(`${expiryText(entry, source)}; to renew it, set another spec.for, or a later spec.until`)
+      return { kind, name, items: [{ type: 'source', source }] }
+    }
+    const items = itemsOf(entry).filter(item => {
+      if (item.type === 'settings') return members.includes(name)
+      return item.type === 'meta'
+        ? name === service && kind === 'service-defaults' && item.name === hostHeaderMeta
+        : item.type === 'export' || (item.type === 'member' && members.includes(item.name))
+    })
+    return { kind, name, items }
+  })
+  // Without its intention, the export would leave the caller to the default policy.
+  const isInEffect = problems.length === 0 && fits(parts.find(each => each.kind === 'service-intentions')!)
+  return { parts: parts.filter(each => isInEffect || each.kind !== 'exported-services'), problems }
+}
+
+/** Hides what shares have written, so that `share` returns all that this one needs. */
+function withoutShares({ parts: { tables } }: Scope, view: Planning['view'], members: readonly string[]): ShareEntries {
+  const global = tables.configEntry('proxy-defaults', 'global').value
+  const defaults = (name: string) => {
+    const entry = view.entry('service-defaults', name)
+    const claim = claimsOf(entry)[itemKey({ type: 'settings', fields: {} })]
+    const isOfShares = members.includes(name) && claim && !claim.isOfCommand && claim.by.every(each => each.startsWith('share/'))
+    return entry && !isOfShares ? { ...entry, meta: undefined } : undefined
+  }
+  return { ...view, exports: undefined, intentions: () => undefined, defaults, protocol: name => protocolOf(defaults(name), global) }
+}
+
+function notesOfShare(scope: Scope, definition: ShareDefinition): string[] {
+  const { services, callers } = definition
+  if (services.length === 0) return ['spec.with or spec.services is empty, so nothing is shared']
+  const { others, traffic } = scope.cluster.agent
+  const mayHaveEnvoys = others !== undefined || traffic.reports.hasEnvoys
+  const entries = services.flatMap(service => {
+    const entry = scope.parts.tables.configEntry('service-intentions', service).value
+    return entry
+      ? { ...entry, sources: entry.sources.filter(({ name, peer }) => callers.some(each => each.name === name && each.peer === peer)) }
+      : []
+  })
+  const ends = entries.flatMap(({ sources }) => sources.flatMap(each => (each.expiresAt ? `expires at ${each.expiresAt}` : [])))
+  const notes = [...ends, ...entries.flatMap(each => entryNotes(each, { mayHaveEnvoys }))]
+  return [
+    ...new Set([
+      ...notes,
+      ...shareNotes(definition, { ...notesSource(scope), mayRead: () => true }),
+      ...nameNotes(
+        scope.parts.tables,
+        services,
+        callers.map(each => each.peer),
+      ),
+    ]),
+  ]
+}
+
+async function defineImport(scope: Scope, resource: CustomResource): Promise<Plan> {
+  const entries = importsOf(resource)
+  const refusalOf = (peer: string) => policyRefusal(scope.cluster, resource.metadata.namespace!, 'importInto', peer)
+  const allowed = entries.filter(each => !refusalOf(each.name))
+  const services = allowed.flatMap(each => each.services)
+  if (!isOperators(scope, resource) && services.some(each => each.hosts))
+    throw new MeshError(
+      'permission-denied',
+      `${operatorsOnly(scope, 'spec.hosts').message}, or name the peer's service with a Service of the type ExternalName`,
+    )
+  await claimNames(
+    scope,
+    resource,
+    services.flatMap(each => each.callers),
+  )
+  const parts = allowed.map((entry): Part => {
+    const items = itemsOf(scope.parts.configEntries.validated(entry)).filter(each => each.type === 'import' && (each.caller ?? each.host))
+    return { kind: entry.kind, name: entry.name, items, keepsEntry: true }
+  })
+  return () => ({ parts, problems: entries.flatMap(each => refusalOf(each.name) ?? []) })
+}
+
+function notesOfImport({ parts: { tables } }: Scope, entries: readonly ImportedServices[]): string[] {
+  const callers = entries.flatMap(({ services }) => services.flatMap(each => each.callers))
+  return [
+    ...new Set(entries.flatMap(each => entryNotes(each))),
+    ...nameNotes(
+      tables,
+      callers,
+      entries.map(each => each.name),
+    ),
+  ]
+}
+
+/** The entry exists before the first Import, so that no namespace closes the peer for the others. */
+function definePolicy(scope: Scope, resource: CustomResource): Plan {
+  if (!isOperators(scope, resource)) throw operatorsOnly(scope, 'a PeerPolicy')
+  const { peer, importInto = [] } = policyOf(resource)
+  return () => ({ parts: importInto.length > 0 ? [{ kind: 'imported-services', name: peer, items: [], keepsEntry: true }] : [] })
+}
+
+/** A namespace shares, and imports for, only its own services. */
+async function claimNames(scope: Scope, resource: CustomResource, names: readonly string[]): Promise<void> {
+  if (isOperators(scope, resource)) return
+  const namespace = resource.metadata.namespace!
+  if (names.includes('*')) throw operatorsOnly(scope, 'a resource for all services ("*")')
+  await scope.cluster.meshNamespace(namespace)
+  for (const name of new Set(names)) await scope.cluster.names.claim(name, namespace)
+}

@@ -1,0 +1,116 @@
+/**
+ * Replaces the items that one resource defines in an entry, and keeps those of commands and of other resources. If two writers give an item different
+ * values, a command wins over a resource, and the operator's resources win over those of a namespace. Only the operator's denials and settings replace a command's.
+ */
+import { MeshError } from '../../lib/errors.ts'
+import { isSameJson } from '../../lib/same-json.ts'
+import { shellWord } from '../../lib/shell-word.ts'
+import { claimsOf, kubectlName, withClaims, type Claim } from '../../mesh/config/claims.ts'
+import { entryOfItems, itemKey, itemsOf, itemText, type Item, type ItemEntry, type ItemKind } from '../../mesh/config/entry-items.ts'
+import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
+import { grantsAccess, hasExpired, wasDenied } from '../../mesh/config/shares.ts'
+
+/** The items that a resource defines in one entry. */
+export interface Part {
+  kind: ItemKind
+  name: string
+  items: Item[]
+  /** The resource defines the entry itself, so it replaces the other resources of its kind there. */
+  isWhole?: boolean
+  /** The entry outlives the resource. Without an imported-services entry, every service could call the peer. */
+  keepsEntry?: boolean
+}
+
+export interface Writer {
+  /** As in `Claim.by`. */
+  id: string
+  namespace: string
+  isOperators: boolean
+  outranks(other: string): boolean
+}
+
+export interface Merged {
+  /** The stored entry itself, if nothing changes. */
+  entry: ItemEntry | undefined
+  /** Explains each item that another writer has given another value. */
+  conflicts: string[]
+  notes: string[]
+}
+
+export interface MergeOptions {
+  /** The settings of an entry that exists only for its other items. */
+  carrier?: object | undefined
+  isByExport?: (item: Item) => boolean
+}
+
+type Held = Claim & { item: Item }
+const settingsKey = itemKey({ type: 'settings', fields: {} })
+
+export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Writer, { carrier, isByExport }: MergeOptions = {}): Merged {
+  const claims = claimsOf(stored)
+  const before = new Map(
+    itemsOf(stored).map((item): [string, Held] => [itemKey(item), { item, ...(claims[itemKey(item)] ?? { by: [], isOfCommand: true }) }]),
+  )
+  const isReleased = (id: string) => id === writer.id || (part.isWhole && id.split('/')[0] === writer.id.split('/')[0])
+  const held = new Map([...before].map(([key, each]) => [key, { ...each, by: each.by.filter(id => !isReleased(id)) }]))
+  const [conflicts, notes]: [string[], string[]] = [[], []]
+  for (const item of part.items) {
+    const key = itemKey(item)
+    const present = held.get(key)
+    if (present?.isOfCommand && item.type === 'settings' && part.isWhole && !writer.isOperators)
+      throw new MeshError(
+        'invalid',
+        `the entry was written outside Kubernetes; run: isthmus config delete --kind ${part.kind} --name ${part.name}`,
+      )
+    const isSame = isSameJson(present?.item, item)
+    if (!present || (!isSame && mayReplace(present, item, part, writer)))
+      held.set(key, { item, by: [writer.id], isByExport: isByExport?.(item) || undefined })
+    else {
+      // A claim on a command's item prevents an unshare that this resource would undo.
+      if (isSame || present.isOfCommand) present.by = [...new Set([...present.by, writer.id])].sort()
+      if (isSame && present.by.length === 1 && !present.isOfCommand) present.isByExport = isByExport?.(item) || undefined
+      if (!isSame) conflicts.push(conflictText(present, part))
+      else if (present.isOfCommand && item.type !== 'settings' && (part.isWhole || item.type !== 'export'))
+        notes.push(`${itemText(item)} was also written by a command, and stays when this resource is deleted`)
+    }
+  }
+  for (const [key, each] of held) if (!each.isOfCommand && each.by.length === 0) held.delete(key)
+  if (part.keepsEntry)
+    held.set(settingsKey, { item: { type: 'settings', fields: {} }, by: held.get(settingsKey)?.by ?? [], isOfCommand: true })
+  if (carrier && held.size > 0 && !held.has(settingsKey)) held.set(settingsKey, { item: { type: 'settings', fields: carrier }, by: [] })
+  if (isSameJson(Object.fromEntries(before), Object.fromEntries(held))) return { entry: stored, conflicts, notes }
+  const entry = entryOfItems(
+    part.kind,
+    stored?.name ?? part.name,
+    Array.from(held.values(), each => each.item),
+  )
+  const claimed = [...held].flatMap(([key, { item: _item, ...claim }]) =>
+    claim.isOfCommand && claim.by.length === 0 ? [] : [[key, claim] as const],
+  )
+  return { entry: entry && withClaims(entry, Object.fromEntries(claimed)), conflicts, notes }
+}
+
+function mayReplace(present: Held, item: Item, part: Part, writer: Writer): boolean {
+  const isSettings = item.type === 'settings' && part.isWhole === true
+  if (!present.isOfCommand) return isSettings || present.by.every(each => writer.outranks(each))
+  return writer.isOperators && (isSettings || (item.type === 'source' && !grantsAccess(item.source) && !hasExpired(item.source)))
+}
+
+function conflictText({ item, by, isOfCommand }: Held, { kind, name }: Part): string {
+  const subject = `${itemText(item)} of ${name}`
+  if (!isOfCommand) return `another resource defines ${subject} differently; see: kubectl get ${kubectlName(by[0]!)}`
+  if (item.type !== 'source')
+    return `a command has set ${subject} differently; see: isthmus config read --kind ${kind} --name ${shellWord(name)}`
+  return `a command has set ${subject} differently, and that stays in effect; to replace it, ${removalAdvice(item.source, name)}`
+}
+
+function removalAdvice(source: IntentionSource, service: string): string {
+  const [caller, called] = [source.peer ? `${source.name}@${source.peer}` : source.name, service].map(each => shellWord(each))
+  const command = source.peer ? `isthmus unshare ${called} --with ${caller}` : `isthmus intention delete ${caller} ${called}`
+  if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
+  // Unshare keeps a denial.
+  const isKept = source.peer && (!hasExpired(source) || wasDenied(source))
+  return isKept
+    ? `an operator removes it from service-intentions/${service}, in the web UI or with "isthmus config"`
+    : `an operator runs: ${command}`
+}

@@ -1,0 +1,95 @@
+/** The specs of Share, Import and PeerPolicy. The first two have the arguments and flags of their commands. An empty list grants nothing. */
+import * as z from 'zod'
+import { readShareRequest, type Shared } from '../../agent/catalog/share-request.ts'
+import { readDuration } from '../../lib/duration.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { checkImportedServices, ImportedServices, normaliseImports } from '../../mesh/config/imported-services.ts'
+import { quotaProblem } from '../../mesh/config/quotas.ts'
+import { readRate } from '../../mesh/config/rate.ts'
+import type { ShareTerms } from '../../mesh/config/shares.ts'
+import { parseServiceName } from '../../mesh/explain/why-report.ts'
+import { peerNamePattern } from '../../mesh/peering.ts'
+import type { CustomResource } from '../api/objects.ts'
+import { parseSpec } from './specs.ts'
+
+const names = z.array(z.string().min(1).max(256)).max(50).optional()
+
+export const ShareSpec = z.strictObject({
+  /** Default: the name of the resource. */
+  services: names,
+  with: names,
+  paths: names,
+  methods: names,
+  for: z.string().optional(),
+  /** RFC 3339. */
+  until: z.string().optional(),
+  rate: z.string().optional(),
+  burst: z.number().int().optional(),
+  concurrency: z.number().int().optional(),
+  members: names,
+  hostHeader: z.string().optional(),
+})
+
+export const ImportSpec = z.strictObject({ services: names, for: names, hosts: names })
+
+const namespaces = z.array(z.string().regex(/^(?:\*|[a-z0-9-]{1,63})$/, 'write the name of a namespace, or "*" for all')).optional()
+export const PeerPolicySpec = z.strictObject({
+  /** Default: the name of the resource. */
+  peer: z.string().optional(),
+  shareFrom: namespaces,
+  importInto: namespaces,
+})
+
+export interface ShareDefinition extends Shared {
+  terms: ShareTerms
+  forMs: number | undefined
+}
+
+const invalid = (text: string) => new MeshError('invalid', text)
+
+export function shareOf({ metadata, spec }: CustomResource): ShareDefinition {
+  const { services = [metadata.name], with: callers = [], ...given } = parseSpec(ShareSpec, spec ?? {})
+  const forMs = given.for === undefined ? undefined : readDuration(given.for)
+  if (given.for !== undefined && (forMs === undefined || !/[smhd]$/.test(given.for)))
+    throw invalid('spec.for: write a duration with a unit, such as 12h or 30d')
+  if (given.until !== undefined && (given.for !== undefined || !z.iso.datetime({ offset: true }).safeParse(given.until).success))
+    throw invalid('spec.until: write a time with a zone, such as 2027-01-31T12:00:00Z, and omit spec.for')
+  const rate = given.rate === undefined ? undefined : readRate(given.rate)
+  if (given.rate !== undefined && !rate) throw invalid('spec.rate: write a rate such as 100/s, 600/m or 1000/h')
+  const limits = { ...rate, requestsMaxBurst: given.burst ?? rate?.requestsMaxBurst, maxConcurrentRequests: given.concurrency }
+  const problem = quotaProblem(limits)
+  if (problem !== undefined) throw invalid(`spec.rate, spec.burst or spec.concurrency: ${problem}`)
+  const { paths, methods, members, hostHeader, until: expiresAt } = given
+  const terms = { paths, methods, members, hostHeader, expiresAt, limits }
+  if (services.length === 0 || callers.length === 0) return { services: [], callers: [], members: [], terms, forMs }
+  return { ...readShareRequest({ ...terms, services, callers, ttlMs: forMs }), terms, forMs }
+}
+
+/** One entry for each peer. */
+export function importsOf({ spec }: CustomResource): ImportedServices[] {
+  const { services = [], for: callers = [], hosts } = parseSpec(ImportSpec, spec ?? {})
+  const targets = services.map(text => {
+    const target = parseServiceName(text)
+    if (!target?.peer)
+      throw invalid(`spec.services: ${JSON.stringify(text)} is not a service of a peer; write SERVICE@PEER, such as api@west`)
+    return target
+  })
+  return [...new Set(targets.map(each => each.peer))].map(peer => {
+    const items = targets.filter(each => each.peer === peer).map(({ service }) => ({ name: service, callers, hosts }))
+    const entry = normaliseImports(ImportedServices.parse({ kind: 'imported-services', name: peer, services: items }))
+    const problem = checkImportedServices(entry)
+    if (problem !== undefined) throw invalid(problem.replace(/^Services\[\d+\]\./, ''))
+    return entry
+  })
+}
+
+export function policyOf({ metadata, spec }: CustomResource): z.infer<typeof PeerPolicySpec> & { peer: string } {
+  const { peer = metadata.name, ...lists } = parseSpec(PeerPolicySpec, spec ?? {})
+  if (!peerNamePattern.test(peer)) throw invalid(`${JSON.stringify(peer)} is not the name of a peer; set spec.peer`)
+  return { peer, ...lists }
+}
+
+export function policyNotes(resource: CustomResource): string[] {
+  const { peer, importInto = [] } = policyOf(resource)
+  return importInto.length > 0 ? [`with importInto, a service can call ${peer} only if an import lists it`] : []
+}

@@ -5,6 +5,7 @@ import t from 'tap'
 /** In the order in which they run, each with the files on whose cluster it builds. */
 const needs: Record<string, string[]> = {
   tutorial: [],
+  'two-clusters': ['tutorial'],
   services: ['tutorial'],
   ports: ['tutorial'],
   pods: ['tutorial'],

@@ -13,6 +13,8 @@ interface Candidate {
   endpoint: RouteEndpoint
   isReady: boolean
   isServing: boolean
+  /** Its sidecar would refuse plaintext, so it can serve only with a `target`. */
+  isProtected: boolean
   /** The mesh names of its pod, also if this port is not in the mesh. */
   names: string[]
 }
@@ -38,10 +40,9 @@ export function routeOf(
   if (!main || hasLeft) return undefined
 
   // Like kube-proxy, use terminating pods only if no other is ready.
-  const used = (ready.length > 0 ? ready : candidates.filter(each => each.isServing && each.endpoint.isTerminating)).map(
-    each => each.endpoint,
-  )
-  const endpoints = used.filter(each => each.target || !isMeshOnly).slice(0, snapshotLimits.maxEndpoints)
+  const used = ready.length > 0 ? ready : candidates.filter(each => each.isServing && each.endpoint.isTerminating)
+  const usable = used.filter(each => each.endpoint.target ?? !(isMeshOnly || each.isProtected))
+  const endpoints = usable.slice(0, snapshotLimits.maxEndpoints).map(each => each.endpoint)
   const isAtNamePort = (meshName: string) =>
     !(meshName === main.service && main.isFurther) &&
     ready.every(({ names, endpoint: { target } }) => !names.includes(meshName) || (target?.service === meshName && !target.isFurther))
@@ -70,7 +71,8 @@ function candidatesOf(cluster: Cluster, service: Service, portName: string): Can
       const { ready: isReady = true, serving: isServing = isReady, terminating } = conditions
       const isTerminating = (terminating && !isReady) || undefined
       const endpoint = { address, port, target: record && targetAt(record, port), isTerminating, host, forNodes, forZones }
-      found.set(`${address} ${port}`, { endpoint, isReady, isServing, names: record?.names.map(each => each.service) ?? [] })
+      const isProtected = record !== undefined && record.mode !== 'observe' && !pod!.facts.openPorts.includes(port)
+      found.set(`${address} ${port}`, { endpoint, isReady, isServing, isProtected, names: record?.names.map(each => each.service) ?? [] })
     }
   }
   return [...found].sort(([a], [b]) => a.localeCompare(b)).map(([, each]) => each)

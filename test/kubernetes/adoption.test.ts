@@ -169,6 +169,21 @@ t.test('check warns of observe, and fails while a frontend refuses its callers',
   await gone('plaintext-refused')
 })
 
+t.test('enforce warns of the pods that have not been restarted', async t => {
+  const { addPod, addService, api, slices, problem, gone } = await start(t, 'enforce')
+  addService('shop', 'api')
+  const path = corePath('shop', 'pods', 'api-old')
+  const status = { podIP: '127.9.9.8', conditions: [{ type: 'Ready', status: 'True' }] }
+  api.put(path, { metadata: { labels: { app: 'api' } }, spec: { containers: [] }, status })
+  slices.podChanged(path)
+  t.match(await problem('plaintext-allowed'), { text: /no sidecar, so they accept any caller: api-old/, advice: /rollout restart/ })
+  api.delete(path)
+  slices.podChanged(path)
+  await gone('plaintext-allowed')
+  addPod('shop', 'api', { port: 8080, routesByPort: undefined }).setReady(true)
+  t.match((await problem('plaintext-allowed')).text, /sidecar of an earlier release.*127.0.0.1/)
+})
+
 t.test('a closed port and a lost drain are events and warnings', async t => {
   const { join, event, problem } = await start(t, 'enforce')
   const [api, web] = [await join('api'), await join('web')]

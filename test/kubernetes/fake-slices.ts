@@ -60,7 +60,12 @@ export class FakeSlices {
       const pod = this.#api.objects.get(path) as unknown as Pod
       const [serving, terminating] = [pod.status?.conditions?.[0]?.status === 'True', pod.metadata.deletionTimestamp !== undefined]
       const ready = spec.publishNotReadyAddresses === true || (serving && !terminating)
-      return { addresses: [pod.status!.podIP], conditions: { ready, serving, terminating }, nodeName: pod.spec.nodeName }
+      return {
+        addresses: [pod.status!.podIP],
+        conditions: { ready, serving, terminating },
+        nodeName: pod.spec.nodeName,
+        targetRef: { kind: 'Pod', name: pod.metadata.name },
+      }
     })
     const ports = spec.ports?.map(({ name, port, targetPort = port, protocol }) => ({ name, port: targetPort, protocol }))
     const labels = { 'kubernetes.io/service-name': metadata.name }

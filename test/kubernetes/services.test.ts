@@ -177,6 +177,8 @@ t.test('without consent, and in a pod of an earlier release, observe opens nothi
   await leads(`${address}:9090`, ['not captured'], 'it could not tell a further port from that one')
   await leads(`${earlier.address}:8080`, [`api tcp at ${earlier.address}:20000`], 'its address has the usual server name')
   t.equal(planOf(earlier).self.defaultAction, 'deny')
+  const { address: current } = await startPod('api')
+  await leads(`${address}:9090`, [`9090.port.api tcp at ${current}:20000`], 'during the rollout, that port leads only to the new pods')
 })
 
 t.test('a mesh name leads only to the pods that its Service selects', async t => {

@@ -2,9 +2,11 @@
 import type { Observation, ObservedService } from '../../agent/observed/observations.ts'
 import type { Found } from '../../agent/traffic/problems.ts'
 import { shortTime } from '../../mesh/traffic-summary.ts'
+import { keyOf } from '../api/objects.ts'
 import type { Scope } from '../controllers/work-queue.ts'
-import { labels } from '../conventions.ts'
+import { apiGroup, labels } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'
+import { isFollowed } from '../pod-records.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { Findings } from './findings.ts'
 import { openPortsFix, shownWorkload } from './fixes.ts'
@@ -41,6 +43,7 @@ export function kubernetesProblems(scope: Scope, observed: readonly ObservedServ
       text,
       advice,
     })),
+    ...[...cluster.namespaces.items.keys()].filter(isOwn).flatMap(each => notRestarted(cluster, findings, each)),
     ...[...namespaces].filter(each => findings.isObserving(each)).map(each => observing(each, findings.labelOf(each))),
   ]
 }
@@ -71,6 +74,30 @@ function unreachableServices(findings: Findings, pods: readonly MeshPod[]): Foun
     const advice = `To open its ports to all callers, without mTLS or intentions: ${openPortsFix(workload, [...ports, ...facts.openPorts])}`
     return [{ kind: 'plaintext-refused', service, text, advice }]
   })
+}
+
+/** The label of a namespace does not reach the pods that were created before it, or before an upgrade. */
+function notRestarted({ endpoints }: Scope['cluster'], findings: Findings, namespace: string): Found[] {
+  if (findings.labelOf(namespace) !== 'enforce') return []
+  const selected = findings
+    .servicesIn(namespace)
+    .filter(isFollowed)
+    .flatMap(service => endpoints.slicesOf(keyOf(service)).flatMap(slice => slice.endpoints))
+    .filter(({ targetRef, conditions }) => targetRef?.kind === 'Pod' && conditions?.ready !== false)
+  const listed = (isMeant: (pod: MeshPod | undefined) => boolean) => {
+    const names = [...new Set(selected.flatMap(each => (isMeant(endpoints.podAt(each.addresses[0]!)) ? each.targetRef!.name! : [])))]
+    return names.length > maxPerService ? `${names.slice(0, maxPerService).join(', ')} and more` : names.join(', ')
+  }
+  const [open, earlier] = [listed(pod => !pod), listed(pod => pod !== undefined && !pod.config.routesByPort)]
+  const texts = [
+    open && `these pods have no sidecar, so they accept any caller: ${open}`,
+    earlier && `these pods have the sidecar of an earlier release, so their apps see callers as 127.0.0.1 and have one port: ${earlier}`,
+  ]
+  const restart = `kubectl rollout restart deployment,statefulset,daemonset -n ${namespace}`
+  const advice = `Restart them: ${restart}. If a pod is meant to stay outside the mesh, label its Service ${apiGroup}/service-ignore=true`
+  return texts.flatMap(text =>
+    text ? { kind: 'plaintext-allowed' as const, text: `The namespace ${namespace} is in the mode enforce, but ${text}.`, advice } : [],
+  )
 }
 
 function observing(namespace: string, label: string | undefined): Found {

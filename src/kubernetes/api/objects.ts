@@ -95,6 +95,7 @@ export interface EndpointSlice extends KubeObject {
         /** An absent `ready` means true. */
         conditions?: { ready?: boolean; serving?: boolean; terminating?: boolean }
         hostname?: string
+        targetRef?: { kind?: string; name?: string }
         nodeName?: string
         zone?: string
         hints?: { forNodes?: { name: string }[]; forZones?: { name: string }[] }

@@ -8,6 +8,7 @@ const needs: Record<string, string[]> = {
   'two-clusters': ['tutorial'],
   services: ['tutorial'],
   ports: ['tutorial'],
+  store: ['tutorial'],
   pods: ['tutorial'],
   disruptions: ['tutorial', 'pods'],
 }

@@ -83,6 +83,11 @@ async function measure(size: number): Promise<Record<string, Cost>> {
   closing.keep(reports, clearInterval)
   for (let i = 0; i < size; i += 20) pods.push(...(await Promise.all(Array.from({ length: 20 }, (_, n) => startPod(i + n)))))
   await eventually(() => tables.clusterIps().value.every(each => each.ports.length === ports.length))
+  // The first pod of a network is announced to all sidecars. A cluster soon has had pods in all its networks, and so has this one.
+  const announcer = addPod('shop', 'app-0')
+  announcer.change({ status: { podIP: `127.1.${(size >> 8) + 1}.255` } })
+  await eventually(() => tables.podRanges().value!.networks.length > (size >> 8) + 1)
+  announcer.remove()
   for (const pod of pods) {
     closing.keep(follow(pod), stream => stream.close())
     await nextTurn()
@@ -100,8 +105,14 @@ async function measure(size: number): Promise<Record<string, Cost>> {
     pod.remove()
     await until(pod.node, () => pod.status() === undefined)
   })
+  // Every sidecar learns the new address, so this one grows with the pods.
+  const service = await costOf(3, async i => {
+    addService('shop', `alias-${i}`, { selector: { app: 'app-0' } })
+    await eventually(() => tables.clusterIp('shop', `alias-${i}`).value?.ports.length === 1)
+    await delay(2 * coalesceMs)
+  })
   await closing.close()
-  return { 'readiness change': flip, 'pod added and removed': replacement }
+  return { 'readiness change': flip, 'pod added and removed': replacement, 'new Service': service }
 }
 
 await measure(small)

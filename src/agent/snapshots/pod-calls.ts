@@ -20,6 +20,8 @@ import { names, type Backend, type NameResource } from '../../mesh/plan/snapshot
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { internalSni } from '../../mesh/sni.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
+import { readTogether, type ReadSet } from '../catalog/read-set.ts'
+import type { Reading } from '../catalog/topics.ts'
 import { addDirectUpstream } from './captured-addresses.ts'
 import { podOf } from './pod-self.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
@@ -34,29 +36,53 @@ export interface ClusterAddresses {
   /** By `host:port`. */
   ports: Map<string, ServicePort>
   podRanges: PodRanges[]
+  /** Both, as the resource for the sidecar. */
+  captured: { addresses: string[]; podRanges?: PodRanges[] }
 }
 
-/** Empty unless the sidecar is in a pod. An app that is not captured sends DNS names to its sidecar's HTTP proxy. */
+const noAddresses: ClusterAddresses = { ports: new Map(), podRanges: [], captured: { addresses: [] } }
+/** By the tables of a partition, and then by the namespace of sidecars that get host names. All others share one entry. */
+const sharedAddresses = new WeakMap<object, Map<string | undefined, Reading<ClusterAddresses>>>()
+
+/** Empty unless the sidecar is in a pod. Sidecars share the result, because a new Service changes it for all of them at once. Do not modify it. */
 export function clusterAddresses(
   { service: { meta } }: CheckServiceNode,
   isTransparent: boolean,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): ClusterAddresses {
-  const found: ClusterAddresses = { ports: new Map(), podRanges: [] }
-  for (const source of meta?.[podMeta.uid] ? partitionsOf(builder, context) : []) {
-    const { partition } = source
-    if (isTransparent) found.podRanges.push(...rangesOf(source, builder))
-    for (const { namespace, name, addresses, hosts, ports } of builder.read(source.read(tables => tables.clusterIps()))) {
-      const hostNames = isTransparent ? [] : namespace === meta![podMeta.namespace] ? [name, ...hosts] : hosts
-      for (const each of ports.filter(port => mayCall(port, source, builder, context)))
-        for (const host of [...addresses, ...hostNames]) found.ports.set(hostPort(host, each.port), { ...each, partition, namespace, name })
-    }
-  }
-  return found
+  if (!meta?.[podMeta.uid]) return noAddresses
+  const tables = context.unfiltered ?? context.tables
+  const namespace = isTransparent ? undefined : (meta[podMeta.namespace] ?? '')
+  const shared = sharedAddresses.get(tables) ?? new Map<string | undefined, Reading<ClusterAddresses>>()
+  sharedAddresses.set(tables, shared)
+  const known = shared.get(namespace)
+  if (known && tables.indexOf(known.topics) !== known.index) shared.clear()
+  if (!shared.has(namespace))
+    shared.set(
+      namespace,
+      readTogether(reads => readAddresses(namespace, reads, context)),
+    )
+  return builder.read(shared.get(namespace)!)
 }
 
-function rangesOf(source: ForeignTables, builder: SnapshotBuilder): PodRanges[] {
+/** `own`: the namespace of an app that is not captured, and so sends DNS names to its sidecar's HTTP proxy. */
+function readAddresses(own: string | undefined, reads: ReadSet, context: SnapshotContext): ClusterAddresses {
+  const ports = new Map<string, ServicePort>()
+  const podRanges: PodRanges[] = []
+  for (const source of partitionsOf(reads, context)) {
+    const { partition } = source
+    if (own === undefined) podRanges.push(...rangesOf(source, reads))
+    for (const { namespace, name, addresses, hosts, ports: all } of reads.read(source.read(tables => tables.clusterIps()))) {
+      const hostNames = own === undefined ? [] : namespace === own ? [name, ...hosts] : hosts
+      for (const each of all.filter(port => mayCall(port, source, reads, context)))
+        for (const host of [...addresses, ...hostNames]) ports.set(hostPort(host, each.port), { ...each, partition, namespace, name })
+    }
+  }
+  return { ports, podRanges, captured: { addresses: [...ports.keys()], ...(podRanges.length > 0 && { podRanges }) } }
+}
+
+function rangesOf(source: ForeignTables, builder: ReadSet): PodRanges[] {
   const stored = builder.read(source.read(tables => tables.podRanges()))
   return stored ? [{ networks: stored.networks, ports: stored.ports }] : []
 }
@@ -114,7 +140,7 @@ export function addPodAddress(key: string, caller: PodCaller): NameResource | un
   return { refusal: { reason: 'outside', text: `${key} is not a port of a pod in the mesh` } }
 }
 
-function partitionsOf(builder: SnapshotBuilder, { tables }: SnapshotContext): ForeignTables[] {
+function partitionsOf(builder: ReadSet, { tables }: SnapshotContext): ForeignTables[] {
   const others = builder.read(tables.foreign(defaultPartition).read(each => each.partitions()))
   return [defaultPartition, ...others.map(each => each.name)].map(name => tables.foreign(name))
 }
@@ -122,7 +148,7 @@ function partitionsOf(builder: SnapshotBuilder, { tables }: SnapshotContext): Fo
 function mayCall(
   { service, isFurther }: Pick<PodTarget, 'service' | 'isFurther'>,
   source: ForeignTables,
-  builder: SnapshotBuilder,
+  builder: ReadSet,
   { tables }: SnapshotContext,
 ): boolean {
   return source.partition === tables.partitionName || (!isFurther && builder.read(source.exports(service)))

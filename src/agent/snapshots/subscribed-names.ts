@@ -34,9 +34,13 @@ export function addSubscribedNames(
   })
   const captured =
     isTransparent || subscribed.includes(names.captured) ? builder.part(part => capturedAddresses(part, context)) : new Map<string, never>()
-  const { ports, podRanges } = builder.part(part => clusterAddresses(instance, isTransparent, part, context))
+  const { ports, podRanges, captured: ofCluster } = builder.part(part => clusterAddresses(instance, isTransparent, part, context))
   if (captured.size + ports.size + podRanges.length > 0)
-    builder.add('captured', caller, { addresses: [...captured.keys(), ...ports.keys()], ...(podRanges.length > 0 && { podRanges }) })
+    builder.add(
+      'captured',
+      caller,
+      captured.size === 0 ? ofCluster : { ...ofCluster, addresses: [...captured.keys(), ...ofCluster.addresses] },
+    )
   if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {

@@ -34,11 +34,12 @@ export async function postEvent({ client }: Cluster, { namespace, name, uid }: M
 
 export function postEvents(scope: Scope): void {
   const { cluster } = scope
-  const { pods, services } = cluster
-  /** The events that exist, as reason and uid. */
-  let posted = new Set<string>()
-  const reconcile = async () => {
-    const all = [...pods.items.values()].filter(each => each.state !== 'terminating')
+  const { pods, services, endpoints } = cluster
+  const nameOf = ({ namespace, service }: MeshPod) => `${namespace}/${service}`
+  /** The events that exist, as reason and uid, by the namespace and mesh name of their pods. */
+  const postedByName = new Map<string, Set<string>>()
+  const reconcile = async (name: string) => {
+    const all = endpoints.podsOf(name).filter(each => nameOf(each) === name && each.state !== 'terminating')
     const servicesIn = (namespace: string) => [...services.items.values()].filter(each => each.metadata.namespace === namespace)
     const wanted: (PodEvent & { pod: MeshPod })[] = [
       ...all.flatMap(pod => (pod.notice ? { pod, reason: 'MeshNameQualified', message: pod.notice } : [])),
@@ -47,13 +48,16 @@ export function postEvents(scope: Scope): void {
       ),
     ]
     const keyOf = ({ reason, pod }: (typeof wanted)[number]) => `${reason} ${pod.uid}`
-    posted = new Set(wanted.map(keyOf).filter(key => posted.has(key)))
+    const posted = new Set(wanted.map(keyOf).filter(key => postedByName.get(name)?.has(key)))
+    if (wanted.length > 0) postedByName.set(name, posted)
+    else postedByName.delete(name)
     for (const each of wanted) {
       if (!posted.has(keyOf(each))) await postEvent(cluster, each.pod, each)
       posted.add(keyOf(each))
     }
   }
-  new WorkQueue(scope, { name: 'events', needs: [pods, services], reconcile }).follow(pods, (pod, former) =>
-    pod && pod.uid !== former?.uid ? '' : undefined,
+  const keys = () => new Set([...postedByName.keys(), ...Array.from(pods.items.values(), nameOf)])
+  new WorkQueue(scope, { name: 'events', needs: [pods, services], keys, reconcile }).follow(pods, (pod, former) =>
+    pod && pod.uid !== former?.uid ? nameOf(pod) : undefined,
   )
 }

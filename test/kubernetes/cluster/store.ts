@@ -29,7 +29,10 @@ journey({
   async verify(t, stage) {
     if (stage === 'control' || stage === 'back') return
     const isReplicating = () => sh(`${kubectl} exec redis-1 -- redis-cli info replication | grep master_link_status:up`)
-    const [seenAs] = await Promise.all([runReport(stage === 'observe' ? 'report-29000001' : 'report-29000002'), wait("Redis's replica", isReplicating)])
+    const [seenAs] = await Promise.all([
+      runReport(stage === 'observe' ? 'report-29000001' : 'report-29000002'),
+      wait("Redis's replica", isReplicating),
+    ])
     t.match(seenAs, /^10\.244\./, 'the CronJob reaches PostgreSQL, and not from loopback')
     await t.rejects(
       sh(`${kubectl} exec deployment/orders -- env -u PGPASSWORD psql -w -l`),

@@ -1,5 +1,6 @@
 // `why` with the URLs of Services and pods, and the scrape targets of pods.
 import t, { type Test } from 'tap'
+import { proxyLivenessName } from '../../src/agent/catalog/liveness-check.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { isthmus } from '../cli/harness.ts'
 import { eventually, until } from '../support/until.ts'
@@ -84,7 +85,7 @@ t.test('why says that a port is closed or outside the mesh, with the fix', async
 })
 
 t.test('the advice of why for pods names Kubernetes objects', async t => {
-  const { explains, setLabel, web } = await start(t)
+  const { explains, parts, setLabel, web } = await start(t)
   await explains(
     'web http://api',
     /^next: add { name: web, action: allow } to the sources of a ServiceIntentions for api in the namespace shop/m,
@@ -92,8 +93,12 @@ t.test('the advice of why for pods names Kubernetes objects', async t => {
   )
   setLabel('observe')
   await explains('web http://api', /^allow: .*the default allows it \(the namespace shop has the mode observe\)/m, 'the default of observe')
-  web.setReady(false)
-  await explains('web http://api', /^next: kubectl describe pod web-1 -n shop$/m, 'an unready caller')
+  await parts.catalog.register({
+    node: web.node,
+    skipNodeUpdate: true,
+    check: { checkId: 'serfHealth', name: proxyLivenessName, status: 'critical' },
+  })
+  await explains('web http://api', /^next: kubectl describe pod web-1 -n shop$/m, 'a caller whose sidecar is gone')
 })
 
 t.test('scrape-targets lists each pod at its status port', async t => {

@@ -127,12 +127,12 @@ class Explanation {
       })
     } else if (isDown && plan.self.pod) {
       const { name, namespace } = plan.self.pod
-      const unready = `${text}, whose pod is not ready, or has lost its connection to the servers`
+      const lost = `${text}, which does not run, or has lost its connection to the servers`
       this.#add({
         step: 'source',
         state: 'warning',
         code: 'sidecar-down',
-        text: unready,
+        text: lost,
         from,
         next: `kubectl describe pod ${name} -n ${namespace}`,
       })

@@ -112,6 +112,24 @@ t.test('a suggestion keeps what exists, and never overrides a denial', async t =
   )
 })
 
+t.test('a suggested resource combines with the intentions of commands', async t => {
+  const { join, suggest, apply, cli, parts } = await start(t, 'observe')
+  const api = await join('api')
+  for (const caller of ['web', 'banned']) await api.calledBy(caller)
+  const entries = [
+    { Kind: 'jwt-provider', Name: 'sso', JSONWebKeySet: { Remote: { URI: 'https://127.0.0.1:1/keys' } } },
+    { Kind: 'service-defaults', Name: 'api', Protocol: 'http' },
+    { Kind: 'service-intentions', Name: 'api', JWT: { Providers: [{ Name: 'sso' }] }, Sources: [{ Name: 'banned', Action: 'deny' }] },
+  ]
+  await cli(`config write ${t.testdir({ 'entries.json': JSON.stringify(entries) })}/entries.json`)
+  const { resources } = await suggest()
+  t.strictSame(resources[0]?.spec!['sources'], [allow('web')], 'the source of the command is not copied')
+  t.match(await apply('shop', 'serviceintentions/api', resources[0]!.spec!), /^True/)
+  const { sources, jwt } = parts.tables.configEntry('service-intentions', 'api').value!
+  t.strictSame(sources.map(each => `${each.name} ${each.action}`).sort(), ['banned deny', 'web allow'], 'and remains')
+  t.match(jwt, { providers: [{ name: 'sso' }] }, 'as does the required token')
+})
+
 t.test('a suggestion does not replace a resource of the same name about another service', async t => {
   const { join, suggest, apply } = await start(t, 'observe')
   await (await join('api')).calledBy('web')

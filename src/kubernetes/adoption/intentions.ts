@@ -14,7 +14,7 @@ import type { Scope } from '../controllers/work-queue.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { resourceKinds } from '../resources/kinds.ts'
 import { entryName } from '../resources/specs.ts'
-import { resourcesOf, sourceMeta } from '../resources/status.ts'
+import { resourcesOf } from '../resources/status.ts'
 
 const kind = resourceKinds.find(each => each.entry === 'service-intentions')!
 const lastApplied = 'kubectl.kubernetes.io/last-applied-configuration'
@@ -39,10 +39,10 @@ export class IntentionResources {
     const existing = this.#existing(service, namespace)
     const pending = sourcesOf(existing).flatMap(each => IntentionSource.safeParse(each).data ?? [])
     const { callers, notes } = missingSources(this.#scope.parts.tables, observed, withDenied, pending)
-    if (existing || (callers.length > 0 && this.#mayCreate(service, namespace)))
+    if (existing || (callers.length > 0 && namespace !== undefined))
       return { Resources: [this.#resource(service, namespace, callers)], Notes: notes }
     const commands = callers.map(caller => ({
-      Text: `${caller} has called ${service}, whose intentions are managed outside Kubernetes.`,
+      Text: `${caller} has called ${service}, which does not run in a pod.`,
       Next: this.allowCommand(caller, service, namespace),
     }))
     return { Resources: [], Notes: [...notes, ...commands] }
@@ -56,7 +56,7 @@ export class IntentionResources {
       const { name, namespace: at } = existing.metadata
       return `kubectl patch serviceintentions.${apiGroup} ${name} -n ${at} --type json -p ${quoted([{ op: 'add', path, value }])}`
     }
-    if (this.#mayCreate(service, namespace)) return `echo ${quoted(this.#resource(service, namespace, [caller]))} | kubectl create -f -`
+    if (namespace !== undefined) return `echo ${quoted(this.#resource(service, namespace, [caller]))} | kubectl create -f -`
     const { partitionName } = this.#scope.parts.tables
     return `isthmus intention create ${partitionName === 'default' ? '' : `--partition ${partitionName} `}${shellWord(caller)} ${shellWord(service)}`
   }
@@ -66,11 +66,6 @@ export class IntentionResources {
     return this.#resources.find(
       each => places.has(each.metadata.namespace) && isSameName(entryName('service-intentions', each, ''), service),
     )
-  }
-
-  #mayCreate(service: string, namespace: string | undefined): boolean {
-    const stored = this.#scope.parts.tables.configEntry('service-intentions', service).value
-    return namespace !== undefined && (!stored || stored.meta?.[sourceMeta] !== undefined)
   }
 
   #resource(service: string, namespace: string | undefined, callers: readonly string[]): object {

@@ -1,6 +1,21 @@
 // The ports of one pod: further names, the addresses that its app binds, and calls to its own address and during its termination.
 import t from 'tap'
-import { account, allow, allowObserve, apply, image, namespace, pods, responds, service, sh, startPod, tell, wait } from './node.ts'
+import {
+  account,
+  allow,
+  allowObserve,
+  apply,
+  image,
+  isthmus,
+  namespace,
+  pods,
+  responds,
+  service,
+  sh,
+  startPod,
+  tell,
+  wait,
+} from './node.ts'
 
 /** Each port answers with its number. 8080 is bound to the pod's address, and 9901 to loopback. */
 const script = `cd /tmp; for at in $POD_IP:8080 0.0.0.0:9090 0.0.0.0:7000 127.0.0.1:9901; do port=\${at#*:}; mkdir $port; echo $port >$port/index.html; httpd -p $at -h $port; done
@@ -50,6 +65,18 @@ t.test('each name has its own intentions, by whatever address it is called', asy
   for (const host of ['panel:8080', `${ip}:8080`, 'panel.virtual.consul']) await responds(t, caller, `http://${host}`, /^200 8080$/)
   await apply('ports', allow('panel-admin', 'operator'))
   for (const host of ['panel:9090', `${ip}:9090`, 'panel-admin.virtual.consul']) await responds(t, caller, `http://${host}`, /^200 9090$/)
+})
+
+t.test('refused callers are events on the pod, and fail the check', async t => {
+  const { ip } = await found('panel')
+  const event = (reason: string, text: string) =>
+    wait(reason, () => sh(`kubectl get events -n ports --field-selector reason=${reason} -o jsonpath='{..message}' | grep '${text}'`))
+  await t.rejects(sh(`curl -sS ${ip}:8080`), 'plaintext is refused')
+  t.match(await event('MeshPlaintextRefused', 'Port 8080 .* from a node'), /exclude-inbound-ports/, 'a caller outside the mesh')
+  t.match(await event('MeshPortClosed', 'Port 7000 .* from pod/operator'), /to the ports of a Service/, 'a closed port')
+  const failure = /failed +Port 8080 of pod\/panel in ports refused plaintext/
+  const check = async () => failure.test(await isthmus('check || true')) || Promise.reject(new Error('no such line'))
+  await t.resolves(wait('the line of check', check))
 })
 
 t.test('a terminating pod is still reached at its address', async t => {

@@ -334,7 +334,8 @@ async function defaultCall(call: Call): Promise<Reply> {
   // The sidecar of a pod reports its calls with their outcome, which depends on its namespace.
   if (!call.unfiltered.checkOf(proxyOf(call).node, podCheck.checkId)) {
     const seen = { caller, hasIntention: false, isRefused: isDenied, lastMs: observations.nowMs() }
-    await observations.note(destination, [{ kind: 'call', ...seen }])
+    // After an error, the proxy would report each further call, and so flood a server whose store fails. It repeats the report in 30 s anyway.
+    await observations.note(destination, [{ kind: 'call', ...seen }]).catch(() => {})
   }
   return json({})
 }

@@ -41,7 +41,7 @@ function matchesAll(match: object): boolean {
 
 /** Names a rule for this name that the namespace has not written: an entry of any kind, or a share of a peer. */
 export function foreignRuleFor(tables: Tables, service: string, namespace: string): string | undefined {
-  const entry = tables.configEntries().value.find(each => mentions(foreignPart(each, namespace), service))
+  const entry = tables.configEntries().value.find(each => mentions(each, service) && mentions(foreignPart(each, namespace), service))
   if (entry) return `${entry.kind}/${configEntryName(entry)}`
   const peering = tables.peerings().value.find(each => each.terms?.grants.some(({ caller }) => isSameName(caller, service)))
   return peering && `a share of the peer ${peering.name}`

@@ -1,4 +1,5 @@
 // Resources and commands that write the same entries, and the emergency unshare that overrides all resources.
+import { generateKeyPairSync } from 'node:crypto'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -98,7 +99,7 @@ t.test('an entry of an earlier release belongs to the resource that it names', a
   t.same(exports(), ['api to west', 'cache to west'])
 })
 
-t.test('unshare --peer overrides all resources until share --resume, also after a restart', async t => {
+t.test('unshare --peer overrides all resources until share --resume, also after a restart and a restore', async t => {
   const dir = mkdtempSync(join(tmpdir(), 'isthmus-sharing-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const resources = [
@@ -115,6 +116,8 @@ t.test('unshare --peer overrides all resources until share --resume, also after 
   }
   const before = await start()
   const [shared, revoked] = [before.state(), [['api to north'], ['web all', 'web@north all']]]
+  const backup = join(dir, 'before.tgz')
+  await before.cli(`snapshot save ${backup}`)
   t.match(await before.cli('unshare --peer west --dry-run'), /\+ suspension\/west/)
   t.match(await before.cli('unshare --peer wets'), /^1 .*No such share/)
   t.same(before.parts.tables.suspensions().value, [], 'a dry run and a mistyped peer suspend nothing')
@@ -127,6 +130,9 @@ t.test('unshare --peer overrides all resources until share --resume, also after 
 
   const { cli, state, settled, status } = await start()
   t.same(state(), revoked, 'nor do re-created resources at a restarted server')
+  t.match(await cli(`snapshot restore ${backup}`), /^0 /)
+  await settled()
+  t.same(state(), revoked, 'nor does a restore')
   t.match(await cli('share db --with job@west'), /^0 [^]*no Kubernetes resource shares/, 'a command still shares')
   await cli('unshare db')
   for (const command of ['share', 'check', 'why web@west api'])
@@ -150,4 +156,17 @@ t.test('unshare SERVICE --peer suspends that service, also while Kubernetes is u
   api.failing = undefined
   t.match(await status('isthmus', 'shares/both'), /^False .*no Kubernetes resource shares api with west/)
   t.same(exports(), ['db to west'])
+})
+
+t.test('unshare --peer also removes the last source of a resource that requires a JWT', async t => {
+  const { apply, cli, callers } = await startSharingScene(t)
+  const jwks = Buffer.from(
+    JSON.stringify({ keys: [generateKeyPairSync('ec', { namedCurve: 'P-256' }).publicKey.export({ format: 'jwk' })] }),
+  )
+  await apply('isthmus', 'jwtproviders/login', { jsonWebKeySet: { local: { jwks: jwks.toString('base64') } } })
+  await apply('isthmus', 'servicedefaults/api', { protocol: 'http' })
+  const spec = { ...intentions({ name: 'web', peer: 'west', action: 'allow' }), jwt: { providers: [{ name: 'login' }] } }
+  t.match(await apply('isthmus', 'serviceintentions/api', spec), /^True/)
+  t.match(await cli('unshare --peer west'), /^0 /)
+  t.same(callers(), [])
 })

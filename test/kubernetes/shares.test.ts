@@ -4,7 +4,7 @@ import { putRecord } from '../../src/agent/catalog/commit.ts'
 import { keys } from '../../src/agent/catalog/keys.ts'
 import { hostHeaderOf } from '../../src/mesh/match/host-rewrite.ts'
 import { eventually } from '../support/until.ts'
-import { namesPath } from './scene.ts'
+import { customPath, namesPath, startScene } from './scene.ts'
 import { startSharingScene } from './sharing-scene.ts'
 
 const intentions = (...sources: object[]) => ({ destination: { name: 'api' }, sources })
@@ -227,4 +227,15 @@ t.test('the warning that a tcp app sees the partner as 127.0.0.1 ends with the l
   api.put('/api/v1/namespaces/shop', { metadata: { labels: { 'isthmus.mesh/inject': 'enforce' } } })
   await eventually(() => parts.tables.pod(pod.address).value?.mode === 'enforce')
   t.notMatch(await status('isthmus', 'shares/db'), /127.0.0.1/)
+})
+
+t.test('a PeerPolicy and a Share apply in the partition of their namespace', async t => {
+  const { api, parts, apply, synced } = await startScene(t, { partitions: { staging: 'stage' } })
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['*'] })
+  t.match(await apply('staging', 'shares/api', { with: ['web@west'] }), /^False/, 'the policy of another partition does not count')
+  const metadata = { annotations: { 'isthmus.mesh/partition': 'stage' } }
+  api.put(customPath('isthmus', 'peerpolicies/west-of-stage'), { metadata, spec: { peer: 'west', shareFrom: ['staging'] } })
+  await eventually(() => synced(customPath('staging', 'shares/api'))!.startsWith('True'))
+  t.ok(parts.tables.partition('stage')!.configEntry('exported-services', 'stage').value)
+  t.equal(parts.tables.configEntry('exported-services', 'default').value, undefined)
 })

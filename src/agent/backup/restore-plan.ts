@@ -91,6 +91,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
       isOfNodes(key) ||
       isOfServers(key) ||
       isOfKubernetes(key) ||
+      (limitsResources(key) && present.has(key)) ||
       (key === keys.aclMode() && !takesMode) ||
       key === keys.leader() ||
       key === keys.generation() ||
@@ -304,5 +305,10 @@ function parse(value: Uint8Array): unknown {
 
 /** These records follow the Kubernetes cluster. An old one could reopen a pod whose namespace has since left the mode `observe`. */
 function isOfKubernetes(key: string): boolean {
-  return /^(?:cluster-ip|service-route|pod|pod-ranges)\//.test(keyInPartition(key))
+  return /^(?:cluster-ip|service-route|pod|pod-ranges|external-name)\//.test(keyInPartition(key))
+}
+
+/** The resources are not in the archive. Without these records, they would share with a suspended peer again, or start a new period. */
+function limitsResources(key: string): boolean {
+  return /^(?:suspension|share-period)\//.test(keyInPartition(key))
 }

@@ -150,6 +150,8 @@ export function refuseUndone(current: ItemEntry, next: ItemEntry | undefined, ov
   for (const { item, claim, isRemoved } of claimedChanges(current, next)) {
     const peer = peerOfItem(item)
     if (claim.by.length === 0 || isMark(item) || overridden.includes(peer ?? '')) continue
+    // A JWT requirement goes with the last source.
+    if (item.type === 'settings' && current.kind === 'service-intentions' && !next) continue
     if (claim.isOfCommand && (!isRemoved || isDenial(item))) continue
     const override = peer && !isDenial(item) ? `, or override all resources with: isthmus unshare --peer ${shellWord(peer)}` : ''
     throw new MeshError(

@@ -1,5 +1,5 @@
 /** The entries from which a change of shares or imports is computed. Reading one adds the condition that it is unchanged at the commit. */
-import { claimsOf, withClaims } from '../../mesh/config/claims.ts'
+import { claimsOf, sourceMeta, withClaims } from '../../mesh/config/claims.ts'
 import type { EntryOf } from '../../mesh/config/config-entry.ts'
 import type { ItemEntry, ItemKind } from '../../mesh/config/entry-items.ts'
 import type { ShareEntries } from '../../mesh/config/shares.ts'
@@ -29,7 +29,8 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
   function entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined {
     const stored = read<ItemEntry>(keys.configEntry(kind, name), tables.configEntry<ItemKind>(kind, name).value)
     // The implied claims of an earlier release must not extend to the items that this change adds.
-    return (stored && withClaims(stored, claimsOf(stored))) as EntryOf<K> | undefined
+    const isImplied = stored?.meta?.[sourceMeta] !== undefined && !('claims' in stored)
+    return (isImplied ? withClaims(stored, claimsOf(stored)) : stored) as EntryOf<K> | undefined
   }
   const partition = tables.partitionName
   return {

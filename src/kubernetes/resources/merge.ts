@@ -47,12 +47,16 @@ type Held = Claim & { item: Item }
 const settingsKey = itemKey({ type: 'settings', fields: {} })
 
 export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Writer, { carrier, isByExport }: MergeOptions = {}): Merged {
-  const claims = claimsOf(stored)
-  const before = new Map(
-    itemsOf(stored).map((item): [string, Held] => [itemKey(item), { item, ...(claims[itemKey(item)] ?? { by: [], isOfCommand: true }) }]),
-  )
+  const before = heldIn(stored)
   const isReleased = (id: string) => id === writer.id || (part.isWhole && id.split('/')[0] === writer.id.split('/')[0])
-  const held = new Map([...before].map(([key, each]) => [key, { ...each, by: each.by.filter(id => !isReleased(id)) }]))
+  // Only these items can change. Each Share has a part in the one entry with all exports, so the others are not copied.
+  const keys = new Set([settingsKey, ...part.items.map(itemKey)])
+  for (const [key, { by }] of before) if (by.some(isReleased)) keys.add(key)
+  const held = new Map<string, Held>()
+  for (const key of keys) {
+    const each = before.get(key)
+    if (each) held.set(key, { ...each, by: each.by.filter(id => !isReleased(id)) })
+  }
   const [conflicts, notes]: [string[], string[]] = [[], []]
   for (const item of part.items) {
     const key = itemKey(item)
@@ -77,17 +81,31 @@ export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Wri
   for (const [key, each] of held) if (!each.isOfCommand && each.by.length === 0) held.delete(key)
   if (part.keepsEntry)
     held.set(settingsKey, { item: { type: 'settings', fields: {} }, by: held.get(settingsKey)?.by ?? [], isOfCommand: true })
-  if (carrier && held.size > 0 && !held.has(settingsKey)) held.set(settingsKey, { item: { type: 'settings', fields: carrier }, by: [] })
-  if (isSameJson(Object.fromEntries(before), Object.fromEntries(held))) return { entry: stored, conflicts, notes }
+  const hasItems = held.size > 0 || (carrier && [...before.keys()].some(key => !keys.has(key)))
+  if (carrier && hasItems && !held.has(settingsKey)) held.set(settingsKey, { item: { type: 'settings', fields: carrier }, by: [] })
+  if ([...keys].every(key => isSameJson(before.get(key), held.get(key)))) return { entry: stored, conflicts, notes }
+  const after = [...new Map([...before, ...held])].filter(([key]) => held.has(key) || !keys.has(key))
   const entry = entryOfItems(
     part.kind,
     stored?.name ?? part.name,
-    Array.from(held.values(), each => each.item),
+    after.map(([, each]) => each.item),
   )
-  const claimed = [...held].flatMap(([key, { item: _item, ...claim }]) =>
+  const claimed = after.flatMap(([key, { item: _item, ...claim }]) =>
     claim.isOfCommand && claim.by.length === 0 ? [] : [[key, claim] as const],
   )
   return { entry: entry && withClaims(entry, Object.fromEntries(claimed)), conflicts, notes }
+}
+
+const heldByEntry = new WeakMap<ItemEntry, ReadonlyMap<string, Held>>()
+
+function heldIn(entry: ItemEntry | undefined): ReadonlyMap<string, Held> {
+  if (entry === undefined) return new Map()
+  let held = heldByEntry.get(entry)
+  if (held) return held
+  const claims = claimsOf(entry)
+  held = new Map(itemsOf(entry).map(item => [itemKey(item), { item, ...(claims[itemKey(item)] ?? { by: [], isOfCommand: true }) }]))
+  heldByEntry.set(entry, held)
+  return held
 }
 
 function mayReplace(present: Held, item: Item, part: Part, writer: Writer): boolean {

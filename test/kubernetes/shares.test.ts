@@ -48,10 +48,8 @@ t.test('a Share stores the same entries as the command, and takes them away', as
   const flags = '--path /v1 --method get --rate 600/m --concurrency 4 --members api-0 --host-header localhost'
   t.match(await one.cli(`share api --with web@west,job@west ${flags}`), /^0 /)
   const terms = { paths: ['/v1'], methods: ['get'], rate: '600/m', concurrency: 4, members: ['api-0'], hostHeader: 'localhost' }
-  t.match(
-    await other.apply('shop', 'shares/api', { with: ['web@west', 'job@west'], ...terms }),
-    /^True .*no instance of api is the member api-0/,
-  )
+  await other.apply('shop', 'shares/api', { with: ['web@west', 'job@west'], ...terms })
+  t.match(await other.status('shop', 'shares/api'), /^True .*no instance of api is the member api-0/)
   await Promise.all([one.settled(), other.settled()])
   t.same(entries(other), entries(one))
   const stored = other.parts.tables.configEntries().value

@@ -46,10 +46,12 @@ export async function startSharingScene(t: { teardown(close: () => Promise<void>
       await settled()
       return synced(customPath(namespace, rest))
     },
-    /** Waits until no entry has a claim of the resource. */
+    /** Waits until the server has seen the deletion, and no entry has a claim of the resource. */
     remove: async (namespace: string, rest: string): Promise<void> => {
       const [plural, name] = rest.split('/')
       api.delete(customPath(namespace, rest))
+      const mirror = [...scene.cluster.resources].find(([kind]) => kind.plural === plural)![1]
+      await eventually(() => !mirror.items.has(`${namespace}/${name}`))
       const claim = new RegExp(`"${plural!.slice(0, -1)}s?/${namespace}/${name}"`)
       await eventually(() => !claim.test(JSON.stringify(parts.tables.configEntries().value)))
     },

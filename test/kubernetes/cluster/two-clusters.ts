@@ -64,7 +64,10 @@ t.test('two Kubernetes clusters peer, and call each other through Share resource
     imported,
     alias('partner', 'stock.virtual.north.consul'),
   )
-  t.match(await sh('kubectl apply -n trade -f - 2>&1', resources), /^Warning: the namespace trade may not share with north/m)
+  // The API server skips a validation that takes over 5 s.
+  const warning = /^Warning: the namespace trade may not share with north/m
+  await wait('the warning', async () => warning.test(await sh('kubectl apply -n trade --dry-run=server -f - 2>&1', resources)))
+  await sh('kubectl apply -n trade -f -', resources)
   await synced('share/orders', /False .*spec.shareFrom of the PeerPolicy north/)
   await apply('isthmus', resource('PeerPolicy', 'north', { shareFrom: ['trade'], importInto: ['trade'] }))
   await north('kubectl wait --for condition=Ready --timeout 180s pod/stock')

@@ -1,6 +1,8 @@
 // `npm run bench:kubernetes`: what an endpoint change costs with 200 and with 2,000 pods, from the watch event to the compiled plans of the callers. Each service
 // has ten pods and a Service with two ports. Each pod has a token and a snapshot stream, and calls both ports of the next service. The API server is a stand-in
-// in this process, so its CPU is included. The sizes take turns, and the median round counts.
+// in this process, so its CPU is included. Each size has a process; they take turns, and the median round counts.
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
 import { setImmediate as nextTurn, setTimeout as delay } from 'node:timers/promises'
 import type { Resolved } from '../../src/agent/acl/resolver.ts'
 import { coalesceMs } from '../../src/agent/snapshots/snapshots.ts'
@@ -11,7 +13,7 @@ import type { Resource, SnapshotLine } from '../../src/mesh/plan/snapshot.ts'
 import { startScene } from '../../test/kubernetes/scene.ts'
 import { eventually } from '../../test/support/until.ts'
 
-const [rounds, flips, replacements] = [Number(process.argv[2] ?? 5), 200, 60]
+const [rounds, flips, replacements] = [5, 120, 40]
 const [small, large] = [200, 2000]
 const ports = [
   { name: 'http', port: 80, targetPort: 8080 },
@@ -20,8 +22,8 @@ const ports = [
 
 type Cost = Record<'CPU ms' | 'store writes' | 'resources sent', number>
 
-async function measure(size: number): Promise<Record<string, Cost>> {
-  const closing = new Closing()
+/** Returns the function that measures one round. */
+async function prepare(size: number, closing: Closing): Promise<() => Promise<Record<string, Cost>>> {
   const { api, parts, addPod, addService } = await startScene({ teardown: close => closing.keep(undefined, close) })
   const { tables } = parts
   api.put('/api/v1/namespaces/shop', { metadata: { labels: { 'isthmus.mesh/inject': 'enforce' } } })
@@ -93,37 +95,60 @@ async function measure(size: number): Promise<Record<string, Cost>> {
     await nextTurn()
   }
 
-  // Twenty services take turns, so that no two changes reach a caller as one set.
-  const flip = await costOf(flips, async i => {
-    const [pod, isReady] = [pods[i % 20]!, Math.floor(i / 20) % 2 === 1]
-    pod.setReady(isReady)
-    await until(pod.node, () => (pod.status() === 'passing') === isReady)
-  })
-  const replacement = await costOf(replacements, async i => {
-    const pod = await startPod(i)
-    follow(pod).close()
-    pod.remove()
-    await until(pod.node, () => pod.status() === undefined)
-  })
-  // Every sidecar learns the new address, so this one grows with the pods.
-  const service = await costOf(3, async i => {
-    addService('shop', `alias-${i}`, { selector: { app: 'app-0' } })
-    await eventually(() => tables.clusterIp('shop', `alias-${i}`).value?.ports.length === 1)
-    await delay(2 * coalesceMs)
-  })
-  await closing.close()
-  return { 'readiness change': flip, 'pod added and removed': replacement, 'new Service': service }
+  let aliases = 0
+  return async () => {
+    // Twenty services take turns, so that no two changes reach a caller as one set.
+    const flip = await costOf(flips, async i => {
+      const [pod, isReady] = [pods[i % 20]!, Math.floor(i / 20) % 2 === 1]
+      pod.setReady(isReady)
+      await until(pod.node, () => (pod.status() === 'passing') === isReady)
+    })
+    const replacement = await costOf(replacements, async i => {
+      const pod = await startPod(i)
+      follow(pod).close()
+      pod.remove()
+      await until(pod.node, () => pod.status() === undefined)
+    })
+    // Every sidecar learns the new address, so this one grows with the pods.
+    const service = await costOf(1, async () => {
+      const name = `alias-${aliases++}`
+      addService('shop', name, { selector: { app: 'app-0' } })
+      await eventually(() => tables.clusterIp('shop', name).value?.ports.length === 1)
+      await delay(2 * coalesceMs)
+    })
+    return { 'readiness change': flip, 'pod added and removed': replacement, 'new Service': service }
+  }
 }
 
-await measure(small)
-const results = new Map([small, large].map(size => [size, [] as Record<string, Cost>[]]))
-for (let round = 0; round < rounds; round += 1) for (const [size, all] of results) all.push(await measure(size))
-for (const change of Object.keys(results.get(small)![0]!)) {
-  const costs = (size: number) => results.get(size)!.map(each => each[change]!)
-  const median = (size: number) => costs(size).sort((a, b) => a['CPU ms'] - b['CPU ms'])[rounds >> 1]!
-  const ratios = costs(large)
-    .map((each, i) => each['CPU ms'] / costs(small)[i]!['CPU ms'])
-    .sort((a, b) => a - b)
-  console.log(`${change}: CPU ratio ${ratios[rounds >> 1]!.toFixed(2)} (${ratios[0]!.toFixed(2)}-${ratios.at(-1)!.toFixed(2)})`)
-  console.table({ [`${small} pods`]: median(small), [`${large} pods`]: median(large) })
+async function serveRounds(size: number): Promise<void> {
+  const closing = new Closing()
+  const measure = await prepare(size, closing)
+  process.on('message', () => void measure().then(costs => process.send!(costs))).once('disconnect', () => void closing.close())
+  // The first round only warms up.
+  process.send!(await measure())
 }
+
+async function compare(): Promise<void> {
+  const children = new Map([small, large].map(size => [size, fork(import.meta.filename, [String(size)])]))
+  for (const child of children.values()) child.once('exit', code => code === 0 || process.exit(1))
+  await Promise.all(Array.from(children.values(), child => once(child, 'message')))
+  const results = new Map([small, large].map(size => [size, [] as Record<string, Cost>[]]))
+  for (let round = 0; round < rounds; round += 1) {
+    for (const [size, child] of children) {
+      child.send('round')
+      results.get(size)!.push((await once(child, 'message'))[0] as Record<string, Cost>)
+    }
+  }
+  for (const child of children.values()) child.disconnect()
+  for (const change of Object.keys(results.get(small)![0]!)) {
+    const costs = (size: number) => results.get(size)!.map(each => each[change]!)
+    const median = (size: number) => costs(size).sort((a, b) => a['CPU ms'] - b['CPU ms'])[rounds >> 1]!
+    const ratios = costs(large)
+      .map((each, i) => each['CPU ms'] / costs(small)[i]!['CPU ms'])
+      .sort((a, b) => a - b)
+    console.log(`${change}: CPU ratio ${ratios[rounds >> 1]!.toFixed(2)} (${ratios[0]!.toFixed(2)}-${ratios.at(-1)!.toFixed(2)})`)
+    console.table({ [`${small} pods`]: median(small), [`${large} pods`]: median(large) })
+  }
+}
+
+await (process.send ? serveRounds(Number(process.argv[2])) : compare())

@@ -195,6 +195,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   endInbound(limitMs: number): Promise<void> {
     this.#awaitsKeys = false
     this.#inbound.drain()
+    this.#inbound.releasePinned(this.connections.group('outbound'))
     this.connections.drain(doorsToApp)
     return this.stopAccepting(
       () => (this.#binding?.plan.self.pod ? this.#inbound.refuseOthers() : this.#publicListener.close()),

@@ -267,7 +267,7 @@ t.test('comma-separated annotations give further ports their own names and sidec
 t.test("probes reach an app that listens on the pod's address, or on loopback", async t => {
   const listen = async (host: string) => {
     const server = createServer((_, response) => response.end())
-    t.teardown(() => void server.close().closeAllConnections())
+    t.teardown(() => server.close().closeAllConnections())
     await once(server.listen(0, host), 'listening')
     return (server.address() as AddressInfo).port
   }

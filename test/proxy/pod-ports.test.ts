@@ -80,7 +80,7 @@ t.test('a further port is open to the allowed callers of the own partition only'
   t.equal(await ask(at(scene.apiApp.port), ofPartition), 'HTTP/1.1 200 OK', 'and so does the partition')
 
   const permissions = [{ action: 'allow', http: { pathPrefix: '/public' } }]
-  scene.west.tell(self.proxyId, [['intentions', 'api', { sources: [{ ...source('web', ''), permissions } as never] }]])
+  scene.west.tell(self.proxyId, [['intentions', 'api', { sources: [{ ...source('web', ''), permissions }] }]])
   await until(async () => (await ask(at(further))) === 'closed')
   t.equal(await ask(at(scene.apiApp.port)), 'HTTP/1.1 403 Forbidden', 'a port in the server name does not bypass the permissions')
 })
@@ -102,6 +102,22 @@ t.test('a terminating pod serves only callers that have chosen its address', asy
   t.equal(await ask(at(further)), 'handshake refused', 'so can a call to a Service')
   t.equal(await ask(at(further, 'pod')), 'raft sees 127.0.0.1')
   t.equal(await ask(at(scene.apiApp.port, 'pod')), 'HTTP/1.1 200 OK')
+})
+
+t.test("the drain does not wait for a connection to the pod's address, and leaves it open", async t => {
+  const { sidecar, port } = await startPod(t, [scene.dbApp.port])
+  const { certPem: cert, keyPem: key } = await scene.mint.leaf(scene.westRoot, { san: `URI:${localId}` })
+  const socket = connect({ port, host: '127.0.0.1', servername: at(scene.dbApp.port, 'pod'), cert, key, rejectUnauthorized: false })
+  t.teardown(() => void socket.destroy())
+  await once(
+    socket.on('error', () => {}),
+    'data',
+  )
+  let isDrained = false
+  void sidecar.endInbound(600_000).then(() => (isDrained = true))
+  await until(() => isDrained)
+  socket.write('still there')
+  t.equal(String((await once(socket, 'data'))[0]), 'still there')
 })
 
 t.test('connections are spread over the backends, or stay with one by session affinity', async t => {
@@ -126,11 +142,11 @@ t.test('connections are spread over the backends, or stay with one by session af
   t.teardown(() => caller.close())
   await caller.ready()
   const reached = async (count: number) => {
-    const seen = new Set<string | undefined>()
+    const seen = new Set<string>()
     for (let i = 0; i < count; i += 1) {
       const socket = connectTcp(caller.port('http proxy')!, '127.0.0.1')
       socket.write(`CONNECT ${key} HTTP/1.1\r\nhost: ${key}\r\n\r\n`)
-      seen.add(/(\w) sees/.exec((await socket.toArray()).join(''))?.[1])
+      seen.add(/(\w) sees/.exec((await socket.toArray()).join(''))?.[1] ?? 'none')
     }
     return [...seen].sort()
   }

@@ -125,6 +125,10 @@ export class Inbound {
   #binding: SidecarBinding | undefined
   readonly #former = new FormerCallers(() => this.#review(true))
   #appAddress = ''
+  /** The raw sockets of callers that have chosen this pod by its address. */
+  readonly #pinned = new Set<Socket>()
+  /** Set once the pod terminates. */
+  #pinnedGroup: ConnectionSet<Socket> | undefined
   #servesOnlyPinned = false
   #closed = false
 
@@ -161,7 +165,7 @@ export class Inbound {
       cpuShare: options.callerShare,
       helloWasRead: false,
       isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,
-      handshakeDone: socket => this.#handshakeEnded(remoteOf(socket)),
+      handshakeDone: socket => this.#handshakeDone(socket),
       internalError: error => this.#internalError(error),
     })
   }
@@ -194,6 +198,21 @@ export class Inbound {
     this.#handshakes.set(key, raw)
     raw.once('close', () => this.#handshakeEnded(key, raw))
     this.#tlsServer.accept(raw)
+  }
+
+  #handshakeDone(socket: TLSSocket): void {
+    const key = remoteOf(socket)
+    const isPinned = this.#options.isInPod && parsePodSni(normalizedServerName(socket.servername))?.isPinned
+    const raw = isPinned ? this.#handshakes.get(key) : undefined
+    this.#handshakeEnded(key)
+    if (raw === undefined) return
+    this.#pinned.add(raw.once('close', () => this.#pinned.delete(raw)))
+    if (this.#pinnedGroup) this.#movePinned(raw, this.#pinnedGroup)
+  }
+
+  #movePinned(raw: Socket, group: ConnectionSet<Socket>): void {
+    this.#options.connections.delete(raw)
+    group.add(raw)
   }
 
   #handshakeEnded(key: string, raw?: Socket): void {
@@ -470,6 +489,15 @@ export class Inbound {
   /** Drains every connection, also those that are accepted later. */
   drain(): void {
     this.#tlsServer.drain()
+  }
+
+  /**
+   * Moves the connections to this pod's address into `group`, for which the drain does not wait. Their callers have nowhere else to go, so waiting would
+   * only delay the pod's successor.
+   */
+  releasePinned(group: ConnectionSet<Socket>): void {
+    this.#pinnedGroup = group
+    for (const raw of this.#pinned) this.#movePinned(raw, group)
   }
 
   /** For a pod that terminates: from now on, it serves only callers that have chosen it by its address. */

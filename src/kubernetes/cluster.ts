@@ -94,7 +94,9 @@ export class Cluster {
     if (!injectValues.includes(value))
       throw new MeshError(
         'permission-denied',
-        `the namespace ${namespace} is not in the mesh; label it ${labels.inject}=enabled, or with another of the values ${injectValues.join(', ')}`,
+        value === '' || value === 'disabled'
+          ? `the namespace ${namespace} is not in the mesh; label it ${labels.inject}=enforce, or with another of the values ${injectValues.join(', ')}`
+          : `${JSON.stringify(value)} is not a value of the label ${labels.inject}; give the namespace ${namespace} one of ${injectValues.join(', ')}`,
       )
   }
 }

@@ -17,6 +17,8 @@ export function locateCalls(scope: Scope): void {
   scope.parts.snapshots.locate = call => locate(scope, call)
 }
 
+const maxAliases = 8
+
 const failed = (code: WhyStep['code'], text: string, next: string): Located => ({
   step: { step: 'host', state: 'failed', code, text, next },
 })
@@ -31,7 +33,8 @@ function outside(text: string, next?: string): Located {
   return { step: { ...step, ...(next && { next }) } }
 }
 
-function locate(scope: Scope, call: PodCall): Located {
+/** `aliases` counts the ExternalNames that have led here. */
+function locate(scope: Scope, call: PodCall, aliases = 0): Located {
   const { services, settings, endpoints } = scope.cluster
   const { host, namespace } = call
   if (isIP(host) !== 0) {
@@ -43,7 +46,7 @@ function locate(scope: Scope, call: PodCall): Located {
     const full = host.replace(/\.$/, '').replace(`.svc.${settings.clusterDomain}`, '.svc') + suffix
     const [, member, name, inNamespace] = /^(?:([^.]+)\.)?([^.]+)\.([^.]+)\.svc$/.exec(full) ?? []
     const service = services.items.get(`${inNamespace}/${name}`)
-    if (service && member === undefined) return atService(scope, service, call)
+    if (service && member === undefined) return atService(scope, service, call, aliases)
     const all = service ? endpoints.slicesOf(keyOf(service)).flatMap(each => each.endpoints) : []
     const address = all.find(each => each.hostname === member)?.addresses[0]
     if (address) return atAddress(scope, address, { ...call, port: call.port ?? service!.spec.ports?.[0]?.port })
@@ -53,11 +56,16 @@ function locate(scope: Scope, call: PodCall): Located {
   return failed('unknown-host', `no Kubernetes Service has the name ${host} in the namespace ${namespace}`, next)
 }
 
-function atService(scope: Scope, service: Service, call: PodCall): Located {
+function atService(scope: Scope, service: Service, call: PodCall, aliases = 0): Located {
   const { spec, metadata } = service
   const { namespace = '', name } = metadata
-  if (spec.externalName)
-    return { ...outside(`the Service ${keyOf(service)} is an alias of ${spec.externalName}`), alias: spec.externalName }
+  if (spec.externalName) {
+    const alias = `the Service ${keyOf(service)} is an alias of ${spec.externalName}`
+    if (aliases >= maxAliases) return failed('unknown-host', `${alias}, in a loop of ExternalNames`, 'correct one of their targets')
+    if (!/\.svc\./.test(spec.externalName)) return { ...outside(alias), alias: spec.externalName }
+    const found = locate(scope, { ...call, host: spec.externalName }, aliases + 1)
+    return { ...found, step: { ...found.step, text: aliases === 0 ? `${alias}; ${found.step.text}` : found.step.text } }
+  }
   const ports = (spec.ports ?? []).filter(({ protocol = 'TCP' }) => protocol === 'TCP')
   const port = call.port ?? ports[0]?.port ?? 0
   const subject = `port ${port} of the Service ${keyOf(service)}`

@@ -73,6 +73,9 @@ export interface PodRecord {
   ports: number[]
 }
 
+export const namePortAdvice =
+  'give that port a mesh name and intentions of its own, by the pod annotations isthmus.mesh/connect-service and connect-service-port'
+
 export interface PodName {
   service: string
   /** The app's port to which the name leads. Absent for a pod that only makes calls. */

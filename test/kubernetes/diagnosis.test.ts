@@ -61,6 +61,11 @@ t.test('why finds the mesh service behind each name of a Service or pod', async 
   await explains('web http://first.members:8080/items', /the pod shop\/api-2 is[^]*^allow: /m, 'a pod of a headless Service')
   await explains('web redis://members', /port 8080 of the pod shop\/api-2/, "another scheme gets the Service's first port")
   api.put(corePath('shop', 'services', 'partner'), { spec: { type: 'ExternalName', externalName: 'db.virtual.west.consul' } })
+  api.put(corePath('shop', 'services', 'legacy'), { spec: { type: 'ExternalName', externalName: 'api.shop.svc.cluster.local' } })
+  await explains('web http://legacy/other', /legacy is an alias of api.*is the mesh service api[^]*^deny: /m, 'an alias of a Service')
+  await explains('web http://api:9090', /^deny: [^]*connect-service-port/m, 'permissions deny a further port, and the advice keeps them')
+  const status = await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources: [{ name: 'web', permissions }] })
+  t.match(status, /web cannot call the further ports of api \(9090/, 'the resource says so, too')
   await explains('web http://partner', /^web -> db@west/, 'an ExternalName')
 })
 

@@ -166,7 +166,7 @@ t.test('the webhook claims nothing, refuses what it cannot inject, and renews it
   const { patch } = JSON.parse(await review('shop', owned('Job', 'by-hand'))).response
   t.match(Buffer.from(patch, 'base64').toString(), '"isthmus.mesh/service":"report"', 'a manual run has the name of its CronJob')
   api.put('/api/v1/namespaces/typo', { metadata: { labels: { 'isthmus.mesh/inject': 'true' } } })
-  t.match(await review('typo'), /"allowed":false.*inject=enabled/)
+  t.match(await review('typo'), /"allowed":false.*not a value of the label.*observe, enforce/)
   t.match(await review('shop', {}), /"allowed":false/)
   t.equal(await review('..'), 'send an AdmissionReview of a pod\n')
   await parts.ca.rotate()

@@ -173,20 +173,34 @@ t.test('connections are spread over the backends, or stay with one by session af
   const web = { ...upstream, protocol: 'http', sni: apiInternalSni }
   scene.west.tell('caller', [['upstream', 'web', web]])
   await change({ backends: [{ upstream: 'web', weight: 1 }] }, 'fifth-change')
-  const kept = connectTcp(caller.port('http proxy')!, '127.0.0.1')
-  kept.write(`CONNECT ${key} HTTP/1.1\r\nhost: ${key}\r\n\r\n`)
-  await once(kept, 'data')
-  kept.write('GET / HTTP/1.1\r\nhost: api\r\n\r\n')
-  let heard = ''
-  kept.on('data', (chunk: Buffer) => (heard += chunk.toString())).on('error', () => {})
-  await until(() => heard.endsWith('0\r\n\r\n'))
+  async function keepOpen() {
+    const socket = connectTcp(caller.port('http proxy')!, '127.0.0.1').on('error', () => {})
+    socket.write(`CONNECT ${key} HTTP/1.1\r\nhost: ${key}\r\n\r\n`)
+    await once(socket, 'data')
+    let heard = ''
+    socket.on('data', (chunk: Buffer) => (heard += chunk.toString()))
+    /** The response; empty if the connection is closed. */
+    const get = async () => {
+      heard = ''
+      socket.write('GET / HTTP/1.1\r\nhost: api\r\n\r\n')
+      await until(() => socket.destroyed || / 503 |0\r\n\r\n$/.test(heard))
+      return heard
+    }
+    await get()
+    return get
+  }
+  const toBlue = await keepOpen()
   scene.west.tell('caller', [
-    ['name', key, { backends }],
-    ['upstream', 'web', null],
+    ['upstream', 'web', { ...web, endpoints: 'none' }],
+    ['name', 'web', { upstream: 'web' }],
+    ['upstream', 'green', web],
+    ['name', key, { upstream: 'green' }],
   ])
-  await change({ backends }, 'sixth-change')
-  await reached(1)
-  if (!kept.destroyed) kept.end('GET / HTTP/1.1\r\nhost: api\r\n\r\n')
-  await until(() => kept.destroyed)
-  t.notMatch(heard, / 503 /, 'an idle connection to a backend that has left is closed, and gets no error')
+  await change({ upstream: 'green' }, 'sixth-change')
+  // The connection is closed after 10 s without a request.
+  t.match(await toBlue(), /^HTTP.1.1 200 .*connection: close|^$/is, 'a kept connection follows the selector of its Service, and then ends')
+
+  const toGreen = await keepOpen()
+  await change({ backends }, 'seventh-change')
+  t.equal(await toGreen(), '', 'one whose backends have another protocol is closed, and gets no error')
 })

@@ -41,6 +41,8 @@ export const PodConfig = z.object({
   routesByPort: z.boolean().optional(),
   /** The pod was created in the mode `observe` or `enforce`. */
   isAdopted: z.boolean().optional(),
+  /** A preStop hook of the app keeps it running, whatever the sidecar does. */
+  hasOwnHook: z.boolean().optional(),
   tags: z.array(z.string()).default([]),
   meta: z.record(z.string(), z.string()).default({}),
   upstreams: z.array(Upstream).default([]),

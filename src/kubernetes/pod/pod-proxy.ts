@@ -28,6 +28,8 @@ import { Reporter } from './reporter.ts'
 
 /** An app's preStop hook also runs when only its container is restarted. Then the sidecar's hook does not follow within this time. */
 const hookSkewMs = 5000
+/** Such a hook gives callers time to hear of the end, so the sidecar must not refuse them sooner. A caller may have no other pod with a sidecar to try. */
+const ownHookMs = 3000
 /** The app has exited by then: this is for its last bytes. */
 const flushMs = 2000
 
@@ -65,7 +67,9 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   for (const each of namesOf(config)) running.push(await startNamedProxy(pod, each, logger, signal))
   // Without capture, the sidecar itself holds the app's ports on the pod's address.
   const appHosts = config.mode === 'transparent' ? [address, '127.0.0.1'] : ['127.0.0.1']
-  const drains = running.flatMap(({ sidecar, reporter }) => (sidecar ? () => reporter.drain(sidecar, appHosts) : []))
+  const drains = running.flatMap(({ sidecar, reporter }) =>
+    sidecar ? () => reporter.drain(sidecar, appHosts, config.hasOwnHook ? ownHookMs : 0) : [],
+  )
   const problemOf = async ({ proxy, registration }: NamedProxy) =>
     (await proxy.status.notReady()).join('; ') || (await registration.problem())
 

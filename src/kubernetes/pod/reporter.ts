@@ -3,6 +3,7 @@
  * during a restart of the servers is not lost. Calls and plaintext have separate limits, because anyone can send plaintext.
  */
 import { once } from 'node:events'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -59,10 +60,10 @@ export class Reporter implements CallerObserver {
     this.#add(`${address} ${port}`, { kind: 'plaintext', address, port, isRefused })
   }
 
-  /** Drains the callers of a terminating pod, and reports if the app ends first. */
-  drain(sidecar: Draining, appHosts: readonly string[]): Promise<void> {
+  /** Drains the callers of a terminating pod, and reports if the app ends first. For `acceptMs`, new callers are served as before. */
+  drain(sidecar: Draining, appHosts: readonly string[], acceptMs = 0): Promise<void> {
     const stopping = once(this.#closing.signal, 'abort')
-    const ended = sidecar.endInbound(drainTimes.drainMs)
+    const ended = delay(acceptMs, undefined, { ref: acceptMs === 0 }).then(() => sidecar.endInbound(drainTimes.drainMs - acceptMs))
     this.#verdict = isDrainLost(sidecar, appHosts, Promise.race([ended, stopping])).then(isLost => {
       if (isLost) this.#add('lost-drain', { kind: 'lost-drain' })
     })

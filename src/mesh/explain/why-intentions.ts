@@ -2,6 +2,7 @@
  * The last step of `why`: which intention applies to the caller, and why each of the others does not. The decision is made by the
  * authorizer, called in the same way as by the sidecar.
  */
+import { namePortAdvice } from '../kubernetes.ts'
 import { ruleOf, type Decision, type Principal, type RuleView } from '../authorize.ts'
 import { isHttpLike } from '../protocol.ts'
 import { limitOfPeer, quotaText } from '../config/quotas.ts'
@@ -215,6 +216,9 @@ function describeDecision(
   if (decision.reason === 'intention') {
     const text = `${decision.rule}${at} ${outcome} it`
     if (decision.allow) return { text, next: '' }
+    const isFurtherPort = plan.l7 && plan.self.protocol === 'tcp'
+    if (isFurtherPort && plan.intentions.some(each => ruleOf(each) === decision.rule && each.permissions?.length))
+      return { text: `${text}, because its HTTP permissions cannot be checked at a further port`, next: namePortAdvice }
     // A source without permissions would allow all requests, not only this one.
     return { text, next: decision.permission === undefined ? allowIt : `change permission ${decision.permission} of ${decides?.entry}` }
   }

@@ -105,7 +105,7 @@ export class NameListeners {
 /** Hands a connection to the upstream of a name, or resets it. */
 export async function serveName(socket: ClientSocket, key: string, resolver: NameResolver): Promise<void> {
   const found = resolver.find(key) ?? (await resolver.resolve(key))
-  if (!('reason' in found)) return found.adopt(socket)
+  if (!('reason' in found)) return found.adopt(socket, key)
   resolver.logRefusal(key, found, socket)
   resetWhenHeard(toNodeSocket(socket))
 }

@@ -162,7 +162,7 @@ export class ProxyRequests implements RequestHandler {
       return refuse(socket, withheld)
     }
     socket.write(established, 'latin1')
-    found.adopt(socket)
+    found.adopt(socket, key)
   }
 
   #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {

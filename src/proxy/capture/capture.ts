@@ -196,7 +196,7 @@ export class Capture {
     const { resolver } = this.#parts
     const routed = resolver.route(key)
     const found = routed instanceof Promise ? await routed : routed
-    if ('adopt' in found) return found.adopt(client)
+    if ('adopt' in found) return found.adopt(client, key)
     if (client.destroyed) return
     if ('host' in found) return this.#pass(this.#parts.outbound.trackAsNodeSocket(client), found)
     if (otherwise) return this.#serveOutside(client, otherwise)

@@ -6,6 +6,7 @@
 import type { Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
+import { splitHostPort } from '../../lib/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
@@ -21,6 +22,7 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { ProxyMetrics, Tally, Via } from '../telemetry/metrics.ts'
+import { AddressClients } from './address-clients.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Refused } from '../http1/request-handler.ts'
@@ -67,8 +69,8 @@ export interface UpstreamPort {
   spare(): ListenAddress | undefined
   /** Serves a connection that was made in memory, like one from the listener. */
   serve(socket: ClientSocket): void
-  /** The same for a connection from another listener. It may be paused. */
-  adopt(socket: ClientSocket): void
+  /** The same for a connection from another listener. It may be paused. `key` is the name or the address that the app has dialled. */
+  adopt(socket: ClientSocket, key?: string): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
   /** False if it is known that no endpoint can be reached. */
@@ -111,6 +113,7 @@ export class Outbound {
   readonly #shared: ConnectionSet<ClientSocket>
   /** By the keys of by-name/name-resolver.ts. */
   #named = new Map<string, OpenListener | undefined>()
+  readonly #addressClients = new AddressClients()
   readonly #accepted: Tally
   readonly #limits: Http1Limits
   readonly #http2Limits: Http2Limits
@@ -194,6 +197,10 @@ export class Outbound {
     for (const [key, { upstream, address = key }] of plan.names) {
       if (upstream !== undefined) for (const each of [key, address]) this.#named.set(each, this.#listeners.get(upstream))
     }
+    this.#addressClients.update(key => {
+      const name = plan.names.get(key)
+      return (name?.backends ?? [name]).flatMap(each => this.#listeners.get(each?.upstream ?? '') ?? [])
+    })
     releaseOld()
     for (const open of this.#ending) {
       if (open.connections.size === 0) this.#ending.delete(open)
@@ -233,12 +240,13 @@ export class Outbound {
     const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
     const { serve, http1 } = this.#serverFor(planned, () => open.router)
-    const accept = (socket: ClientSocket, via: Via) => {
+    const accept = (socket: ClientSocket, via: Via, address?: string) => {
       this.#accepted.count += 1
       countConnection?.(via)
       keepAlive(socket)
       socket.on('error', () => {})
-      connections.add(socket, serve(socket))
+      const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket)
+      connections.add(socket, address === undefined ? serve(socket) : this.#addressClients.add(socket, address, open, serveBy))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
     const common = { logger, sockets, plain: protocol === 'http' ? ('raw' as const) : !http2, onConnection }
@@ -263,13 +271,13 @@ export class Outbound {
       isBound: () => open.listener?.listening === true,
       spare: () => (open.spareListener?.listening ? { ...spareAt, port: open.spareListener.port ?? 0 } : undefined),
       serve: socket => accept(socket, 'memory'),
-      adopt: client => {
+      adopt: (client, key = '') => {
         if (client.destroyed) return
         // `track` has counted it.
         if (this.#shared.servedOf(client)) this.#accepted.count -= 1
         this.#shared.delete(client)
         const socket = protocol === 'http' ? client : toNodeSocket(client)
-        accept(socket, 'socket')
+        accept(socket, 'socket', isHttpLike(protocol) && splitHostPort(key) ? key : undefined)
         if (isHttpLike(protocol)) socket.resume()
       },
     }
@@ -351,8 +359,7 @@ function drainListener(open: OpenListener, next: ListenerPlan | undefined): void
   for (const [socket, served] of open.connections) {
     served?.reauthorize()
     retire(socket, served)
-    // An idle connection could only get errors from now on. That of a Kubernetes Service may find another backend when it is opened again.
-    if (next ? next.protocol !== open.protocol : open.isOnDemand) served?.closeWhenIdle?.()
+    if (next && next.protocol !== open.protocol) served?.closeWhenIdle?.()
   }
 }
 

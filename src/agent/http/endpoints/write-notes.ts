@@ -1,4 +1,5 @@
 /** The warnings about an entry that hold as long as it is stored. `config write` and Kubernetes resources both show them. */
+import { namePortAdvice } from '../../../mesh/kubernetes.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../mesh/config/entry-notes.ts'
 import { peerHashNotes } from '../../../mesh/config/peer-hash-notes.ts'
@@ -24,7 +25,25 @@ export function ownNotes(entry: ConfigEntry, datacenter: string, partition: stri
 /** Notes on how the entry works together with the others. */
 export function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
   const all = () => visible.configEntries().value
-  return [...peerHashNotes(entry, all), ...resolverTimeoutNotes(entry, all), ...edgeNotes(entry, tables)]
+  return [
+    ...peerHashNotes(entry, all),
+    ...resolverTimeoutNotes(entry, all),
+    ...edgeNotes(entry, tables),
+    ...furtherPortNotes(entry, tables, visible),
+  ]
+}
+
+function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {
+  if (entry.kind !== 'service-intentions') return []
+  const callers = entry.sources.filter(each => !each.peer && !each.partition && (each.permissions?.length || entry.jwt?.providers?.length))
+  const pods =
+    callers.length > 0 ? visible.connectInstances(entry.name).value.flatMap(({ node }) => tables.pod(node.address).value ?? []) : []
+  const ports = [...new Set(pods.flatMap(pod => (pod.names[0]!.service === entry.name ? pod.ports : [])))].join(', ')
+  if (ports === '') return []
+  const names = callers.map(each => each.name).join(', ')
+  return [
+    `${names} cannot call the further ports of ${entry.name} (${ports}), where requests are not checked; to allow one, ${namePortAdvice}`,
+  ]
 }
 
 /** Call it after the entry is stored. */

@@ -14,11 +14,11 @@ export function podRecordOf(cluster: Cluster, pod: MeshPod): PodRecord | undefin
   const targeted = targetedPorts(cluster, pod)
   const all = [...targeted].sort(([a], [b]) => a.localeCompare(b)).flatMap(([, ports]) => ports)
   const names = pod.names.map(({ service, port, sidecarPort }) => {
-    const own = serviceOfName(cluster, namespace, service)
+    const own = serviceOfName(cluster, pod, service)
     const ofOwn = own && targeted.get(keyOf(own))
     const followsServices = mode !== undefined && !config.isPortChosen
     const chosen = followsServices ? (ofOwn?.[0] ?? all.find(each => each === port) ?? all[0] ?? port) : port
-    return { service, port: chosen, sidecarPort, isSelected: !own || ofOwn !== undefined }
+    return { service, port: chosen, sidecarPort, isSelected: own ? ofOwn !== undefined : !isPassedOver(cluster, pod, service, targeted) }
   })
   const isFurther = (port: number) => !config.openPorts.includes(port) && !names.some(each => each.port === port)
   return {
@@ -39,10 +39,14 @@ export function hasLostName({ names }: Cluster, { names: own, namespace }: MeshP
   return own.some(each => names.belongsToAnother(each.service, namespace))
 }
 
-/** The Service that decides which pods get the calls to a mesh name. */
-export function serviceOfName({ services }: Cluster, namespace: string, name: string): Service | undefined {
-  const service = services.items.get(`${namespace}/${plainName(name)}`)
-  return service && isFollowed(service) ? service : undefined
+/** The Service that decides which pods get the calls to a mesh name. For a further name without one, that of the first name decides. */
+export function serviceOfName({ services }: Cluster, { namespace, service: first }: MeshPod, name: string): Service | undefined {
+  return [name, first].map(each => services.items.get(`${namespace}/${plainName(each)}`)).find(each => each && isFollowed(each))
+}
+
+/** True if Services select other pods of this name, and none selects this one, as with a preview. */
+function isPassedOver(cluster: Cluster, pod: MeshPod, name: string, targeted: ReadonlyMap<string, unknown>): boolean {
+  return targeted.size === 0 && cluster.endpoints.podsOf(`${pod.namespace}/${name}`).some(each => targetedPorts(cluster, each).size > 0)
 }
 
 export function isFollowed({ metadata, spec }: Service): boolean {

@@ -81,11 +81,12 @@ function candidatesOf(cluster: Cluster, service: Service, portName: string): Can
 /** By selectors, not by slices: those of two Services never change at the same instant. */
 function selectsWholeName(cluster: Cluster, service: Service, meshName: string): boolean {
   const { namespace = '' } = service.metadata
-  const own = serviceOfName(cluster, namespace, meshName)
-  if (own === service && !cluster.names.belongsToAnother(meshName, namespace)) return true
+  const pods = cluster.endpoints.podsOf(`${namespace}/${meshName}`)
+  const own = pods[0] && serviceOfName(cluster, pods[0], meshName)
+  const isOwn = own === service || (!own && plainName(meshName) === service.metadata.name)
+  if (isOwn && !cluster.names.belongsToAnother(meshName, namespace)) return true
   const { selector } = service.spec
   if (!selector || (own && !own.spec.selector)) return false
-  const pods = cluster.endpoints.podsOf(`${namespace}/${meshName}`)
   const hasPort = (pod: (typeof pods)[number]) => pod.names.some(each => each.service === meshName && each.port !== undefined)
   return pods.every(pod => selects(selector, pod.labels) === (own ? selects(own.spec.selector!, pod.labels) : hasPort(pod)))
 }

@@ -81,7 +81,7 @@ export interface PodName {
   /** The app's port to which the name leads. Absent for a pod that only makes calls. */
   port?: number | undefined
   sidecarPort: number
-  /** False if a Service of this name exists and does not select the pod. Calls to the name then go elsewhere. */
+  /** False if the Services for this name select other pods. Calls to the name then go to those. */
   isSelected: boolean
 }
 

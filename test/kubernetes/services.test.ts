@@ -195,6 +195,23 @@ t.test('a mesh name leads only to the pods that its Service selects', async t =>
   await leads(`${addService('shop', 'preview')}:80`, [`8080.port.checkout tcp at ${preview.address}:20000`], 'its own Service reaches it')
 })
 
+t.test('a preview gets no calls to a name without a Service of its own, either', async t => {
+  const { startPod, addService, parts, becomes } = await start(t)
+  const twoNames = { port: 8080, isPortChosen: true, furtherNames: [{ service: 'orders-partner', port: 9000 }] }
+  const pods = [
+    await startPod('orders', twoNames),
+    await startPod('orders', twoNames),
+    await startPod('account'),
+    await startPod('account'),
+  ]
+  const selected = () => pods.map(each => parts.tables.pod(each.address).value!.names.at(-1)!.isSelected)
+  t.same(selected(), [true, true, true, true], 'without any Service')
+  addService('shop', 'orders', { selector: { name: pods[0]!.name } })
+  addService('shop', 'preview', { selector: { name: pods[1]!.name } })
+  addService('shop', 'checkout', { selector: { name: pods[2]!.name } })
+  await becomes(selected, [true, false, true, false], 'a further name follows the first, and another name follows any Service')
+})
+
 t.test('a further name has its own identity and sidecar port', async t => {
   const { startPod, addService, leads, planOf } = await start(t)
   const pod = await startPod('api', { port: 8080, isPortChosen: true, furtherNames: [{ service: 'api-grpc', port: 9090 }] })

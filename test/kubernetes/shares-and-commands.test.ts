@@ -130,7 +130,7 @@ t.test('unshare --peer overrides all resources until share --resume, also after 
 
   const { cli, state, settled, status } = await start()
   t.same(state(), revoked, 'nor do re-created resources at a restarted server')
-  t.match(await cli(`snapshot restore ${backup}`), /^0 /)
+  t.match(await cli(`snapshot restore ${backup}`), /^0 [^]*The suspension of west stays/)
   await settled()
   t.same(state(), revoked, 'nor does a restore')
   t.match(await cli('share db --with job@west'), /^0 [^]*no Kubernetes resource shares/, 'a command still shares')
@@ -144,6 +144,22 @@ t.test('unshare --peer overrides all resources until share --resume, also after 
   t.match(await status('shop', 'shares/api'), /^True/)
   t.same(state(), shared)
   t.match(await cli('audit suspension'), /unshare: create suspension west by token[^]*share resume: delete suspension west by token/)
+})
+
+t.test('a share that was restored by hand gives way to its resource at the resume', async t => {
+  const { apply, status, cli, callers, exports, remove } = await startSharingScene(t)
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
+  await apply('shop', 'servicedefaults/api', { protocol: 'http' })
+  await apply('shop', 'shares/api', { with: ['web@west'], paths: ['/v1'] })
+  const limited = callers()
+  await cli('unshare --peer west')
+  t.match(await cli('share api db --with web@west'), /^0 [^]*only the terms of this command/)
+  t.same(callers(), ['web@west all'])
+  await cli('share --resume west')
+  t.match(await status('shop', 'shares/api'), /^True/)
+  t.same(callers(), limited, 'the paths of the resource apply again')
+  await remove('shop', 'shares/api')
+  t.same([callers(), callers('db'), exports()], [[], ['web@west all'], ['db to west']], 'only the share without a resource stays')
 })
 
 t.test('unshare SERVICE --peer suspends that service, also while Kubernetes is unavailable', async t => {

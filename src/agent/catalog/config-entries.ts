@@ -5,8 +5,8 @@
 import { MeshError, multiError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import { ownPortMark } from '../../mesh/acl/defaults-permissions.ts'
-import { keepClaims } from '../../mesh/config/claims.ts'
-import type { ItemEntry } from '../../mesh/config/entry-items.ts'
+import { keepClaims, withStandIns } from '../../mesh/config/claims.ts'
+import type { ItemEntry, ItemKind } from '../../mesh/config/entry-items.ts'
 import type { Suspension } from '../../mesh/config/suspension.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
@@ -121,8 +121,16 @@ export class ConfigEntries {
   }
 
   /** Lets Kubernetes resources share with the peer again. */
-  resume(peer: string): Promise<void> {
-    return this.#commit('exported-services', () => ({ result: undefined, ops: [{ op: 'delete', key: keys.suspension(peer) }] }))
+  async resume(suspension: Suspension): Promise<void> {
+    await this.changeClaimed(view =>
+      (['exported-services', 'service-intentions'] as const).flatMap(kind =>
+        this.#tables.configEntries<ItemKind>(kind).value.flatMap(stored => {
+          const { name } = stored
+          return withStandIns(stored, suspension) === stored ? [] : { kind, name, entry: withStandIns(view.entry(kind, name)!, suspension) }
+        }),
+      ),
+    )
+    await this.#commit('exported-services', () => ({ result: undefined, ops: [{ op: 'delete', key: keys.suspension(suspension.peer) }] }))
   }
 
   #change<C extends EntryChange>(

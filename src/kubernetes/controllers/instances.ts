@@ -5,7 +5,6 @@ import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type Pod
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podRecordOf } from '../pod-records.ts'
-import { plainName } from '../service-names.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
@@ -16,6 +15,15 @@ export function followPods(scope: Scope): void {
   const { tables } = scope.parts
   const inNamespace = (name?: string) =>
     [...pods.items.values()].flatMap(pod => ((name ?? pod.namespace) === pod.namespace ? pod.addresses : []))
+  /** Whether a pod is selected may depend on the other pods of its name. */
+  const withNamesakes = (addresses: string[]) => {
+    const { endpoints } = scope.cluster
+    const names = addresses
+      .flatMap(each => endpoints.podAt(each) ?? [])
+      .flatMap(pod => pod.names.map(each => `${pod.namespace}/${each.service}`))
+    const unselected = [...new Set(names)].flatMap(endpoints.podsOf).flatMap(each => each.addresses)
+    return [...addresses, ...unselected.filter(each => endpoints.slicesAt(each).length === 0)]
+  }
   /** By address. A sidecar that registers again gets a critical check, and a restore brings back an old one. */
   const watches = new Map<string, { uid: string; close(): void }>()
   const watchNodes = (address: string, pod: MeshPod | undefined) => {
@@ -42,7 +50,7 @@ export function followPods(scope: Scope): void {
     },
   })
     .follow(pods, (pod, former) => [pod, former].flatMap(each => each?.addresses ?? []))
-    .follow(slices, (slice, former) => [slice, former].flatMap(addressesOf))
+    .follow(slices, (slice, former) => withNamesakes([slice, former].flatMap(addressesOf)))
     .follow(services, (service, former) => inNamespace((service ?? former)!.metadata.namespace))
     .follow(namespaces, (namespace, former) => inNamespace((namespace ?? former)!.metadata.name))
 }
@@ -89,13 +97,13 @@ async function writeCheck(
 }
 
 /** The sidecar of a pod has no weight while its status is warning. A mesh gateway has no `name`. */
-function healthOf({ state, namespace }: MeshPod, name: PodName | undefined): { status: string; output: string } {
+function healthOf({ state }: MeshPod, name: PodName | undefined): { status: string; output: string } {
   if (state !== 'ready') return { status: 'critical', output: `The pod is ${state}` }
   if (name && name.port === undefined) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }
   if (name?.isSelected === false)
     return {
       status: 'warning',
-      output: `The Service ${namespace}/${plainName(name.service)} does not select the pod, so it gets no calls to this name`,
+      output: `The Services for ${name.service} select other pods, so this one gets no calls to that name`,
     }
   return { status: 'passing', output: 'The pod is ready' }
 }

@@ -67,7 +67,7 @@ export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Wri
         `the entry was written outside Kubernetes; run: isthmus config delete --kind ${part.kind} --name ${part.name}`,
       )
     const isSame = isSameJson(present?.item, item)
-    if (!present || (!isSame && mayReplace(present, item, part, writer)))
+    if (!present || present.isStandIn || (!isSame && mayReplace(present, item, part, writer)))
       held.set(key, { item, by: [writer.id], isByExport: isByExport?.(item) || undefined })
     else {
       // A claim on a command's item prevents an unshare that this resource would undo.
@@ -91,7 +91,7 @@ export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Wri
     after.map(([, each]) => each.item),
   )
   const claimed = after.flatMap(([key, { item: _item, ...claim }]) =>
-    claim.isOfCommand && claim.by.length === 0 ? [] : [[key, claim] as const],
+    claim.isOfCommand && claim.by.length === 0 && !claim.isStandIn ? [] : [[key, claim] as const],
   )
   return { entry: entry && withClaims(entry, Object.fromEntries(claimed)), conflicts, notes }
 }
@@ -125,6 +125,8 @@ function conflictText({ item, by, isOfCommand }: Held, { kind, name }: Part): st
 function removalAdvice(source: IntentionSource, service: string): string {
   const [caller, called] = [source.peer ? `${source.name}@${source.peer}` : source.name, service].map(each => shellWord(each))
   const command = source.peer ? `isthmus unshare ${called} --with ${caller}` : `isthmus intention delete ${caller} ${called}`
+  const peer = source.peer && shellWord(source.peer)
+  if (peer && grantsAccess(source)) return `an operator runs: isthmus unshare ${called} --peer ${peer}; isthmus share --resume ${peer}`
   if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
   // Unshare keeps a denial.
   const isKept = source.peer && (!hasExpired(source) || wasDenied(source))

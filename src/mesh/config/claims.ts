@@ -6,6 +6,7 @@ import { isSameJson } from '../../lib/same-json.ts'
 import { shellWord } from '../../lib/shell-word.ts'
 import type { ConfigEntry } from './config-entry.ts'
 import { hasItems, itemKey, itemsOf, peerOfItem, type Item, type ItemEntry } from './entry-items.ts'
+import { isSuspended, type Suspension } from './suspension.ts'
 
 /** A key in the metadata of entries and peerings: the resource that they come from. It replaces finalizers. */
 export const sourceMeta = 'k8s-resource'
@@ -17,6 +18,8 @@ export interface Claim {
   isOfCommand?: boolean | undefined
   /** A namespace's intention for a peer was accepted because the operator had exported the service without setting terms. */
   isByExport?: boolean | undefined
+  /** A command wrote the item while the resources were suspended. The first resource that defines it takes it over. */
+  isStandIn?: boolean | undefined
 }
 export type Claims = Readonly<Record<string, Claim>>
 
@@ -47,6 +50,17 @@ export function isOfCommand(entry: ItemEntry | undefined, item: Item): boolean {
 export function withCommandsNeed<E extends ItemEntry>(entry: E, item: Item, isNeeded: boolean): E {
   const [claims, key] = [claimsOf(entry), itemKey(item)]
   return claims[key] ? withClaims(entry, { ...claims, [key]: { ...claims[key], isOfCommand: isNeeded || undefined } }) : entry
+}
+
+/** Marks the grants and exports that commands have made under the suspension, so that a hasty share does not override the terms of a resource for ever. */
+export function withStandIns<E extends ItemEntry>(entry: E, suspension: Suspension): E {
+  const marked = itemsOf(entry).filter(item => {
+    const service = item.type === 'export' ? item.service : entry.name
+    const isDenial = item.type === 'source' && item.source.action === 'deny'
+    return peerOfItem(item) === suspension.peer && isSuspended(suspension, service) && isOfCommand(entry, item) && !isDenial
+  })
+  const claims = marked.map(item => [itemKey(item), { by: [], isOfCommand: true, isStandIn: true }])
+  return marked.length === 0 ? entry : withClaims(entry, { ...claimsOf(entry), ...Object.fromEntries(claims) })
 }
 
 /** `share/shop/api` becomes `share api -n shop`, as kubectl takes it. */

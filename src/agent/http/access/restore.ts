@@ -55,6 +55,8 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
         ? await confirmChange(after.parts, { services: ['*'], meshGateways: true, ofImports: true }, managementAuthorizer, signal)
         : { confirmed: 0, unconfirmed: [] }
       const lines = accessLines(reportOf(confirmed, unconfirmed, open)).map(line => line.replace(/^Still open/, 'Open again'))
+      for (const { peer } of after.parts.tables.suspensions().value)
+        lines.push(`The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`)
       if (partition === defaultPartition) return lines
       return lines.map(line => `Partition ${partition}: ${line}${line.includes(': isthmus ') ? ` --partition ${partition}` : ''}`)
     })

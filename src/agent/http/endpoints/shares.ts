@@ -1,7 +1,7 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
 import { compareText } from '../../../lib/order.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
-import { kubectlName, resourcesOfItem } from '../../../mesh/config/claims.ts'
+import { isOfCommand, kubectlName, resourcesOfItem } from '../../../mesh/config/claims.ts'
 import { entryNotes } from '../../../mesh/config/entry-notes.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
@@ -35,6 +35,8 @@ import { json, type Reply } from '../reply.ts'
 import { decodeBody } from '../request.ts'
 import type { Call, Route } from '../route.ts'
 
+const resumeWarning =
+  'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 const texts = { prefix: 'Request decode failed' }
 
 function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
@@ -81,11 +83,12 @@ function suspensionRows(suspension: Suspension): ShareRow[] {
 
 function termsOf(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
   const { paths, methods } = requestTermsOf(source) ?? {}
+  const item = { type: 'source', source } as const
   const isDenied = accessText(source) === 'denied' || wasDenied(source)
   return {
     Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
-    Resource: resourcesOfItem(entry, { type: 'source', source }).map(kubectlName)[0],
+    Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,
@@ -107,7 +110,7 @@ async function put(call: Call): Promise<Reply> {
   result.Warnings.push(...shareNotes({ services, callers, members }, notesSource(call)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
-      result.Warnings.push(`${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)
+      result.Warnings.push(`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)
   return json({ ...result, Access: await reportAccess(call) })
 }
 
@@ -125,8 +128,8 @@ async function resumeResources(
   })
   demandIntentions(call, suspensions)
   refineActor({ operation: 'share resume' })
-  if (!request.dryRun) for (const { peer } of suspensions) await call.agent.configEntries.resume(peer)
-  return json({ Diff: suspensions.map(each => `- ${suspensionLine(each)}`), Warnings: [] } satisfies ShareResult)
+  if (!request.dryRun) for (const each of suspensions) await call.agent.configEntries.resume(each)
+  return json({ Diff: suspensions.map(each => `- ${suspensionLine(each)}`), Warnings: [resumeWarning] } satisfies ShareResult)
 }
 
 function demandIntentions({ caller }: Call, suspensions: readonly Suspension[]): void {
@@ -180,7 +183,7 @@ async function remove(call: Call): Promise<Reply> {
     if (!(await matches(request.services, [each]))) Unmatched.push(each.name ? `${each.name}@${each.peer}` : each.peer)
   const result = await change(call, request.dryRun, entries => revocation(entries, request.services, named), suspends)
   result.Diff.push(...suspensions.map(suspensionLine).flatMap(line => (before.has(line) ? [] : `+ ${line}`)))
-  result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
+  if (!request.dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
   const unaware = suspensions.length > 0 ? call.agent.configEntries.unawareServers : []
   if (unaware.length > 0)
     result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)

@@ -5,7 +5,7 @@ export const apiGroup = 'isthmus.mesh'
 export const apiVersion = 'v1alpha1'
 
 export const labels = {
-  /** Of a namespace: one of `injectValues`, or `disabled`. */
+  /** The label of a namespace: one of `injectValues`, or `disabled`. */
   inject: `${apiGroup}/inject`,
   /** Of each pod with a proxy. */
   service: `${apiGroup}/service`,

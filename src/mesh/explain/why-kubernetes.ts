@@ -1,4 +1,4 @@
-/** What `why` asks a Kubernetes cluster about the URL of a call from a pod, and what it gets back (kubernetes/locate.ts). */
+/** The question of `why` about the URL of a call from a pod, and the answer of the Kubernetes cluster (kubernetes/locate.ts). */
 import type { WhyStep } from './why-report.ts'
 
 export interface PodCall {

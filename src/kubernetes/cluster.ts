@@ -69,6 +69,13 @@ export class Cluster {
     return pod?.metadata?.uid === uid ? meshPodOf(pod) : undefined
   }
 
+  /** Finds a pod in the mirror, or else at the API server. The arguments may come from a proxy's own metadata, so they are validated. */
+  async findPod(namespace: string, name: string, uid: string): Promise<MeshPod | undefined> {
+    if (![namespace, name].every(each => /^[a-z0-9][a-z0-9.-]*$/.test(each))) return undefined
+    const known = this.pods.items.get(`${namespace}/${name}`)
+    return known?.uid === uid ? known : this.livePod(namespace, name, uid)
+  }
+
   injectLabel(namespace: string): string | undefined {
     return this.namespaces.items.get(namespace)?.metadata.labels?.[labels.inject]
   }

@@ -21,7 +21,7 @@ export interface MeshPod {
   address: string | undefined
   /** `address`, and that of the other IP version. */
   addresses: string[]
-  /** Its Kubernetes node. */
+  /** The name of the Kubernetes node that runs the pod. */
   host: string | undefined
   createdAt: string
   /** The TCP ports that the app's containers declare. */

@@ -1,7 +1,8 @@
 /** Derives from the EndpointSlices of a Service where one of its ports leads (mesh/kubernetes.ts). */
 import { snapshotLimits } from '../agent/snapshots/snapshot-builder.ts'
 import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/kubernetes.ts'
-import { keyOf, type Labels, type Service } from './api/objects.ts'
+import { selects } from './adoption/pod-facts.ts'
+import { keyOf, type Service } from './api/objects.ts'
 import type { Cluster } from './cluster.ts'
 import { podRecordOf, serviceOfName } from './pod-records.ts'
 import { plainName } from './service-names.ts'
@@ -13,7 +14,7 @@ interface Candidate {
   endpoint: RouteEndpoint
   isReady: boolean
   isServing: boolean
-  /** Its sidecar would refuse plaintext, so it can serve only with a `target`. */
+  /** The endpoint's pod refuses plaintext at this port, so the endpoint is usable only with a `target`. */
   isProtected: boolean
   /** The mesh names of its pod, also if this port is not in the mesh. */
   names: string[]
@@ -29,7 +30,7 @@ export function routeOf(
   const candidates = candidatesOf(cluster, service, name)
   const ready = candidates.filter(each => each.isReady)
   const meshed = ready.flatMap(each => each.endpoint.target ?? [])
-  // These labels have always promised that a Service in the mesh never falls back to plaintext.
+  // Under the labels enabled and opt-in, a Service in the mesh never falls back to plaintext.
   const isMeshOnly = ['enabled', 'opt-in'].includes(cluster.injectLabel(service.metadata.namespace!) ?? '')
   const hasLeft = !isMeshOnly && ready.length > 0 && !candidates.some(each => each.endpoint.target)
   const main =
@@ -85,14 +86,9 @@ function selectsWholeName(cluster: Cluster, service: Service, meshName: string):
   const own = pods[0] && serviceOfName(cluster, pods[0], meshName)
   const isOwn = own === service || (!own && plainName(meshName) === service.metadata.name)
   if (isOwn && !cluster.names.belongsToAnother(meshName, namespace)) return true
-  const { selector } = service.spec
-  if (!selector || (own && !own.spec.selector)) return false
+  if (!service.spec.selector || (own && !own.spec.selector)) return false
   const hasPort = (pod: (typeof pods)[number]) => pod.names.some(each => each.service === meshName && each.port !== undefined)
-  return pods.every(pod => selects(selector, pod.labels) === (own ? selects(own.spec.selector!, pod.labels) : hasPort(pod)))
-}
-
-function selects(selector: Labels, labels: Labels): boolean {
-  return Object.entries(selector).every(([key, value]) => labels[key] === value)
+  return pods.every(pod => selects(service, pod.labels) === (own ? selects(own, pod.labels) : hasPort(pod)))
 }
 
 function rulesOf({ spec }: Service, endpoints: readonly RouteEndpoint[]): Pick<ServiceRoute, 'hasOwnRules' | 'affinityMs' | 'isNodeLocal'> {

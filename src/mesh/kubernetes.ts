@@ -59,7 +59,7 @@ export interface PodRecord {
   namespace: string
   name: string
   uid: string
-  /** Its Kubernetes node. */
+  /** The name of the Kubernetes node that runs the pod. */
   host?: string | undefined
   zone?: string | undefined
   mode?: PodMode | undefined

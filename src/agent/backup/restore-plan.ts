@@ -303,7 +303,7 @@ function parse(value: Uint8Array): unknown {
   return JSON.parse(Buffer.from(value).toString())
 }
 
-/** These records follow the Kubernetes cluster. An old one could reopen a pod whose namespace has since left the mode `observe`. */
+/** Records of pods and Services are derived from Kubernetes, and not restored. An old one could reopen a pod whose namespace has since left the mode `observe`. */
 function isOfKubernetes(key: string): boolean {
   return /^(?:cluster-ip|service-route|pod|pod-ranges|external-name)\//.test(keyInPartition(key))
 }

@@ -10,7 +10,7 @@ export function observedServices(tables: Pick<Tables, 'pods' | 'configEntries'>)
   return { namespaces, gateways: gatewayNames(tables, new ReadSet()) }
 }
 
-/** These gateways call with the identity of a service, but for clients outside the cluster, so `observe` allows them nothing. */
+/** Ingress and API gateways call with the identity of a service, but for clients outside the cluster, so `observe` allows them nothing. */
 export function gatewayNames(tables: Pick<Tables, 'configEntries'>, reads: ReadSet): string[] {
   return (['ingress-gateway', 'api-gateway'] as const).flatMap(kind => reads.read(tables.configEntries(kind)).map(each => each.name))
 }

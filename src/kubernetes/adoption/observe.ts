@@ -39,9 +39,7 @@ export function observeCallers(scope: Scope): void {
 
 async function podOf({ cluster }: Scope, meta: Readonly<Record<string, string>>): Promise<MeshPod | undefined> {
   const { [podMeta.namespace]: namespace = '', [podMeta.name]: name = '', [podMeta.uid]: uid = '' } = meta
-  if (![namespace, name].every(each => /^[a-z0-9][a-z0-9.-]*$/.test(each))) return undefined
-  const known = cluster.pods.items.get(`${namespace}/${name}`)
-  const pod = known?.uid === uid ? known : await cluster.livePod(namespace, name, uid)
+  const pod = await cluster.findPod(namespace, name, uid)
   return pod && !hasLostName(cluster, pod) ? pod : undefined
 }
 

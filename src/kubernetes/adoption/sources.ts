@@ -12,7 +12,7 @@ import { podFactsOf } from './pod-facts.ts'
 type Source = NonNullable<ObservationOf<'plaintext'>['from']>
 
 const lookups = { perWindow: 50, windowMs: 10_000 } as const
-/** These callers do not join the mesh: they need an open port. */
+/** Names of ingress controllers and metrics scrapers, which usually stay outside the mesh and need an open port. */
 const edgeNames = /ingress|traefik|contour|haproxy|kong|envoy-gateway|prometheus|vmagent|alloy|grafana-agent|datadog|otel|opentelemetry/
 
 export class Sources {

@@ -5,6 +5,7 @@
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
 import type { Op } from '../../agent/store/store.ts'
+import { isSameJson } from '../../lib/same-json.ts'
 import type { ClusterIp } from '../../mesh/kubernetes.ts'
 import { keyOf, type Service } from '../api/objects.ts'
 import type { MeshPod } from '../mesh-pod.ts'
@@ -37,7 +38,7 @@ export function followServices(scope: Scope): void {
 
 /** Readiness arrives with the EndpointSlices. */
 function isSameIdentity(pod: MeshPod | undefined, former: MeshPod | undefined): boolean {
-  return JSON.stringify([pod?.uid, pod?.addresses, pod?.labels]) === JSON.stringify([former?.uid, former?.addresses, former?.labels])
+  return isSameJson([pod?.uid, pod?.addresses, pod?.labels], [former?.uid, former?.addresses, former?.labels])
 }
 
 async function reconcile({ cluster, parts: { tables, catalog } }: Scope, key: string): Promise<void> {

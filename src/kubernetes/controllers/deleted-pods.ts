@@ -84,10 +84,7 @@ function podOfMeta(meta: Readonly<Record<string, string>>): PodId {
 
 async function isMember({ cluster, parts }: Scope, id: PodId): Promise<boolean> {
   const { namespace, name, uid } = id
-  // A proxy reports its own metadata.
-  if (![namespace, name].every(each => /^[a-z0-9][a-z0-9.-]*$/.test(each))) return false
   if (partitionOfNamespace(cluster.settings, namespace) !== parts.tables.partitionName) return false
-  const known = cluster.pods.items.get(`${namespace}/${name}`)
-  const pod = known?.uid === uid ? known : await cluster.livePod(namespace, name, uid)
+  const pod = await cluster.findPod(namespace, name, uid)
   return pod !== undefined && !hasLostName(cluster, pod)
 }

@@ -28,7 +28,7 @@ import { Reporter } from './reporter.ts'
 
 /** An app's preStop hook also runs when only its container is restarted. Then the sidecar's hook does not follow within this time. */
 const hookSkewMs = 5000
-/** Such a hook gives callers time to hear of the end, so the sidecar must not refuse them sooner. A caller may have no other pod with a sidecar to try. */
+/** An app's own preStop hook keeps it serving while its endpoint is removed, so the sidecar accepts new callers for this long. A caller may have no other pod with a sidecar to try. */
 const ownHookMs = 3000
 /** The app has exited by then: this is for its last bytes. */
 const flushMs = 2000

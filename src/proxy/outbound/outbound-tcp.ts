@@ -88,7 +88,7 @@ export function refusedTunnel(router: Router): Refused | undefined {
   return routed && refusalOf(router.target(routed.resolver)?.plan.problem)
 }
 
-/** True also if the target depends on the request. */
+/** Whether the router's target has a reachable endpoint. Returns true if the target depends on the request. */
 export function reachesTarget(router: Router): boolean {
   const routed = router.route(noRequest)
   return routed === undefined || router.target(routed.resolver)?.reaches === true

@@ -17,7 +17,7 @@ interface Source {
   trustDomain: string
 }
 
-/** These notes reveal nothing that is stored. */
+/** Warnings that depend only on the entry itself, so they can be shown to an unauthenticated caller. */
 export function ownNotes(entry: ConfigEntry, datacenter: string, partition: string): string[] {
   return [...entryNotes(entry), ...datacenterNotes(entry, datacenter), ...sharedCaNotes(entry, partition)]
 }

@@ -57,3 +57,8 @@ export function pairedDifference(ours: readonly number[], theirs: readonly numbe
 function paired(ours: readonly number[], theirs: readonly number[]): [number, number][] {
   return ours.slice(0, theirs.length).map((our, i) => [our, theirs[i]!])
 }
+
+/** Such as `1.20 (1.10-1.35)`. */
+export function intervalText({ median, low, high }: Interval): string {
+  return `${median.toFixed(2)} (${low.toFixed(2)}-${high.toFixed(2)})`
+}

@@ -1,0 +1,77 @@
+/** The dialing end of a peering, without a cluster behind it. It has a CA of its own, asks for terms, acknowledges everything and exports nothing. */
+import { randomUUID } from 'node:crypto'
+import { defaultConfig, readSettings } from '../../src/agent/ca/configuration.ts'
+import { newRoot } from '../../src/agent/ca/root.ts'
+import type { Link } from '../../src/agent/peering/driver.ts'
+import { heartbeatMs } from '../../src/agent/peering/session-state.ts'
+import { grpcTransport } from '../../src/agent/peering/transport.ts'
+import { systemClock } from '../../src/lib/clock.ts'
+import { decodeToken } from '../../src/mesh/peering-token.ts'
+import { markOpen } from '../../src/wire/freshness.ts'
+import { PeeringTrustBundle } from '../../src/wire/gen/peering.ts'
+import type { ReplicationMessage } from '../../src/wire/gen/peerstream.ts'
+import { acknowledgement, formatNonce, heartbeat, resourceIds, subscription, typeUrls, upsert } from '../../src/wire/peer-stream.ts'
+import type { ClusterProcess } from '../../test/support/processes.ts'
+
+export class ScriptedPeer {
+  readonly name: string
+  readonly #clusterId = randomUUID()
+  #link: Link | undefined
+  #heartbeat: NodeJS.Timeout | undefined
+  #root: string | undefined
+  #nonce = 0
+  #onStored = () => {}
+
+  constructor(name: string) {
+    this.name = name
+  }
+
+  /** Resolves when the hub has stored the root of this peer. */
+  async join(hub: ClusterProcess): Promise<void> {
+    const { json } = await hub.api('POST', '/v1/peering/token', { PeerName: this.name })
+    const decoded = decodeToken((json as { PeeringToken: string }).PeeringToken)
+    if (!decoded.ok) throw new Error(decoded.message)
+    const { serverAddresses, serverName, ca, peerId: PeerID, establishmentSecret } = decoded.token
+    const target = { address: serverAddresses[0]!, serverName, caPems: ca, isLocal: true }
+    const exchanged = await grpcTransport.exchange(target, { PeerID, EstablishmentSecret: establishmentSecret }, 60_000)
+    if (!exchanged.ok) throw new Error(exchanged.status.message)
+    const open = () => {
+      const Remote = { Partition: '', Datacenter: this.name, Locality: undefined }
+      this.#send({ Payload: { $case: 'open', value: markOpen({ PeerID, StreamSecretID: exchanged.streamSecret, Remote }, 1) } })
+      for (const url of Object.values(typeUrls)) this.#send(subscription(url, PeerID))
+    }
+    const begin = (link: Link) => {
+      this.#link = link
+      return { open, receive: (message: ReplicationMessage) => this.#receive(message), ended: () => clearInterval(this.#heartbeat) }
+    }
+    grpcTransport.openStream(target, begin, systemClock, () => {})
+    this.#heartbeat = setInterval(() => this.#send(heartbeat), heartbeatMs)
+    await this.rotateRoot()
+  }
+
+  /** Sends a new root and the previous one. Resolves when the hub has stored them. */
+  async rotateRoot(): Promise<void> {
+    const nowMs = Math.floor(Date.now() / 1000) * 1000
+    const { root } = await newRoot({ clusterId: this.#clusterId, serial: ++this.#nonce, settings: readSettings(defaultConfig), nowMs })
+    const RootPEMs = [root.rootCert, ...(this.#root ? [this.#root] : [])]
+    this.#root = root.rootCert
+    const bundle = PeeringTrustBundle.encode(PeeringTrustBundle.fromPartial({ TrustDomain: `${this.#clusterId}.consul`, RootPEMs }))
+    this.#send(upsert(typeUrls.bundle, resourceIds.bundle, formatNonce(this.#nonce), bundle.finish()))
+    await new Promise<void>(resolve => (this.#onStored = resolve))
+  }
+
+  close(): void {
+    this.#link?.close({ code: 0, message: '' })
+  }
+
+  #receive({ Payload: payload }: ReplicationMessage): void {
+    if (payload?.$case === 'response') this.#send(acknowledgement(payload.value.ResourceURL, payload.value.Nonce))
+    if (payload?.$case !== 'request' || payload.value.ResponseNonce === '') return
+    if (payload.value.Error) throw new Error(payload.value.Error.message)
+    this.#onStored()
+  }
+
+  #send(message: ReplicationMessage): void {
+    this.#link!.send(message, () => {})
+  }
+}

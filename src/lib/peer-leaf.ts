@@ -4,7 +4,7 @@ import type { PeerCertificate, TLSSocket } from 'node:tls'
 import { RecentMap } from './recent-map.ts'
 
 /** By SHA-256 fingerprint. Parsing is a large part of a handshake. */
-const leaves = new RecentMap<X509Certificate>(256)
+const leaves = new RecentMap<X509Certificate>(1024)
 
 export function peerLeaf(socket: TLSSocket): X509Certificate | undefined {
   const sent = socket.getPeerCertificate() as PeerCertificate | null

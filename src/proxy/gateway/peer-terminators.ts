@@ -3,7 +3,7 @@ import type { Socket } from 'node:net'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan } from '../../mesh/plan/plan.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
-import { Terminator, type TerminatorOptions } from './terminator.ts'
+import { isPassedThrough, Terminator, type TerminatorOptions } from './terminator.ts'
 
 export class PeerTerminators {
   readonly #options: TerminatorOptions
@@ -25,9 +25,15 @@ export class PeerTerminators {
     const before = this.#plan
     this.#plan = plan
     this.#identity = identity
+    if (this.#byPeer.size === 0) return
+    const passedNow = [...before!.wan.values()].filter(({ sni, upstream }) => upstream !== undefined && isPassedThrough(sni, plan))
     const trusted = new Set([...plan.roots.values()].map(each => each.peer))
     for (const [peer, terminator] of this.#byPeer) {
-      terminator.update(plan, identity)
+      terminator.update(
+        plan,
+        identity,
+        passedNow.filter(route => route.peer === peer),
+      )
       if (limitsBandwidth(plan, peer) && !limitsBandwidth(before, peer)) terminator.retireConnections()
       if (trusted.has(peer)) continue
       terminator.close()
@@ -39,7 +45,7 @@ export class PeerTerminators {
   accept(peer: string, socket: Socket): void {
     let terminator = this.#byPeer.get(peer)
     if (terminator === undefined) {
-      this.#byPeer.set(peer, (terminator = new Terminator(this.#options)))
+      this.#byPeer.set(peer, (terminator = new Terminator(peer, this.#options)))
       terminator.update(this.#plan!, this.#identity)
       if (this.#isDraining) terminator.drain()
     }

@@ -64,6 +64,7 @@ export interface TerminatorOptions extends EarliestTime {
 }
 
 export class Terminator {
+  readonly #peer: string
   readonly #options: TerminatorOptions
   readonly #tlsServer: TlsServer<GatewayCaller>
   readonly #upstreams: Upstreams
@@ -76,7 +77,9 @@ export class Terminator {
   #plan: GatewayPlan | undefined
   #identity: ProxyIdentity | undefined
 
-  constructor(options: TerminatorOptions) {
+  /** It is given only connections with a server name of `peer`. */
+  constructor(peer: string, options: TerminatorOptions) {
+    this.#peer = peer
     this.#options = options
     this.#failures = new FailureLog(options.logger)
     this.#upstreams = new Upstreams(options.metrics, defaultHttp2Limits)
@@ -95,15 +98,17 @@ export class Terminator {
     })
   }
 
-  /** Applies a new plan or certificate, and closes or drains the connections that no longer fit. */
-  update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
-    this.#keepFormerRoutes(plan)
+  /**
+   * Applies a new plan or certificate, and closes or drains the connections that no longer fit. `passedNow` are the routes of this peer that ended TLS in the
+   * previous plan, and pass it through in this one.
+   */
+  update(plan: GatewayPlan, identity: ProxyIdentity | undefined, passedNow: readonly GatewayRoute[] = []): void {
+    this.#keepFormerRoutes(plan, passedNow)
     this.#keepOrphans(plan)
     this.#plan = plan
     this.#identity = identity
-    // The handshake accepts the roots of every peer. `#rootsOf` then narrows them to one.
-    const pems = [...plan.roots.values()].flatMap(roots => (roots.peer === '' ? [] : roots.pems))
-    if (identity !== undefined) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
+    const rootPemsOf = () => [...plan.roots.values()].find(({ peer }) => peer === this.#peer)?.pems ?? []
+    if (identity !== undefined) this.#tlsServer.setIdentity(identity, { rootPemsOf }, plan.self.incomingTls)
     const routed = withFormerRoutes(plan, [...this.#former.values()])
     const releaseOld = identity && this.#upstreams.update(routed, identity)
     const protocols = protocolsOf(routed)
@@ -134,15 +139,11 @@ export class Terminator {
   }
 
   /** Called before `next` is applied. A name that is exported no longer keeps nothing. */
-  #keepFormerRoutes(next: GatewayPlan): void {
-    const isPassed = (servername: string) => next.wan.has(servername) && next.wan.get(servername)!.upstream === undefined
-    for (const servername of this.#former.keys()) if (!isPassed(servername)) this.#forgetRoute(servername)
-    const plan = this.#plan
-    if (plan === undefined) return
-    for (const [servername, { upstream }] of plan.wan) {
-      if (upstream === undefined || !isPassed(servername)) continue
-      const timer = setTimeout(() => this.#endFormerRoute(servername), formerRouteMs).unref()
-      this.#former.set(servername, { upstream, plan, timer })
+  #keepFormerRoutes(next: GatewayPlan, passedNow: readonly GatewayRoute[]): void {
+    for (const servername of this.#former.keys()) if (!isPassedThrough(servername, next)) this.#forgetRoute(servername)
+    for (const { sni, upstream } of passedNow) {
+      const timer = setTimeout(() => this.#endFormerRoute(sni), formerRouteMs).unref()
+      this.#former.set(sni, { upstream: upstream!, plan: this.#plan!, timer })
     }
   }
 
@@ -242,6 +243,10 @@ export class Terminator {
     else served.reauthorize()
     if (this.#orphans.has(servername)) served.closeWhenIdle?.()
   }
+}
+
+export function isPassedThrough(servername: string, { wan }: GatewayPlan): boolean {
+  return wan.has(servername) && wan.get(servername)!.upstream === undefined
 }
 
 /** Adds the chains and upstreams of former routes, where the plan has none of these names. */

@@ -14,9 +14,9 @@ const maxChain = 8
 
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
 /** By the fingerprint of a leaf, trusted or not. They are verified again at each use. */
-const knownIssuers = new LRUCache<string, X509Certificate[]>({ max: 4096 })
+const knownIssuers = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
 /** By the issuer's name, from the last trusted leaf. With a company's CA, every new leaf would otherwise leak. */
-const issuersByName = new LRUCache<string, X509Certificate[]>({ max: 4096 })
+const issuersByName = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
 /** Leaves that were rejected with the issuers that they had presented before. They expire, because a peer may repair its chain and keep its leaf. */
 const rejectedUntilMs = new LRUCache<string, number>({ max: 4096 })
 const rereadMs = 60_000

@@ -1,6 +1,6 @@
 /**
  * Authenticates the other end of a TLS connection. `authenticate` accepts a certificate chain only if it leads from the leaf to a root of
- * the trust domain and partition in the leaf's URI SAN. Node's own check accepts the roots of every peer, so without this one a certificate
+ * the trust domain and partition in the leaf's URI SAN. Node's own check may accept the roots of every peer, so without this one a certificate
  * signed by peer B could claim an identity of peer A. Requests are authorized by the resulting `PeerIdentity`.
  */
 import { X509Certificate } from 'node:crypto'
@@ -16,7 +16,7 @@ export interface PeerIdentity {
   /** Undefined if the path of the SPIFFE id has no form that Consul uses. Such a caller is authenticated, but no intention allows it. */
   identity: Identity | undefined
   /** Leaf first. Issuers may be left out if a root has signed the leaf (peer-chain.ts). */
-  chain: X509Certificate[]
+  chain: readonly X509Certificate[]
   /** Wall clock at which the first certificate of the verified path expires. The identity is void from then on. */
   validUntilMs: number
 }
@@ -27,8 +27,17 @@ const maxChecks = 64
 /** Parsed CA certificates by PEM block. Every plan contains the same roots again. */
 const parsed = new LRUCache<string, X509Certificate>({ max: 1024 })
 
-/** Parses the PEM certificates of a bundle and skips text that is not a certificate. */
-export function readBundle(pems: readonly string[]): X509Certificate[] {
+/** The bundles in use, which may have more certificates than `parsed` holds. */
+const bundles = new WeakMap<readonly string[], readonly X509Certificate[]>()
+
+/** Parses the PEM certificates of a bundle and skips text that is not a certificate. `pems` must not be changed afterwards. */
+export function readBundle(pems: readonly string[]): readonly X509Certificate[] {
+  let certificates = bundles.get(pems)
+  if (certificates === undefined) bundles.set(pems, (certificates = parseBundle(pems)))
+  return certificates
+}
+
+function parseBundle(pems: readonly string[]): X509Certificate[] {
   const certificates: X509Certificate[] = []
   for (const pem of pems) {
     for (const block of certificateBlocks(pem)) {
@@ -71,7 +80,7 @@ export type RootsOf = (realm: string, trustDomain: string) => readonly X509Certi
 
 /** Returns the identity that a certificate chain proves, or the reason why it proves none. */
 export function authenticate(
-  chain: X509Certificate[],
+  chain: readonly X509Certificate[],
   rootsOf: RootsOf,
   nowMs: number,
 ): { ok: true; tlsPeer: PeerIdentity } | { ok: false; reason: 'no-certificate' | 'no-identity' | 'unknown-trust-domain' | 'untrusted' } {

@@ -3,15 +3,17 @@
  * has become void. Only authenticated callers are served. A drain also applies to callers that connect after it began.
  */
 import type { Socket } from 'node:net'
-import { createServer, type Server, type TLSSocket } from 'node:tls'
+import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
 import type { Logger } from '../../lib/log.ts'
-import { trustIntermediates, trustOnly } from '../../lib/tls-trust.ts'
+import { RecentMap } from '../../lib/recent-map.ts'
+import { trustIntermediates } from '../../lib/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import { inTurn, type CpuShare } from '../io/cpu-share.ts'
 import { cutConnection } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
+import type { HandshakeTrust } from './handshake-trust.ts'
 import { authenticatePeer } from './peer-chain.ts'
 import type { PeerIdentity, RootsOf } from './peer-identity.ts'
 import { contextKey, contextOptions, type ProxyIdentity } from './tls.ts'
@@ -21,6 +23,9 @@ import type { Reason } from '../../mesh/records/request-facts.ts'
 export const tlsServerLimits = {
   handshakeMs: 10_000,
 } as const
+
+/** Cached TLS contexts, one for each group of callers. */
+const maxContexts = 2048
 
 /** An authenticated connection. */
 export interface Caller {
@@ -61,6 +66,12 @@ export interface TlsServerOptions<C extends Caller> extends EarliestTime {
   internalError(error: unknown): void
 }
 
+interface Settings {
+  identity: ProxyIdentity
+  trust: HandshakeTrust
+  limits: TlsLimits | undefined
+}
+
 const dateReasons: Readonly<Record<string, Reason>> = {
   CERT_HAS_EXPIRED: 'certificate-expired',
   CERT_NOT_YET_VALID: 'certificate-not-yet-valid',
@@ -69,56 +80,30 @@ const untrusted = { ok: false, reason: 'untrusted' } as const
 
 export class TlsServer<C extends Caller> {
   readonly #options: TlsServerOptions<C>
-  readonly #server: Server
+  /** By group of callers. An entry of an earlier `revision` is used only if its `key` is still the same. */
+  readonly #servers = new RecentMap<{ server: Server; key: string; revision: number }>(maxContexts)
   readonly #callers = new Set<C>()
   readonly #expiry: Watched = { check: () => this.#closeExpired() }
-  #contextKey = ''
+  #settings: Settings | undefined
+  #revision = 0
   #draining = false
   #closed = false
 
   constructor(options: TlsServerOptions<C>) {
     this.#options = options
-    // Never listens itself: `accept` hands it connections.
-    this.#server = createServer({
-      ...trustOnly([]),
-      requestCert: true,
-      rejectUnauthorized: true,
-      handshakeTimeout: tlsServerLimits.handshakeMs,
-      ...(options.refusesName && {
-        SNICallback: (name: string, done: (error: Error | null) => void) =>
-          done(options.refusesName!(normalizedServerName(name)) ? new Error('refused') : null),
-      }),
-      ALPNCallback: ({ servername, protocols }) => options.alpn(protocols, normalizedServerName(servername)),
-    })
-    this.#server.on('secureConnection', socket => {
-      try {
-        this.#handshakeDone(socket)
-      } catch (error) {
-        options.internalError(error)
-        socket.destroy()
-      }
-    })
-    this.#server.on('tlsClientError', (error, socket) => {
-      const { code } = error as NodeJS.ErrnoException
-      // `bytesRead` cannot tell: it counts only decrypted bytes.
-      const hasSpoken = options.helloWasRead || code?.startsWith('ERR_SSL_') || Boolean(socket.authorizationError)
-      if (!this.#closed && hasSpoken) this.#countRefused('tls', socket, code)
-      options.logger.debug({ door: options.direction, error: error.message }, 'TLS handshake failed')
-      socket.destroy()
-    })
   }
 
   get callers(): ReadonlySet<C> {
     return this.#callers
   }
 
-  /** Sets the server's certificate and the roots that the handshake accepts. `rootsOf` narrows them for each connection. */
-  setIdentity(identity: ProxyIdentity, rootPems: readonly string[], limits: TlsLimits | undefined): void {
-    const key = `${contextKey(identity, rootPems)} ${JSON.stringify(limits)}`
-    if (key === this.#contextKey) return
-    this.#server.setSecureContext(contextOptions(identity, rootPems, limits))
-    trustIntermediates(this.#server)
-    this.#contextKey = key
+  /**
+   * Sets the server's certificate and the roots that handshakes accept. `rootsOf` narrows them for each connection. A context is built by the first
+   * handshake that needs it, so a change costs nothing for the callers that it does not concern.
+   */
+  setIdentity(identity: ProxyIdentity, trust: HandshakeTrust, limits: TlsLimits | undefined): void {
+    this.#settings = { identity, trust, limits }
+    this.#revision += 1
   }
 
   /** Takes over a connection before its handshake. */
@@ -154,7 +139,61 @@ export class TlsServer<C extends Caller> {
   }
 
   #beginHandshake(raw: Socket): void {
-    inTurn(this.#options.cpuShare, () => raw.destroyed || this.#server.emit('connection', raw))
+    inTurn(this.#options.cpuShare, () => {
+      try {
+        if (raw.destroyed || this.#settings === undefined) raw.destroy()
+        else this.#serverFor(raw, this.#settings).emit('connection', raw)
+      } catch (error) {
+        this.#options.internalError(error)
+        raw.destroy()
+      }
+    })
+  }
+
+  #serverFor(raw: Socket, settings: Settings): Server {
+    const { identity, trust, limits } = settings
+    const group = trust.groupOf?.(peek(raw)) ?? ''
+    const cached = this.#servers.get(group)
+    if (cached?.revision === this.#revision) return cached.server
+    const rootPems = trust.rootPemsOf(group)
+    const key = `${contextKey(identity, rootPems)} ${JSON.stringify(limits)}`
+    const server = cached?.key === key ? cached.server : this.#createServer(contextOptions(identity, rootPems, limits))
+    this.#servers.set(group, { server, key, revision: this.#revision })
+    return server
+  }
+
+  /** The server never listens itself: `accept` hands it connections. */
+  #createServer(context: SecureContextOptions): Server {
+    const options = this.#options
+    const server = createServer({
+      ...context,
+      requestCert: true,
+      rejectUnauthorized: true,
+      handshakeTimeout: tlsServerLimits.handshakeMs,
+      ...(options.refusesName && {
+        SNICallback: (name: string, done: (error: Error | null) => void) =>
+          done(options.refusesName!(normalizedServerName(name)) ? new Error('refused') : null),
+      }),
+      ALPNCallback: ({ servername, protocols }) => options.alpn(protocols, normalizedServerName(servername)),
+    })
+    trustIntermediates(server)
+    server.on('secureConnection', socket => {
+      try {
+        this.#handshakeDone(socket)
+      } catch (error) {
+        options.internalError(error)
+        socket.destroy()
+      }
+    })
+    server.on('tlsClientError', (error, socket) => {
+      const { code } = error as NodeJS.ErrnoException
+      // `bytesRead` cannot tell: it counts only decrypted bytes.
+      const hasSpoken = options.helloWasRead || code?.startsWith('ERR_SSL_') || Boolean(socket.authorizationError)
+      if (!this.#closed && hasSpoken) this.#countRefused('tls', socket, code)
+      options.logger.debug({ door: options.direction, error: error.message }, 'TLS handshake failed')
+      socket.destroy()
+    })
+    return server
   }
 
   #handshakeDone(socket: TLSSocket): void {
@@ -203,6 +242,13 @@ export class TlsServer<C extends Caller> {
     const other = reason === 'tls' && !socket.authorizationError ? 'connection-refused' : 'unknown-identity'
     recorder.connection(direction, '', socket, { serverName: socket.servername }).refused(dateReasons[detail] ?? other, detail)
   }
+}
+
+/** The bytes that have arrived so far. They stay unread. */
+function peek(raw: Socket): Buffer {
+  const received = (raw.read() as Buffer | null) ?? Buffer.alloc(0)
+  raw.unshift(received)
+  return received
 }
 
 /** Identifies a connection before and after its handshake. */

@@ -1,5 +1,5 @@
 /**
- * TLS contexts of a proxy. They are built when a plan or a certificate arrives and only looked up for a connection: building one with 200
+ * TLS contexts of a proxy. They are cached, and have as few roots as possible: building one with 200
  * roots blocks for 27 ms. TLS sessions are never resumed, because a resumed session would still be accepted after its root was removed.
  */
 import { constants, createHash } from 'node:crypto'

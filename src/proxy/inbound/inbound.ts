@@ -35,7 +35,8 @@ import type { OutsideService } from './outside-service.ts'
 import { type DecisionLabel, type ProxyMetrics, type RefusalReason, type RequestTallies, type Tally } from '../telemetry/metrics.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
-import type { PeerIdentity } from '../identity/peer-identity.ts'
+import { mayRevokeTrust, sidecarTrust } from '../identity/handshake-trust.ts'
+import { readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
@@ -158,8 +159,8 @@ export class Inbound {
       alpn: (offered, name) => chooseAlpn(offered, this.#isFurther(this.#portIn(name)) ? 'tcp' : (this.#binding?.plan.self.protocol ?? '')),
       ...(options.isInPod && { refusesName: name => this.#servesOnlyPinned && !parsePodSni(name)?.isPinned }),
       rootsOf: () => {
-        const binding = options.binding()
-        return binding && (realm => binding.inboundRoots.get(realm))
+        const roots = options.binding()?.plan.inboundRoots
+        return roots && (realm => (roots.has(realm) ? readBundle(roots.get(realm)!.pems) : undefined))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       cpuShare: options.callerShare,
@@ -432,7 +433,7 @@ export class Inbound {
 
   /** Applies a new plan or certificate, and closes the connections that are no longer allowed. */
   update(binding: SidecarBinding): void {
-    this.#tlsServer.setIdentity(binding.identity, binding.inboundPems, binding.plan.self.incomingTls)
+    this.#tlsServer.setIdentity(binding.identity, sidecarTrust(binding.plan), binding.plan.self.incomingTls)
     const before = this.#binding
     this.#binding = binding
     this.#quotas.update(binding.plan)
@@ -444,7 +445,7 @@ export class Inbound {
       this.#appHttp2Pool.setKey(appAddress)
     }
     this.#appAddress = appAddress
-    this.#review(before === undefined || hadFormer || trustOf(before) !== trustOf(binding))
+    this.#review(before === undefined || hadFormer || mayRevokeTrust(before.plan, binding.plan))
     if (before === undefined) return
     const { self, authorizer } = binding.plan
     if (hasNewRestart(before.plan.self.gatewayRestarts, self.gatewayRestarts))
@@ -518,11 +519,6 @@ export class Inbound {
 
 function isMultiplexed({ alpnProtocol }: TLSSocket): boolean {
   return alpnProtocol === muxProtocol || alpnProtocol === tcpMuxProtocol
-}
-
-/** Changes with the roots, and with the realms that they are valid for. */
-function trustOf({ plan, inboundPems }: SidecarBinding): string {
-  return [...[...plan.inboundRoots].map(([realm, { pems }]) => `${realm} ${pems.length}`), ...inboundPems].join()
 }
 
 function decisionLabel(decision: Decision): DecisionLabel {

@@ -21,7 +21,7 @@ t.test('certificate chains', async t => {
     [tdA, chain(rootA)],
     [tdB, chain(rootB)],
   ])
-  const authenticated = (presented: X509Certificate[], now = Date.now()) => {
+  const authenticated = (presented: readonly X509Certificate[], now = Date.now()) => {
     const made = authenticate(presented, domain => roots.get(domain), now)
     return made.ok ? made.tlsPeer.uri : made.reason
   }

@@ -104,8 +104,8 @@ export class ReverseSessions {
     // Also without a certificate, so that the first calls wait for a session instead of dialling the closed direct way.
     for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next)
     if (identity === undefined) return
-    const pems = [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
-    if (pems.length > 0) this.#tlsServer.setIdentity(identity, pems, plan.self.incomingTls)
+    const rootPemsOf = () => [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
+    this.#tlsServer.setIdentity(identity, { rootPemsOf }, plan.self.incomingTls)
     for (const [name, next] of plan.reverse) {
       const peer = this.#peers.get(name)!
       const hasOtherRoots = peer.plan.roots !== next.roots

@@ -1,0 +1,50 @@
+/**
+ * Selects the roots that the handshake of a caller accepts. OpenSSL sends the name of each root to the caller, who parses them all, so a handshake gets
+ * only the roots of those whom its ClientHello can come from. The selection grants nothing: `authenticate` checks the chain against the roots of one realm.
+ */
+import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
+import { peerOfSni } from '../../mesh/sni.ts'
+import { peekServerName } from '../gateway/sni-peek.ts'
+import { isthmusHttp2 } from '../http2/alpn.ts'
+import { muxProtocol, tcpMuxProtocol } from './tls.ts'
+
+export interface HandshakeTrust {
+  /** Names the callers that may have sent these first bytes. It must return few names, because each gets a TLS context. Without it, there is one group. */
+  groupOf?(received: Buffer): string
+  rootPemsOf(group: string): readonly string[]
+}
+
+/** The other groups are named after a peer. */
+const groups = { local: '', all: '*' } as const
+const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
+
+export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
+  const local = new Set<RootsPlan>()
+  const byPeer = new Map<string, RootsPlan>()
+  for (const roots of inboundRoots.values()) {
+    if (roots.peer === '') local.add(roots)
+    else byPeer.set(roots.peer, roots)
+  }
+  return {
+    groupOf(received) {
+      if (byPeer.size === 0) return groups.local
+      const hello = peekServerName(received)
+      if (hello.state !== 'done') return groups.all
+      // A sidecar refuses a peer that comes with the server name of another.
+      const peer = peerOfSni(hello.sni, self.trustDomain)
+      if (peer !== undefined) return byPeer.has(peer) ? peer : groups.local
+      // An isthmus proxy calls a peer only by an external name. Other clients of a peer may use any name.
+      return ownProtocols.some(each => received.includes(each)) ? groups.local : groups.all
+    },
+    rootPemsOf(group) {
+      const ofPeers = group === groups.all ? byPeer.values() : [byPeer.get(group) ?? []].flat()
+      return [...local, ...ofPeers].flatMap(({ pems }) => pems)
+    },
+  }
+}
+
+/** True if a caller whom `before` has authenticated may no longer be trusted. Further realms revoke nothing. */
+export function mayRevokeTrust(before: SidecarPlan, now: SidecarPlan): boolean {
+  for (const [realm, roots] of before.inboundRoots) if (now.inboundRoots.get(realm) !== roots) return true
+  return false
+}

@@ -82,7 +82,7 @@ await t.test('an app that refuses the mesh name', async t => {
   t.equal(lines.length, 1, 'check reports it once')
   await west.cli('share', 'site', '--with', `web@${eastName}`, '--host-header', 'localhost')
   await until('the advice works', async () => (await live('site@west', 'GET', '/strict'))['code'] === undefined)
-  t.strictSame(await findings(west, /Host/), [])
+  await t.resolves(until('the next report of the sidecar clears the finding', async () => (await findings(west, /Host/)).length === 0))
 })
 
 await t.test('TLS to an HTTP service', async t => {

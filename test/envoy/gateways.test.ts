@@ -232,8 +232,10 @@ t.test('an ingress gateway reaches services behind a terminating gateway', { ski
 
   const changes = () => envoys[1].count('listener_manager.listener_(modified|removed)')
   const before = await changes()
+  const renewals = () => Promise.all([envoys[0].count('sds.leaf.update_success'), envoys[1].count('sds.leaf_db.update_success')])
+  const renewed = await renewals()
   await cluster.restartAgent()
-  await until('it has new certificates', async () => (await envoys[1].count('sds.leaf_db.update_success')) > 1)
+  await until('both have reconnected', async () => (await renewals()).every((count, i) => count > renewed[i]!))
   t.equal(await changes(), before, 'a restart of the agent replaces no listener')
   await write({ Kind: 'service-intentions', Name: 'db', Sources: [{ Name: 'entry', Action: 'deny' }] })
   t.ok(await until('bytes are denied', async () => (await exchange(tcp, 'x').catch(() => '')) === ''))

@@ -129,7 +129,8 @@ t.test('a WebSocket that either side closes in order is no failure, and has the 
 t.test('a TCP connection that the upstream cuts off is logged as reset', async t => {
   const client = createConnection(port('db'), '127.0.0.1').on('error', () => {})
   await once(client, 'data')
-  const line = logged({ downstream_remote_address: `127.0.0.1:${client.localPort}` })
+  // An earlier connection to another listener may have had the same source port.
+  const line = logged({ downstream_local_address: `127.0.0.1:${port('db')}`, downstream_remote_address: `127.0.0.1:${client.localPort}` })
   for (const socket of scene.dbApp.sockets) socket.resetAndDestroy()
   t.match(await line, { reason: 'upstream-reset', response_flags: 'UC' })
 })

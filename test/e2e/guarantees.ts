@@ -27,7 +27,7 @@ const appAt = (port: number) => `
   ;(await import('node:http')).createServer({ keepAliveTimeout: 0 }, ({ url, headers }, response) => {
     if (url === '/hold') return held.push(response), response.write('held;')
     if (url === '/release') for (const each of held.splice(0)) each.end('released;')
-    response.end('caller ' + headers['x-forwarded-client-cert'] + ';')
+    response.end('caller ' + headers['x-forwarded-client-cert'] + ';end;')
   }).listen(${port}, '127.0.0.1')`
 
 /** One mTLS connection, on which requests are sent as text. */
@@ -43,8 +43,10 @@ export class Line {
   async get(path: string, headers = ''): Promise<number> {
     this.received = ''
     this.socket.write(`GET ${path} HTTP/1.1\r\nHost: api\r\n${headers}\r\n`)
-    await until(`${path} gets a response`, async () => this.socket.destroyed || /^HTTP\S+ (?:[^2]|2[^]*\r\n\r\n[^]*;)/.test(this.received))
-    return Number(this.received.split(' ')[1] ?? 0)
+    // A busy proxy sends a response in pieces, so the rest of a refusal may come first.
+    const isAnswered = () => /HTTP\/1\.1 (?:[^2]\d\d|2[^]*\r\n\r\n[^]*(?:held|end);)/.test(this.received)
+    await until(`${path} gets a response`, async () => this.socket.destroyed || isAnswered())
+    return Number(/HTTP\/1\.1 (\d{3})/.exec(this.received)?.[1] ?? 0)
   }
 
   closes(): Promise<boolean> {

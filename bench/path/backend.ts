@@ -10,6 +10,8 @@ export interface Backend {
   kind: 'nginx' | 'node'
   http: number
   grpc: number
+  /** A `tcp` service carries HTTP/1.1, too. */
+  tcp: number
   stop(): Promise<void>
 }
 
@@ -50,7 +52,7 @@ async function startStatic(nginx: string, directory: string): Promise<Backend> {
     location / { ${afterBody('/answer')} }
   }`
   const running = await startNginx(nginx, 'load', files, text, http)
-  return { kind: 'nginx', http, grpc, stop: () => running.stop() }
+  return { kind: 'nginx', http, grpc, tcp: http, stop: () => running.stop() }
 }
 
 async function startNode(): Promise<Backend> {
@@ -58,5 +60,5 @@ async function startNode(): Promise<Backend> {
   const program = new URL('./node-backend.js', import.meta.url).pathname
   const running = startOn('load', process.execPath, [program, String(http), String(grpc)])
   await listening(running, http)
-  return { kind: 'node', http, grpc, stop: () => running.stop() }
+  return { kind: 'node', http, grpc, tcp: http, stop: () => running.stop() }
 }

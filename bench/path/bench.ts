@@ -5,11 +5,12 @@ import { startBackend } from './backend.ts'
 import { mintCertificates } from './certificates.ts'
 import { measureMemory } from './memory.ts'
 import { fieldOf, type Wish as FieldWish } from './contenders.ts'
-import type { Absent, Ground } from './pair.ts'
+import type { Absent, Ground, Protocol } from './pair.ts'
+import { startPostgres } from './postgres.ts'
 import { Records } from './records.ts'
 import { scenarioReport, thisMachine, type Report, type ScenarioReport } from './report.ts'
 import { runRounds, type Standing } from './rounds.ts'
-import type { Hop, Scenario } from './scenarios.ts'
+import { hops, type Hop, type Scenario } from './scenarios.ts'
 
 export interface Wish extends FieldWish {
   scenarios: readonly Scenario[]
@@ -25,6 +26,8 @@ export interface Wish extends FieldWish {
   /** Called after each scenario. */
   done(report: ScenarioReport): void
 }
+
+const protocols: Partial<Record<Hop, Protocol>> = { grpc: 'grpc', tcp: 'tcp', 'peer-tcp': 'tcp', postgres: 'tcp' }
 
 export async function benchPath(wish: Wish): Promise<Report> {
   const directory = scratchDirectory()
@@ -48,11 +51,14 @@ export async function benchPath(wish: Wish): Promise<Report> {
       report.absent.push({ name, reason })
       wish.missing({ name, reason })
     }
-    for (const hop of ['http', 'grpc', 'gateway', 'edge', 'nat', 'app'] as const) {
+    for (const hop of hops) {
       const mine = wish.scenarios.filter(each => each.hop === hop)
       if (mine.length === 0) continue
-      const ground: Ground = { directory, certificates, backend, protocol: hop === 'grpc' ? 'grpc' : 'http', production }
-      report.scenarios.push(...(await benchHop(hop, mine, ground, wish, missing)))
+      const postgres = hop === 'postgres' ? await startPostgres().catch((error: unknown) => missing(hop, messageOf(error))) : undefined
+      if (hop === 'postgres' && !postgres) continue
+      const ports = { ...backend, tcp: postgres?.port ?? backend.tcp }
+      const ground: Ground = { directory, certificates, backend: ports, protocol: protocols[hop] ?? 'http', production }
+      report.scenarios.push(...(await benchHop(hop, mine, ground, wish, missing).finally(() => postgres?.stop())))
     }
     if (wish.memory) {
       const ground: Ground = { directory, certificates, backend, protocol: 'http', production }

@@ -4,12 +4,12 @@ import { consulBin } from '../../test/interop/consul-process.ts'
 import { findEnvoy, versionOf, which } from '../machine/programs.ts'
 import { startAppsWithMesh, startAppsWithProxies, startPlainApps } from './pairs/apps.ts'
 import { startHaproxyEdge, startIsthmusEdge, startNginxEdge } from './pairs/edge.ts'
-import { startEnvoyPair } from './pairs/envoy.ts'
+import { startEnvoyPair, startEnvoysWithGateway } from './pairs/envoy.ts'
 import { startHaproxyPair } from './pairs/haproxy.ts'
 import { startIsthmusPair, thisBuild, type Build } from './pairs/isthmus.ts'
 import { startNginxPair } from './pairs/nginx.ts'
 import { startConsulPair } from './pairs/consul.ts'
-import { startGatewayForIsthmus, startGatewayForNginx, startHaproxyForNginx, startTwoGateways } from './pairs/gateway.ts'
+import { startGatewayForIsthmus, startGatewayForNginx, startHaproxyForNginx, startPeeredPair, startTwoGateways } from './pairs/gateway.ts'
 import { startHttpProxyPair } from './pairs/http-proxy.ts'
 import type { Absent, Contender, Ground, Pair } from './pair.ts'
 import type { Hop } from './scenarios.ts'
@@ -63,6 +63,7 @@ export function fieldOf(hop: Hop, wish: Wish): Field {
   if (hop === 'gateway') gateways(field, wish)
   else if (hop === 'edge') edges(field, wish)
   else if (hop === 'nat') twoGateways(field, wish)
+  else if (hop === 'peer-tcp') fromPeer(field, wish)
   else if (hop === 'app') apps(field, wish)
   else pairs(field, wish, hop)
   return field
@@ -123,7 +124,7 @@ function pairs(field: FieldOf, wish: Wish, hop: Hop): void {
     start: ({ backend, protocol }) => Promise.resolve({ port: backend[protocol], processes: [], stop: () => Promise.resolve() }),
   })
   field.other('envoy', findEnvoy(), adviceForEnvoy, startEnvoyPair, startEnvoyPair)
-  if (hop === 'grpc') return
+  if (hop !== 'http') return
   field.other('nginx', which('nginx'), 'install nginx', startNginxPair)
   field.other('haproxy', which('haproxy'), 'install haproxy', startHaproxyPair)
   field.other('consul', consulBin, 'name it with CONSUL_BIN', startConsulPair)
@@ -151,6 +152,13 @@ function apps(field: FieldOf, wish: Wish): void {
   field.other('nginx', which('nginx'), 'install nginx', (nginx, ground) =>
     startAppsWithProxies(ground, each => startNginxPair(nginx, each)),
   )
+}
+
+/** Both sidecars, and the gateway between them. */
+function fromPeer(field: FieldOf, wish: Wish): void {
+  for (const { name, version, build } of builds(wish))
+    field.contenders.push({ name, version, ours: true, start: ground => startPeeredPair(build, ground) })
+  field.other('envoy', findEnvoy(), adviceForEnvoy, startEnvoysWithGateway)
 }
 
 /** Calls over reverse sessions, and the same calls through the same two gateways where one can dial the other. */

@@ -6,14 +6,14 @@ import type { Running } from '../../test/support/processes.ts'
 import type { Certificates } from './certificates.ts'
 import type { Records } from './records.ts'
 
-export type Protocol = 'http' | 'grpc'
+export type Protocol = 'http' | 'grpc' | 'tcp'
 
 /** What all pairs have in common. */
 export interface Ground {
   /** Directory for configuration files; removed at the end of the run. */
   directory: string
   certificates: Certificates
-  /** Ports of the application: HTTP/1.1, and HTTP/2 without TLS. */
+  /** Ports of the application: HTTP/1.1, HTTP/2 without TLS, and the server behind a `tcp` service. */
   backend: Record<Protocol, number>
   protocol: Protocol
   /** Everything is on, as in production: proxies log and trace to this, and those of isthmus have a cluster with three servers and ACLs. */

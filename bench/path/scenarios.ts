@@ -2,8 +2,10 @@
 import { mebibyte } from './backend.ts'
 import { loadGrpc, loadHttp, loadHttps, type Loaded } from './load.ts'
 import { loadFromApp } from './pairs/apps.ts'
+import { loadPostgres } from './postgres.ts'
 
-export type Hop = 'http' | 'grpc' | 'gateway' | 'edge' | 'nat' | 'app'
+export const hops = ['http', 'grpc', 'tcp', 'peer-tcp', 'postgres', 'gateway', 'edge', 'nat', 'app'] as const
+export type Hop = (typeof hops)[number]
 
 export interface Scenario {
   name: string
@@ -29,6 +31,14 @@ const body = (name: string, what: string, path: string, connections: number, bod
   hop,
   connections,
   run: (port, seconds, directory) => loadHttp({ port, path, seconds, connections, bodyBytes }, directory),
+})
+
+const connect = (name: string, connections: number, hop: Hop): Scenario => ({
+  name,
+  what: `GET of 64 bytes, a new connection for each, ${connections} at a time`,
+  hop,
+  connections,
+  run: (port, seconds, directory) => loadHttp({ port, path: '/small', seconds, connections, closing: true }, directory),
 })
 
 const open = (rate: number): Scenario => ({
@@ -63,13 +73,7 @@ export const scenarios: readonly Scenario[] = [
   body('post-64', 'POST of 1 KiB, 1 KiB back', '/post', 64, 1024),
   body('download', 'GET of 1 MiB', '/large', 16),
   body('upload', 'POST of 1 MiB', '/upload', 16, mebibyte),
-  {
-    name: 'connect',
-    what: 'GET of 64 bytes, a new connection for each, 16 at a time',
-    hop: 'http',
-    connections: 16,
-    run: (port, seconds, directory) => loadHttp({ port, path: '/small', seconds, connections: 16, closing: true }, directory),
-  },
+  connect('connect', 16, 'http'),
   ...[200, 1000, 4000].map(open),
   {
     name: 'grpc',
@@ -77,6 +81,17 @@ export const scenarios: readonly Scenario[] = [
     hop: 'grpc',
     connections: 8,
     run: (port, seconds, directory) => loadGrpc({ port, seconds, connections: 8, streams: 8 }, directory),
+  },
+  ...[1, 64].map(connections => get(connections, 'tcp')),
+  body('tcp-download', 'GET of 1 MiB from a tcp service', '/large', 16, undefined, 'tcp'),
+  body('tcp-upload', 'POST of 1 MiB to a tcp service', '/upload', 16, mebibyte, 'tcp'),
+  ...(['tcp', 'peer-tcp'] as const).flatMap(hop => [1, 16].map(connections => connect(`${hop}-connect-${connections}`, connections, hop))),
+  {
+    name: 'pgbench',
+    what: 'pgbench -C -S: a new connection to PostgreSQL for each query, 4 at a time',
+    hop: 'postgres',
+    connections: 4,
+    run: (port, seconds) => loadPostgres(port, seconds, 4),
   },
   get(64, 'gateway'),
   body('gateway-download', 'GET of 1 MiB through a gateway', '/large', 16, undefined, 'gateway'),

@@ -1,10 +1,10 @@
 /** Real work across one peering and through a black-out: pgbench against PostgreSQL, beside a large HTTP download. */
 import { execFile } from 'node:child_process'
-import { appendFileSync, chmodSync, existsSync, readdirSync } from 'node:fs'
+import { appendFileSync, chmodSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { until } from '../../test/support/until.ts'
-import { which } from '../machine/programs.ts'
+import { postgresProgram } from '../machine/programs.ts'
 import { sleep } from './network.ts'
 import { describe, table, usualShape, type Part } from './part.ts'
 import { isthmusPath, ports, type Path } from './paths.ts'
@@ -14,32 +14,23 @@ const downloadBytes = 500e6
 const unprivileged = ['--reuid', 'nobody', '--regid', '65534', '--clear-groups']
 const throughMesh = ({ home }: Path) => ['-h', home.address, '-p', String(ports.extraUpstream), '-U', 'postgres']
 
-/** Debian keeps the server's programs outside the PATH. */
-function program(name: string): string {
-  const debian = '/usr/lib/postgresql'
-  const found = (existsSync(debian) ? readdirSync(debian) : []).map(version => join(debian, version, 'bin', name)).findLast(existsSync)
-  const path = found ?? which(name)
-  if (!path) throw new Error(`${name} was not found: install postgresql`)
-  return path
-}
-
 export const job: Part = {
   async start(settings) {
-    const initdb = program('initdb')
+    const initdb = postgresProgram('initdb')
     const path = await isthmusPath('http', { ...settings, shape: settings.shapes?.[0] ?? usualShape }, 5432)
     const { directory, address } = path.west
     chmodSync(directory, 0o777)
     await run('setpriv', [...unprivileged, initdb, '-D', 'postgres', '-U', 'postgres', '-A', 'trust', '--no-sync'], { cwd: directory })
     appendFileSync(join(directory, 'postgres/pg_hba.conf'), 'host all all samehost trust\n')
-    path.west.start('postgres', 'setpriv', ...unprivileged, program('postgres'), '-D', 'postgres', '-h', address, '-k', directory)
-    await until('PostgreSQL responds', () => run(program('pg_isready'), throughMesh(path)), 60_000, 250)
-    await run(program('pgbench'), ['-i', '-s', '4', '-h', directory, '-U', 'postgres', 'postgres'])
+    path.west.start('postgres', 'setpriv', ...unprivileged, postgresProgram('postgres'), '-D', 'postgres', '-h', address, '-k', directory)
+    await until('PostgreSQL responds', () => run(postgresProgram('pg_isready'), throughMesh(path)), 60_000, 250)
+    await run(postgresProgram('pgbench'), ['-i', '-s', '4', '-h', directory, '-U', 'postgres', 'postgres'])
     return [path]
   },
   async measure(paths) {
     const path = paths[0]!
     const [pgbench, download] = await Promise.all([
-      run(program('pgbench'), [...throughMesh(path), '-n', '-c', '4', '-T', '40', 'postgres'], { timeout: 120_000 }).then(
+      run(postgresProgram('pgbench'), [...throughMesh(path), '-n', '-c', '4', '-T', '40', 'postgres'], { timeout: 120_000 }).then(
         ({ stdout }) =>
           `ok: ${/processed: (\d+)/.exec(stdout)?.[1]} transactions, ${/failed transactions: (\d+)/.exec(stdout)?.[1] ?? 0} failed`,
         ({ stderr }: { stderr: string }) => `failed: ${stderr.split('\n')[0] || 'timeout'}`,

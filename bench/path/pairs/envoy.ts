@@ -66,6 +66,11 @@ function recording(records: Records): Record<string, unknown> {
 
 const collector = ({ production }: Ground) => (production ? [cluster('collector', production.port, 'http')] : [])
 
+function tcpProxy(name: string, target: string): unknown {
+  const typed_config = { '@type': extension('filters.network.tcp_proxy.v3.TcpProxy'), stat_prefix: name, cluster: target }
+  return { name: 'envoy.filters.network.tcp_proxy', typed_config }
+}
+
 function connectionManager(
   name: string,
   target: string,
@@ -96,12 +101,13 @@ function connectionManager(
 }
 
 /** The intentions of the application: only this caller is allowed. */
-function intentions(spiffeId: string): unknown {
+function intentions(spiffeId: string, layer: 'http' | 'network'): unknown {
   const regex = `^${spiffeId.replaceAll('.', '\\.')}$`
   return {
-    name: 'envoy.filters.http.rbac',
+    name: `envoy.filters.${layer}.rbac`,
     typed_config: {
-      '@type': extension('filters.http.rbac.v3.RBAC'),
+      '@type': extension(`filters.${layer}.rbac.v3.RBAC`),
+      ...(layer === 'network' && { stat_prefix: 'connect_authz' }),
       rules: {
         policies: {
           'consul-intentions-layer4': {
@@ -140,7 +146,13 @@ export function outboundConfig(ground: Ground, upstreams: UpstreamWish[]): unkno
       listeners: upstreams.map(({ name, port }) => ({
         name: `${name}:127.0.0.1:${port}`,
         address: address(port),
-        filter_chains: [{ filters: [connectionManager(`upstream.${name}`, name, ground, [], {})] }],
+        filter_chains: [
+          {
+            filters: [
+              ground.protocol === 'tcp' ? tcpProxy(`upstream.${name}`, name) : connectionManager(`upstream.${name}`, name, ground, [], {}),
+            ],
+          },
+        ],
         traffic_direction: 'OUTBOUND',
       })),
       clusters: [...upstreams.map(({ name, next }) => cluster(name, next, ground.protocol, transport)), ...collector(ground)],
@@ -150,10 +162,11 @@ export function outboundConfig(ground: Ground, upstreams: UpstreamWish[]): unkno
 
 function inboundConfig(ground: Ground, port: number): unknown {
   const { web, api, rootPath } = ground.certificates
-  const manager = connectionManager('public_listener', 'local_app', ground, [intentions(web.spiffeId)], {
+  const manager = connectionManager('public_listener', 'local_app', ground, [intentions(web.spiffeId, 'http')], {
     forward_client_cert_details: 'APPEND_FORWARD',
     set_current_client_cert_details: { subject: true, cert: true, dns: true, uri: true, chain: true },
   })
+  const filters = ground.protocol === 'tcp' ? [intentions(web.spiffeId, 'network'), tcpProxy('public_listener', 'local_app')] : [manager]
   const transport = tls(
     'DownstreamTlsContext',
     { require_client_certificate: true },
@@ -169,7 +182,7 @@ function inboundConfig(ground: Ground, port: number): unknown {
         {
           name: `public_listener:127.0.0.1:${port}`,
           address: address(port),
-          filter_chains: [{ filters: [manager], transport_socket: transport }],
+          filter_chains: [{ filters, transport_socket: transport }],
           traffic_direction: 'INBOUND',
         },
       ],
@@ -194,4 +207,30 @@ export async function startEnvoyPair(envoy: string, ground: Ground, further = 0)
   const all = [{ name: 'api', port, next: between }, ...ports.map((each, i) => ({ name: `service-${i}`, port: each, next: between }))]
   const outbound = await startEnvoy(envoy, path('outbound'), outboundConfig(ground, all), port)
   return pairOf(port, outbound, inbound)
+}
+
+/** A mesh gateway reads the server name, and forwards the bytes. */
+function gatewayConfig({ certificates }: Ground, port: number, next: number): unknown {
+  const inspector = { '@type': extension('filters.listener.tls_inspector.v3.TlsInspector') }
+  const server_names = [`api.default.dc1.internal.${certificates.trustDomain}`]
+  const listener = {
+    name: 'default',
+    address: address(port),
+    listener_filters: [{ name: 'envoy.filters.listener.tls_inspector', typed_config: inspector }],
+    filter_chains: [{ filter_chain_match: { server_names }, filters: [tcpProxy('mesh_gateway_local_peering', 'api')] }],
+  }
+  return { static_resources: { listeners: [listener], clusters: [cluster('api', next, 'tcp')] } }
+}
+
+export async function startEnvoysWithGateway(envoy: string, ground: Ground): Promise<Pair> {
+  const [port, gatewayPort, inboundPort] = (await freePorts(3)) as [number, number, number]
+  const start = (at: number, config: unknown) => startEnvoy(envoy, join(ground.directory, `envoy-${at}.json`), config, at)
+  const inbound = await start(inboundPort, inboundConfig(ground, inboundPort))
+  const gateway = await start(gatewayPort, gatewayConfig(ground, gatewayPort, inboundPort))
+  const pair = pairOf(port, await start(port, outboundConfig(ground, [{ name: 'api', port, next: gatewayPort }])), inbound)
+  return {
+    port,
+    processes: [{ role: 'gateway', pid: gateway.child.pid! }, ...pair.processes],
+    stop: async () => void (await Promise.all([pair.stop(), gateway.stop()])),
+  }
 }

@@ -7,7 +7,8 @@ import type { PeerWay } from '../../../src/mesh/peer-way.ts'
 import { externalSni } from '../../../src/mesh/sni.ts'
 import { freePorts } from '../../../test/support/free-ports.ts'
 import { call, until } from '../../../test/support/processes.ts'
-import type { Ground, Pair } from '../pair.ts'
+import type { Core } from '../../machine/programs.ts'
+import { pairOf, type Ground, type Pair } from '../pair.ts'
 import { startHaproxy } from './haproxy.ts'
 import { Mesh, type Build } from './isthmus.ts'
 import { inboundHttp, outboundHttp, startNginx } from './nginx.ts'
@@ -79,6 +80,11 @@ export function startGatewayForIsthmus(build: Build, ground: Ground): Promise<Pa
   return peered(build, ground, async west => [await exportThrough(west, 'api')])
 }
 
+/** The same, with the sidecars measured, too. */
+export function startPeeredPair(build: Build, ground: Ground): Promise<Pair> {
+  return peered(build, ground, async west => [await exportThrough(west, 'api')], 'measured')
+}
+
 /** The same with a gateway of east before that of west; both are measured. For the reverse way, west publishes an address that no connection reaches. */
 export function startTwoGateways(build: Build, ground: Ground, way: PeerWay): Promise<Pair> {
   return peered(build, ground, async (west, east) => {
@@ -93,17 +99,23 @@ export function startTwoGateways(build: Build, ground: Ground, way: PeerWay): Pr
   })
 }
 
-async function peered(build: Build, ground: Ground, gateways: (west: Mesh, east: Mesh) => Promise<{ pid: number }[]>): Promise<Pair> {
+async function peered(
+  build: Build,
+  ground: Ground,
+  gateways: (west: Mesh, east: Mesh) => Promise<{ pid: number }[]>,
+  sidecarCore: Core = 'load',
+): Promise<Pair> {
   const west = await Mesh.start(build, ground, 'west')
   const east = await Mesh.start(build, ground, 'east')
   const { PeeringToken } = (await east.api('POST', '/v1/peering/token', { PeerName: 'west' })) as { PeeringToken: string }
   await west.api('POST', '/v1/peering/establish', { PeerName: importer, PeeringToken })
-  await west.serve('api', ground.backend.http, 'http', [{ Name: 'web', Peer: importer, Action: 'allow' }])
-  await west.proxy('load', 'sidecar', '--for', 'api')
-  const processes = (await gateways(west, east)).map(({ pid }) => ({ role: 'gateway' as const, pid }))
+  await west.serve('api', ground.backend.http, ground.protocol, [{ Name: 'web', Peer: importer, Action: 'allow' }])
+  const inbound = await west.proxy(sidecarCore, 'sidecar', '--for', 'api')
+  const processes: Pair['processes'] = (await gateways(west, east)).map(({ pid }) => ({ role: 'gateway', pid }))
   const [port] = (await freePorts(1)) as [number]
   await east.calls([{ DestinationName: 'api', DestinationPeer: 'west', LocalBindPort: port }])
-  await east.proxy('load', 'sidecar', '--for', 'web')
+  const outbound = await east.proxy(sidecarCore, 'sidecar', '--for', 'web')
+  if (sidecarCore === 'measured') processes.push(...pairOf(port, outbound, inbound).processes)
   await answers(port)
   const stop = async () => void (await Promise.all([west.stop(), east.stop()]))
   return { port, processes, beside: agentsOf(west), stop }

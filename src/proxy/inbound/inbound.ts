@@ -302,6 +302,8 @@ export class Inbound {
     if (socket.alpnProtocol !== tcpMuxProtocol) return this.#serveTcp(socket, tlsPeer, link)
     return this.#serveMux(socket, tlsPeer, stream => {
       this.#accepted.count += 1
+      // Otherwise the caller would mistake a used-up quota for the connection limit, and try another instance.
+      stream.session.announce(stream)
       return this.#serveTcp(stream, tlsPeer, link)
     })
   }

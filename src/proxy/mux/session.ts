@@ -365,7 +365,7 @@ export class MuxSession implements Watched {
    */
   private streamOf(flags: number, streamId: number): MuxStream | undefined {
     const known = this.streams.get(streamId)
-    known?.accepted()
+    if ((flags & flag.rst) === 0) known?.accepted()
     if ((flags & flag.syn) === 0) return known
     const theirs = this.options.role === 'server' && streamId % 2 === 1
     if (!theirs || known !== undefined) {

@@ -37,6 +37,9 @@ export class MuxStream extends EventEmitter implements ByteStream {
   private readonly received = new ByteQueue(queuedBlockBytes)
   /** A copy of all that was written, while the stream is movable. No window update arrives in that time, which bounds it. */
   private replay: ByteQueue | undefined
+  private onAccepted: (() => void) | undefined
+  /** A reset is delivered only after the next `resume`, because the stream has no consumer yet. */
+  private holdsReset = false
   private paused = false
   private resuming = false
   /** The other side has ended its half. `end` is emitted after the queued bytes. */
@@ -85,8 +88,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
 
   resume(): this {
     if (!this.paused) return this
-    this.paused = false
-    if (!this.resuming && (this.received.length > 0 || this.remoteEnded)) {
+    this.paused = this.holdsReset = false
+    if (!this.resuming && (this.received.length > 0 || this.remoteEnded || this.wasReset)) {
       this.resuming = true
       process.nextTick(() => this.deliverQueued())
     }
@@ -136,8 +139,18 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.replay = new ByteQueue()
   }
 
+  /** Calls `listener` when the other side has accepted this paused stream. A stream that is refused closes without the call. */
+  onceAccepted(listener: () => void): void {
+    this.onAccepted = listener
+  }
+
+  /** Called for each frame of the other side, except a reset. */
   accepted(): void {
     this.replay = undefined
+    if (this.onAccepted === undefined) return
+    this.holdsReset = true
+    this.onAccepted()
+    this.onAccepted = undefined
   }
 
   get isMovable(): boolean {
@@ -218,7 +231,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
    */
   resetByPeer(): void {
     this.wasReset = true
-    const hasUnread = this.remoteEnded ? !this.readableEnded : this.lingers && this.received.length > 0
+    const hasUnread = this.remoteEnded ? !this.readableEnded : this.holdsReset || (this.lingers && this.received.length > 0)
     if (!hasUnread) return this.discard()
     this.window.close(this.received.length)
     this.ended = this.finSent = true

@@ -47,4 +47,4 @@ export const poolLimits: Readonly<PoolLimits> = {
 /** For connections to gateways. Pings keep the entries of a NAT alive, and find a dead connection before a request does. */
 export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { idlePingMs: 10_000 }
 /** For sessions that carry TCP connections. A spare one is opened when all are in use, so that a lost packet seldom delays more than one connection. */
-export const tcpPoolLimits: Readonly<Partial<PoolLimits>> = { ...gatewayPoolLimits, busyRequests: 1 }
+export const tcpPoolLimits: Readonly<Partial<PoolLimits>> = { busyRequests: 1 }

@@ -1,8 +1,10 @@
 /**
- * A multiplexed session whose streams each carry one TCP connection, so that a new connection needs no handshake across the WAN. Streams that
- * were opened into an outage move to another session once the server confirms that it never got them (mux/fence.ts).
+ * A multiplexed session whose streams each carry one TCP connection, so that a new connection needs no handshake. The server may have vanished
+ * since the last stream. Through a gateway, a stream sends at once, and moves to another session if the server confirms that it never got the
+ * stream (mux/fence.ts). Without a gateway a round trip is cheap, so a stream sends nothing before it is accepted (`acceptanceOf`).
  */
 import type { TLSSocket } from 'node:tls'
+import { timerDelay } from '../../lib/duration.ts'
 import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { Endpoint } from '../../mesh/plan/snapshot.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
@@ -21,19 +23,21 @@ export interface TcpLease {
 export class TcpSession extends PooledSession<TcpLease> {
   private readonly sessionKey: SessionKey
   private readonly siblings: Set<TcpSession>
+  private readonly movesStreams: boolean
   private readonly leases = new Set<TcpLease>()
   /** The sessions over which a fence for this one was requested. */
   private readonly asked = new WeakSet<TcpSession>()
   private openedStreamAtMs = -Infinity
 
-  /** `siblings` is shared by all sessions of the upstream. */
-  constructor(socket: TLSSocket, facts: ConnectionFacts, timers: TimerWheel, siblings: Set<TcpSession>) {
+  /** `siblings` is shared by all sessions of an upstream behind gateways. */
+  constructor(socket: TLSSocket, facts: ConnectionFacts, timers: TimerWheel, siblings: Set<TcpSession> | undefined) {
     super(socket, facts, timers)
     this.sessionKey = sessionKeyOf(socket)
-    this.siblings = siblings.add(this)
-    socket.once('close', () => siblings.delete(this))
+    this.movesStreams = siblings !== undefined
+    this.siblings = (siblings ?? new Set()).add(this)
+    socket.once('close', () => this.siblings.delete(this))
     this.session.onFence = (key, lastAcceptedId) => {
-      for (const each of siblings) if (each.sessionKey[0] === key) each.fenced(lastAcceptedId, this)
+      for (const each of this.siblings) if (each.sessionKey[0] === key) each.fenced(lastAcceptedId, this)
     }
   }
 
@@ -55,7 +59,7 @@ export class TcpSession extends PooledSession<TcpLease> {
     const stream = this.session.open()
     if (stream === undefined) return undefined
     stream.lingers = true
-    stream.keepUntilAccepted()
+    if (this.movesStreams) stream.keepUntilAccepted()
     // The server may be the first to speak.
     this.session.announce(stream)
     const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this }
@@ -101,4 +105,19 @@ export class TcpSession extends PooledSession<TcpLease> {
     this.leases.delete(lease)
     this.end()
   }
+}
+
+/** Waits until the server accepts a new stream. Otherwise the stream is closed, and the connection can be repeated because it has sent nothing. */
+export function acceptanceOf(stream: MuxStream, timeoutMs: number): Promise<'accepted' | 'closed' | 'timeout'> {
+  return new Promise(resolve => {
+    const timer = setTimeout(() => {
+      resolve('timeout')
+      stream.destroy()
+    }, timerDelay(timeoutMs))
+    const settle = (outcome: 'accepted' | 'closed') => {
+      clearTimeout(timer)
+      resolve(outcome)
+    }
+    stream.once('close', () => settle('closed')).onceAccepted(() => settle('accepted'))
+  })
 }

@@ -32,7 +32,10 @@ const maxTimeouts = 3
 const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
 /** Connecting to each of the endpoints timed out repeatedly. */
 const allTimedOut: ConnectFailure = { reset: 'connection timeout' }
-/** After meeting a server without sessions, TCP connections are not multiplexed for this time. Otherwise the others would get them all. */
+/**
+ * After meeting a server without sessions, TCP connections to it are not multiplexed for this time. Behind gateways that applies to all servers,
+ * or those with sessions would get all connections.
+ */
 const plainTcpMs = 60_000
 /** A server that speaks mTLS by itself may refuse an offer of protocols that it does not know. */
 const noCommonProtocol = 'ERR_SSL_TLSV1_ALERT_NO_APPLICATION_PROTOCOL'
@@ -72,6 +75,8 @@ export class UpstreamDialer {
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   #plan!: UpstreamPlan
   #plainTcpUntilMs = 0
+  /** The same for each endpoint that is no gateway. */
+  readonly #plainEndpoints = new WeakMap<Endpoint, number>()
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined
 
@@ -126,15 +131,16 @@ export class UpstreamDialer {
     return this.accepts(stream, { ...this.target, spiffeIds: { has: () => true } })
   }
 
-  get multiplexesTcp(): boolean {
-    const isAllowed = this.#plan.resource.protocol === 'tcp' && this.gateways !== undefined && this.#plan.resource.tcpMultiplexing !== false
-    return isAllowed && performance.now() >= this.#plainTcpUntilMs
+  multiplexesTcp(endpoint?: Endpoint): boolean {
+    const { protocol, tcpMultiplexing } = this.#plan.resource
+    if (protocol !== 'tcp' || tcpMultiplexing === false || this.#outside !== undefined) return false
+    return performance.now() >= ((endpoint && this.#plainEndpoints.get(endpoint)) ?? this.#plainTcpUntilMs)
   }
 
   /** The protocols that connections offer. HTTP/1.1 requests share multiplexed sessions if the server is a proxy of this program. */
-  get #alpn(): readonly string[] {
+  #alpnFor(endpoint: Endpoint): readonly string[] {
     const { protocol } = this.#plan.resource
-    if (this.multiplexesTcp) return tcpProtocols
+    if (this.multiplexesTcp(endpoint)) return tcpProtocols
     return protocol === 'http' ? [muxProtocol, 'http/1.1'] : isHttp2(protocol) ? [isthmusHttp2, 'h2'] : []
   }
 
@@ -178,13 +184,15 @@ export class UpstreamDialer {
 
   async connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
     if (this.#outside) return this.#outside.dial(endpoint, this.#plan.resource.connectTimeoutMs)
-    const alpn = this.#alpn
+    const alpn = this.#alpnFor(endpoint)
     const { connectTimeoutMs } = this.#plan.resource
     const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
     if (dialled.ok) this.cpuShare?.add(dialled.stream)
     else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
-      this.#plainTcpUntilMs = performance.now() + plainTcpMs
+      const untilMs = performance.now() + plainTcpMs
+      if (this.gateways) this.#plainTcpUntilMs = untilMs
+      else this.#plainEndpoints.set(endpoint, untilMs)
       if (!dialled.ok) return this.connect(endpoint, target)
     }
     if (!dialled.ok || this.gateways === undefined) return dialled

@@ -27,7 +27,7 @@ import { alpnOf, UpstreamDialer, type DialerParts } from './upstream-dialer.ts'
 import { UpstreamLimits } from './upstream-limits.ts'
 import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
 import { gatewayPoolLimits, tcpPoolLimits } from './pool-limits.ts'
-import { TcpSession, type TcpLease } from './tcp-session.ts'
+import { acceptanceOf, TcpSession, type TcpLease } from './tcp-session.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import { RoundRobin } from '../../mesh/balance/round-robin.ts'
 
@@ -44,6 +44,8 @@ interface TunnelEnd {
   readonly endpoint: Endpoint
 }
 
+/** Sessions that may fail to accept a TCP connection before it gets a new connection. */
+const maxStreamAttempts = 3
 /** The second time is for connections that were being opened at the first. */
 const leaveAfterMs = [500, 3000]
 /** The nearest gateway gets all requests, so its connections are checked more often than others. */
@@ -97,7 +99,10 @@ export class Upstream {
       )
     } else {
       const siblings = new Set<TcpSession>()
-      this.#tcp = poolOf((socket, facts) => new TcpSession(socket as TLSSocket, facts, timers, siblings), tcpPoolLimits)
+      this.#tcp = poolOf((socket, facts) => new TcpSession(socket as TLSSocket, facts, timers, this.#dialer.gateways && siblings), {
+        ...limits,
+        ...tcpPoolLimits,
+      })
     }
     this.#pool.setKey(this.#dialer.key)
     this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
@@ -204,21 +209,42 @@ export class Upstream {
   async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
-    const first = this.#dialer.multiplexesTcp ? this.#dialer.pick(noneTried, hash) : undefined
-    const takeStream = () => first && this.#tcp!.takeForTunnel(first, this.#plan.instances ?? 1)
-    let lease = takeStream()
-    if (lease === undefined && this.#dialer.cpuShare) {
-      await this.#dialer.cpuShare.awaitTurn()
-      // A session may have opened meanwhile.
-      lease = takeStream()
-    }
+    const taken = await this.#takeStream(hash)
+    let { lease } = taken
     if (lease === undefined) {
-      const opened = await this.#dialer.dial(first, hash)
+      const opened = await this.#dialer.dial(taken.first, hash)
       if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
       lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
     }
     if (lease !== undefined) this.#dialer.countStream()
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
+  }
+
+  /** A stream of an open session, or else the endpoint to dial first. */
+  async #takeStream(hash: number | undefined): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
+    const dialer = this.#dialer
+    const tried = new Set<string>()
+    while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
+      const first = dialer.pick(tried, hash)
+      const isDirect = dialer.gateways === undefined
+      const take = () => first && this.#tcp!.takeForTunnel(first, isDirect ? 1 : (this.#plan.instances ?? 1))
+      let lease = take()
+      if (lease === undefined && dialer.cpuShare) {
+        await dialer.cpuShare.awaitTurn()
+        // A session may have opened meanwhile.
+        lease = take()
+      }
+      if (lease === undefined || !isDirect) return { first, lease }
+      const outcome = await acceptanceOf(lease.stream, this.#plan.resource.connectTimeoutMs)
+      if (outcome === 'accepted') return { lease }
+      if (outcome === 'timeout') {
+        lease.connection.drain()
+        this.#failed(lease.endpoint, true, 'an open connection went silent')
+      }
+      tried.add(addressOf(lease.endpoint))
+    }
+    await dialer.cpuShare?.awaitTurn()
+    return {}
   }
 
   /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */
@@ -266,7 +292,7 @@ export class Upstream {
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
       isHealthy: endpoint => this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
-      gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp ? this.#dialer.gateways : undefined),
+      gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp() ? this.#dialer.gateways : undefined),
     }
   }
 

@@ -1,6 +1,6 @@
 /**
  * Cost of ACLs: CPU time of an agent for /v1/health/service and for DNS with a small policy, relative to the same without ACLs. Both are measured in turns, so
- * that other load affects them equally. `node dist/bench/acl-cost.js`
+ * that other load affects them equally.
  */
 import { fork } from 'node:child_process'
 import { createSocket } from 'node:dgram'

@@ -1,7 +1,4 @@
-/**
- * Memory that an agent on another host needs for the names that its DNS server knows: 10,000 services of three instances.
- * `node --expose-gc dist/bench/name-memory.js`
- */
+/** Memory that an agent on another host needs for the names that its DNS server knows: 10,000 services of three instances. Needs `--expose-gc`. */
 import { NameCache } from '../src/agent/client/dns/answer-cache.ts'
 import { nameKeyOf, parseNameAnswer } from '../src/wire/dns/remote-names.ts'
 

@@ -1,5 +1,5 @@
 /**
- * `node dist/bench/hosts/several.js`: what happens to the agents of many hosts when their server ends and others live: the time until all are connected
+ * `npm run bench -- hosts-failover`: what happens to the agents of many hosts when their server ends and others live: the time until all are connected
  * elsewhere, the CPU of the other servers, and the nodes that are declared lost. The servers share a real etcd.
  */
 import { fork } from 'node:child_process'
@@ -14,7 +14,7 @@ import { cpuMicros } from '../machine/process.ts'
 import { endsWithUs, scratchDirectory } from '../machine/scratch.ts'
 import type { Order, Report } from './light-agents.ts'
 
-const usage = `node dist/bench/hosts/several.js [--agents 1000] [--services 5] [--servers 3] [--end SIGKILL]
+const usage = `npm run bench -- hosts-failover [--agents 1000] [--services 5] [--servers 3] [--end SIGKILL]
 
 --end is the signal that a server gets: SIGKILL ends it, SIGSTOP leaves its connections open, like a host that vanishes`
 

@@ -22,7 +22,8 @@ import { rowLine, tableHead, type Row } from './table.ts'
 const usage = `npm run bench -- [--rounds 9] [--seconds 1] [--only starts,answers,small-64]
 
 --only  starts, rest (memory), answers (of agents), and scenarios of bench:path
-It needs etcd. CONSUL_BIN names a Consul to measure beside, ENVOY_BIN an Envoy.`
+It needs etcd. CONSUL_BIN names a Consul to measure beside, ENVOY_BIN an Envoy.
+"npm run bench -- list" shows the other benchmarks.`
 
 const { values } = parseArgs({
   options: {

@@ -1,0 +1,30 @@
+// The benchmarks that scripts/bench.js lists and runs. A command has the arguments for Node.
+const at = (path, what) => ({ commands: [`dist/bench/${path}.js`], what })
+
+export const benchmarks = {
+  production: at('production/main', 'proxies and agents with everything on, beside nginx, HAProxy, Envoy and Consul'),
+  path: at('path/main', 'CPU per request or connection of a sidecar pair, beside other proxies'),
+  handshake: at('peers/handshake', 'CPU of a full mutual TLS handshake, beside a bare Node TLS pair'),
+  shared: at('shared-sidecar', 'CPU and PSS of 20 new sidecars and of `sidecar --all`, beside nginx and Envoy'),
+  neighbour: at('noisy-neighbour', 'latency of a quiet service beside a flooded one; needs wrk and h2load'),
+  'by-name': at('by-name', 'calls by name, beside listed upstreams; needs root and wrk'),
+  wan: at('wan/main', 'calls between clusters over emulated WAN links, beside plain TCP and Envoy; needs root'),
+  micro: at('micro/main', 'nanoseconds per decision of the pure functions'),
+  control: at('control/main', 'DNS and health queries per CPU-second, and replication to a peer, beside Consul'),
+  acl: at('acl-cost', 'CPU of an agent with ACLs, beside the same without'),
+  size: at('size', 'an agent with 50,000 instances, 10,000 intentions and 100 peers, beside a tenth of each'),
+  hub: at('peers/hub', 'CPU of a share, a new peer and a root rotation at a hub with 10, 100 and 1,000 peers'),
+  partitions: at('partitions', '200 admin partitions of 100 services, beside the same services in one'),
+  hosts: at('hosts/main', 'the cost to a server of 1,000 client agents'),
+  'hosts-failover': at('hosts/several', '1,000 client agents whose server stops; needs etcd'),
+  'name-memory': { commands: ['--expose-gc dist/bench/name-memory.js'], what: 'memory of a client agent for 10,000 DNS names' },
+  servers: at('servers/main', 'writes, health changes and failover of three servers on etcd, beside Consul'),
+  envoys: at('envoys/main', 'an agent with 1,000 services and 20 Envoys, beside Consul'),
+  kubernetes: {
+    commands: ['dist/bench/kubernetes/changes.js', 'dist/test/kubernetes/cluster/main.js dist/bench/kubernetes/memory.js'],
+    what: 'an endpoint change with 200 and with 2,000 pods, and the memory of a sidecar per port and name',
+  },
+  start: at('start/main', 'CPU for the start of an agent and for short commands, beside a bare Node and Consul'),
+  ui: at('ui/main', 'the web UI with 5,000 services in Chromium, and the cost of 50 open pages'),
+  targets: { commands: ['scripts/test.js --timed'], what: 'the tests that have latency targets, one at a time' },
+}

@@ -18,16 +18,10 @@ export class HubCluster {
   static async start(build: string, peers: number): Promise<HubCluster> {
     const hub = new HubCluster(await ClusterProcess.start('hub', {}, {}, join(build, 'bin', 'isthmus.js')))
     endsWithUs(hub.cluster.agent)
-    await forEachOf(peers, async i => (hub.peers[i] = await hub.join(`peer-${i}`)), 4)
+    await forEachOf(peers, i => (hub.peers[i] = new ScriptedPeer(`peer-${i}`)).join(hub.cluster), 4)
     const names = hub.peers.map(each => each.name)
     for (let at = 0; at < peers; at += 50) await hub.share('PUT', 'api', names.slice(at, at + 50))
     return hub
-  }
-
-  async join(name: string): Promise<ScriptedPeer> {
-    const peer = new ScriptedPeer(name)
-    await peer.join(this.cluster)
-    return peer
   }
 
   async share(method: 'PUT' | 'DELETE', service: string, peers: readonly string[]): Promise<void> {

@@ -1,6 +1,7 @@
 /**
- * What one change costs a hub that shares a service with all its peers: CPU of the agent, of that service's sidecar, of the sidecar of a service with
- * one peer, and of the mesh gateway. Each size is a ratio to the previous one in the same round. `--peers 10,100,1000`, `--rounds`, `--build OTHER/dist`.
+ * What one change costs a hub that shares a service with all its peers: CPU of the agent, of the sidecars of that service and of one with a single
+ * peer, and of the mesh gateway, less their idle CPU. Each size is a ratio to the previous one in the same round.
+ * `--peers 10,100,1000`, `--rounds`, `--build OTHER/dist`.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
@@ -10,6 +11,7 @@ import { dist } from '../machine/programs.ts'
 import { endsWithUs } from '../machine/scratch.ts'
 import { intervalText, pairedRatio, quantile } from '../path/statistics.ts'
 import { HubCluster } from './hub-cluster.ts'
+import { ScriptedPeer } from './scripted-peer.ts'
 
 const { values } = parseArgs({
   options: {
@@ -20,8 +22,8 @@ const { values } = parseArgs({
 })
 const sizes = values.peers.split(',').map(Number)
 const warmUpRounds = 5
-/** A process is considered idle once it uses less CPU than this between two looks. */
-const idle = { micros: 500, lookMs: 30 }
+/** A cost can be negative when the idle CPU of its round was above average. */
+const leastMs = 0.1
 
 async function start(build: string, peers: number) {
   const hub = await HubCluster.start(build, peers)
@@ -30,46 +32,42 @@ async function start(build: string, peers: number) {
   await cluster.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
   await hub.share('PUT', 'reports', ['peer-0'])
   const pids = {
-    agent: cluster.agent.child.pid!,
-    sidecar: await hub.sidecar('api', 1),
-    'sidecar of one peer': await hub.sidecar('reports', 1),
-    gateway: endsWithUs(await cluster.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`)).child.pid!,
+    agent: [cluster.agent.child.pid!],
+    sidecars: [await hub.sidecar('api', 1), await hub.sidecar('reports', 1)],
+    gateway: [endsWithUs(await cluster.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`)).child.pid!],
   }
   return { hub, pids, costs: new Map<string, number[]>() }
 }
 
 async function round({ hub, pids, costs }: Awaited<ReturnType<typeof start>>, number: number): Promise<void> {
-  const whenIdle = async () => {
-    for (let last = Object.values(pids).map(cpuMicros); ;) {
-      await delay(idle.lookMs)
-      const now = Object.values(pids).map(cpuMicros)
-      if (now.every((micros, i) => micros - last[i]! < idle.micros)) return now
-      last = now
-    }
+  const cpuMs = () => Object.values(pids).map(each => each.reduce((sum, pid) => sum + cpuMicros(pid), 0) / 1000)
+  const settle = () => delay(100 + hub.peers.length / 3)
+  const observe = async (work: () => Promise<unknown>) => {
+    const [before, beganMs] = [cpuMs(), performance.now()]
+    await work()
+    await settle()
+    return { used: cpuMs().map((ms, i) => ms - before[i]!), elapsedMs: performance.now() - beganMs }
   }
-  const measure = async <T>(change: string, work: () => Promise<T>) => {
-    const before = await whenIdle()
-    const result = await work()
-    const after = await whenIdle()
+  const idle = await observe(settle)
+  const measure = async (change: string, work: () => Promise<unknown>) => {
+    const { used, elapsedMs } = await observe(work)
     for (const [i, role] of number < warmUpRounds ? [] : Object.keys(pids).entries()) {
       const row = `${change} | ${role}`
-      costs.set(row, [...(costs.get(row) ?? []), (after[i]! - before[i]!) / 1000])
+      costs.set(row, [...(costs.get(row) ?? []), Math.max(leastMs, used[i]! - (idle.used[i]! * elapsedMs) / idle.elapsedMs)])
     }
-    return result
   }
   const name = `further-${number}`
-  const peer = await measure('one more peer, with its share', async () => {
-    const joined = await hub.join(name)
-    await hub.share('PUT', 'api', [name])
-    return joined
-  })
+  const peer = new ScriptedPeer(name)
+  await measure('one more peer, with its share', () => peer.join(hub.cluster).then(() => hub.share('PUT', 'api', [name])))
   await measure("a peer's root rotation", () => peer.rotateRoot())
   await hub.share('DELETE', 'api', [name])
+  await settle()
   await measure('one share of the common service', () => hub.share('PUT', 'api', [name]))
   await measure('one share of another service', () => hub.share('PUT', 'reports', [name]))
   for (const service of ['api', 'reports']) await hub.share('DELETE', service, [name])
   await hub.cluster.api('DELETE', `/v1/peering/${name}`)
   peer.close()
+  await settle()
 }
 
 const builds = [dist, ...values.build]

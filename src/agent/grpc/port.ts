@@ -19,7 +19,7 @@ import { readAhead } from '../../lib/read-ahead.ts'
 import { receiveWindow } from '../../lib/session-monitor.ts'
 import { monitorAccepted } from '../peering/grpc-sessions.ts'
 
-export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'>
+export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'> & Partial<Pick<Peerings, 'acceptedStreams'>>
 export type ServeEnvoy = (call: DiscoveryCall, isDelta: boolean) => void
 
 /** What a port with TLS shows to Envoys. */
@@ -84,7 +84,8 @@ export class GrpcPort {
 
   /** The listener and its connections are closed with this port. */
   follow<Listener extends TcpServer>(listener: Listener): Listener {
-    listener.maxConnections = maxConnections
+    // Node reads the limit for each connection. Authenticated peers do not count against it.
+    Object.defineProperty(listener, 'maxConnections', { get: () => maxConnections + (this.#peerings?.acceptedStreams ?? 0) })
     this.#sockets.follow(listener)
     this.#listeners.push(listener)
     // The socket can fail before another listener is attached.

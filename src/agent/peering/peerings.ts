@@ -130,6 +130,12 @@ export class Peerings {
     return this.#acceptor
   }
 
+  /** The open streams that peers have dialled and authenticated, in all partitions. */
+  get acceptedStreams(): number {
+    const own = this.#present?.all().filter(each => each.isDialled).length ?? 0
+    return [...this.#others].reduce((sum, other) => sum + other.acceptedStreams, own)
+  }
+
   /** The peerings of another partition, with the same settings. */
   ofPartition(own: Pick<PeeringsOptions, 'store' | 'tables' | 'logger'>): Peerings {
     const other = new Peerings({ ...this.#options, ...own, metrics: undefined })

@@ -1,7 +1,9 @@
 /** The gRPC server: which clients it accepts, what it serves, and how a new certificate affects open connections. */
-import { connect } from 'node:net'
+import { once } from 'node:events'
+import { connect, createServer } from 'node:net'
 import t, { type Test } from 'tap'
 import { startEnvoyPort } from '../../../src/agent/grpc/envoy-port.ts'
+import { GrpcPort, listen } from '../../../src/agent/grpc/port.ts'
 import { startGrpcServer } from '../../../src/agent/grpc/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { decodeToken } from '../../../src/mesh/peering-token.ts'
@@ -45,6 +47,22 @@ void t.test('it negotiates h2 and shows the certificate of the peering name', as
   t.equal(alpn, 'h2')
   t.equal(subjectAltName, `DNS:${serverName}, URI:${serverId(cluster.ca.trustDomain, 'dc1')}`)
   t.equal((await handshake(cluster.grpcServer!.port, { servername: serverName, ca: roots() })).alpn, false)
+})
+
+void t.test('authenticated peers do not count against the limit of connections', async t => {
+  const { cluster, caller, openStream } = await scene(t)
+  await openStream(caller())
+  const grpc = new GrpcPort(cluster.peerings)
+  t.teardown(() => grpc.close())
+  const listener = grpc.follow(createServer())
+  const port = await listen(listener, '127.0.0.1', 0, 'grpc')
+  let admitted = 0
+  const isDropped = once(listener, 'drop')
+  const dial = () => connect(port, '127.0.0.1').on('error', () => {})
+  listener.on('connection', () => (admitted += 1) && dial())
+  dial()
+  await isDropped
+  t.equal(admitted, 512 + 1)
 })
 
 void t.test('it listens on several addresses with one port', async t => {

@@ -47,10 +47,12 @@ export class RouteDialer {
   }
 
   update(routes: readonly GatewayRoute[]): void {
-    const addresses = new Set(routes.flatMap(route => route.endpoints.map(addressOf)))
+    // The routes of a service for all its peers share one list.
+    const endpoints = [...new Set(routes.map(route => route.endpoints))].flat()
+    const addresses = new Set(endpoints.map(addressOf))
     this.#outlier.update(undefined, addresses)
     this.#distances.keep(addresses)
-    const healthy = new Set(routes.flatMap(route => route.endpoints.filter(endpoint => endpoint.healthy).map(addressOf)))
+    const healthy = new Set(endpoints.filter(endpoint => endpoint.healthy).map(addressOf))
     // Ends the ejection of an instance that is healthy again. Ejections from its restart would delay its first connections.
     for (const address of healthy) if (!this.#healthy.has(address)) this.#outlier.reached(address)
     this.#healthy = healthy

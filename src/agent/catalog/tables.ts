@@ -25,6 +25,7 @@ import { KvTable } from './kv-table.ts'
 import { ingressInstances } from './ingress-gateways.ts'
 import { withGateways } from './linked-services.ts'
 import { lockDelays } from './lock-delays.ts'
+import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
 import type { CaRoot, Change, ImportedService, KvRecord, SessionLocks } from './records.ts'
 import { SessionTable } from './session-table.ts'
@@ -85,7 +86,7 @@ export class Tables {
     { prefix: 'check/', apply: change => this.#catalog.applyCheck(change) },
     { prefix: 'imported-data/', apply: change => this.#imported.applyChunk(change) },
     { prefix: 'imported/', apply: change => this.#imported.applyRecord(change) },
-    { prefix: 'config/', apply: change => this.#config.apply(change) },
+    { prefix: 'config/', apply: change => this.#applyConfig(change) },
     { prefix: 'peering/', apply: change => this.#peerings.apply(change) },
     { prefix: 'trust-bundle/', apply: change => this.#trustBundles.apply(change) },
     { prefix: 'virtual-ip/', apply: change => this.#applyVirtualIp(change) },
@@ -129,6 +130,7 @@ export class Tables {
     this.#imported = new ImportedTable(topics)
     this.#kv = new KvTable(topics)
     this.#config = new RecordTable(topics, 'config', { grouped: true })
+    delegatePeerTopics(topics)
     this.#sessions = new SessionTable(topics)
     this.#queries = new RecordTable(topics, 'query')
     this.#peerings = new RecordTable(topics, 'peering')
@@ -324,6 +326,16 @@ export class Tables {
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]>
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]> {
     return this.#config.list(kind)
+  }
+
+  /** The reading does not follow changes for other consumers, so use only the rows that name `peer`. */
+  exportsFor(peer: string): Reading<EntryOf<'exported-services'> | undefined> {
+    return this.#topics.read(this.configEntry('exported-services', this.partitionName).value, peerTopic('exported-services', peer))
+  }
+
+  /** The reading follows only the sources that name `peer`, and the `jwt` of their entries. */
+  intentionsFor(peer: string): Reading<EntryOf<'service-intentions'>[]> {
+    return this.#topics.read(this.configEntries('service-intentions').value, peerTopic('service-intentions', peer))
   }
 
   protocol(service: string): Reading<string> {
@@ -582,6 +594,11 @@ export class Tables {
     if (this.#kv.applyFloor(name, revision)) return
     if (revision !== undefined) this.#catalog.applyFloor(name, revision)
     this.#topics.setFloor(name, revision)
+  }
+
+  #applyConfig(change: Change): void {
+    touchPeerTopics(this.#topics, this.#config.get(...change.path).value, change.value as ConfigEntry | undefined)
+    this.#config.apply(change)
   }
 
   #applyVirtualIp(change: Change): void {

@@ -24,7 +24,7 @@ export function exportedNames(
   note: <T>(reading: Reading<T>) => T,
   isOrdinary: (name: string) => boolean,
 ): string[] {
-  const entry = note(tables.configEntry('exported-services', tables.partitionName))
+  const entry = note(peer === undefined ? tables.configEntry('exported-services', tables.partitionName) : tables.exportsFor(peer))
   const rows = entry?.services.filter(each => peer === undefined || each.consumers.some(consumer => consumer.peer === peer)) ?? []
   const names = new Set<string>()
   for (const { name } of rows) {

@@ -219,7 +219,7 @@ export class Exporter {
     const { tables, peer } = this.#options
     const mesh = note(tables.configEntry('mesh', 'mesh'))
     if (mesh?.hideTermsFromPeers) return undefined
-    return JSON.stringify(termsFor(peer, rows, note(tables.configEntries('service-intentions')), limitOfPeer(mesh?.peerLimits, peer)))
+    return JSON.stringify(termsFor(peer, rows, note(tables.intentionsFor(peer)), limitOfPeer(mesh?.peerLimits, peer)))
   }
 
   #dependOn(shape: (readonly string[])[]): void {

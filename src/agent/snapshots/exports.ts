@@ -11,10 +11,12 @@ import { names as resourceNames, type Self } from '../../mesh/plan/snapshot.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
-  const entry = builder.read(context.tables.configEntry('exported-services', context.tables.partitionName))
-  return consumersIn(entry, service)
-    .filter(peer => isLive(builder.read(context.tables.peering(peer))))
-    .sort()
+  return listedConsumers(service, builder, context).filter(peer => isLive(builder.read(context.tables.peering(peer))))
+}
+
+/** Peers to which the service is exported, sorted, with or without a peering. */
+export function listedConsumers(service: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
+  return consumersIn(builder.read(tables.configEntry('exported-services', tables.partitionName)), service).sort()
 }
 
 /** Names that may be exported: those listed by name, and with `*` every service and every name with a chain. */
@@ -30,14 +32,15 @@ export function exportableNames(builder: SnapshotBuilder, context: SnapshotConte
   return distinct.filter(each => !isSameName(each, neverExported)).sort()
 }
 
-/** Peers whose callers may reach a service: those to which it is exported under its own name, or under a name whose chain leads to it. */
+/** Peers whose callers may reach a service: those to which it is exported under its own name, or under a name whose chain leads to it.
+ * The caller checks their peerings. */
 export function callersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
-  const peers = new Set(consumersOf(service, builder, context))
+  const peers = new Set(listedConsumers(service, builder, context))
   const { tables, datacenter } = context
   // Without exports, read no chains, so that changes of chains do not wake this proxy.
   if (!builder.read(tables.configEntry('exported-services', tables.partitionName))) return []
   for (const name of builder.read(namesLeadingTo(tables, service))) {
-    const consumers = isSameName(name, service) ? [] : consumersOf(name, builder, context)
+    const consumers = isSameName(name, service) ? [] : listedConsumers(name, builder, context)
     if (consumers.every(peer => peers.has(peer))) continue
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: context.ca.trustDomain }))
     if (!compiled.ok || !leadsTo(compiled.chain, service)) continue
@@ -50,7 +53,7 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
 export function peerRoutesOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
   const { tables, datacenter, ca } = context
   const routes = [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].sort().flatMap(name => {
-    if (consumersOf(name, builder, context).length === 0) return []
+    if (!listedConsumers(name, builder, context).some(peer => isLive(builder.read(tables.peering(peer))))) return []
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
     if (!compiled.ok) return []
     if (readsRequests(compiled.chain)) return [[name]]
@@ -63,11 +66,12 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
 /** `Self.consumerExports` of a sidecar. */
 export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
   const { tables } = context
-  const consumers = allConsumers(builder, context)
+  const consumers = [...allConsumers(builder, context)]
   if (consumers.length === 0) return undefined
   const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
+  const origins = new Set(sources.map(({ peer }) => peer))
   const found = consumers.flatMap(([key, { isPeer, digests }]) => {
-    if (digests.has('*') || digests.has(nameKey(service)) || !sources.some(({ peer }) => peer === key)) return []
+    if (digests.has('*') || digests.has(nameKey(service)) || !origins.has(key)) return []
     if (isPeer && !isLive(builder.read(tables.peering(key)))) return []
     const via = builder.read(namesLeadingTo(tables, service)).flatMap(name => digests.get(nameKey(name)) ?? [])
     const roots = builder.read(tables.trustBundle(key))?.rootPems.map(pem => versionOf([pem]))
@@ -77,11 +81,20 @@ export function sidecarExports(service: string, builder: SnapshotBuilder, contex
 }
 
 /** `Self.consumerExports` of a mesh gateway. */
-export function gatewayExports(builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
-  const found = allConsumers(builder, context)
-    .filter(([key, { isPeer }]) => !isPeer || isLive(builder.read(context.tables.peering(key))))
+export function gatewayExports(
+  livePeers: ReadonlySet<string>,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): Self['consumerExports'] {
+  const found = [...allConsumers(builder, context)]
+    .filter(([key, { isPeer }]) => !isPeer || livePeers.has(key))
     .map(([key, { digests }]) => [key, { names: [...digests.keys()] }] as const)
   return found.length > 0 ? Object.fromEntries(found) : undefined
+}
+
+/** True if anything is exported to the peer. */
+export function isConsumer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
+  return allConsumers(builder, context).has(peer)
 }
 
 interface Consumer {
@@ -92,11 +105,11 @@ interface Consumer {
 
 const consumersByEntry = new WeakMap<ExportedServices, Map<string, Consumer>>()
 
-function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): [string, Consumer][] {
+function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): ReadonlyMap<string, Consumer> {
   const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
-  if (entry === undefined) return []
+  if (entry === undefined) return new Map()
   if (!consumersByEntry.has(entry)) consumersByEntry.set(entry, indexConsumers(entry))
-  return [...consumersByEntry.get(entry)!]
+  return consumersByEntry.get(entry)!
 }
 
 function indexConsumers({ services }: ExportedServices): Map<string, Consumer> {

@@ -10,7 +10,7 @@ import { isHttpLike } from '../../mesh/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { exportsToPartitions, neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
-import type { StoredPeering } from '../../mesh/peering.ts'
+import { hasEnded } from '../../mesh/peering.ts'
 import { isSameName } from '../../mesh/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/service.ts'
 import { externalSni, internalSni } from '../../mesh/sni.ts'
@@ -20,7 +20,7 @@ import { passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
-import { consumersOf, exportableNames, gatewayExports } from './exports.ts'
+import { exportableNames, gatewayExports, listedConsumers } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
@@ -40,24 +40,41 @@ const lanNamesOnWan = 'isthmus_lan_names_on_wan'
  */
 const terminateHttp = 'isthmus_terminate_http'
 
+/** The names of the peerings. Only the parts for one peer read its record, so that a rotation of its roots builds nothing else. */
+interface Peers {
+  all: readonly string[]
+  live: ReadonlySet<string>
+}
+
 export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   localRoots(builder, context)
+  const [all, live] = builder.part(part => {
+    const peerings = part.read(context.tables.peerings())
+    return [peerings.map(each => each.name), peerings.filter(each => !hasEnded(each)).map(each => each.name)] as const
+  })
+  const peers = { all, live: new Set(live) }
   const exporters = builder.part(part => exportersTo(part, context))
   const dialsOthers = exporters.length > 0 || builder.part(part => carriesStreamsOfOthers(part, context))
-  builder.add('self', instance.service.id, gatewaySelf(instance, dialsOthers, builder, context))
-  addOwnServices(instance, builder, context)
-  addServers(builder, context)
+  builder.add('self', instance.service.id, gatewaySelf(instance, peers, dialsOthers, builder, context))
+  addOwnServices(instance, peers, builder, context)
+  builder.part(part => addServers(part, context))
   for (const partition of exporters) addImportedFrom(partition, builder, context)
-  for (const peering of builder.read(context.tables.peerings())) addImported(peering, builder, context)
+  for (const peer of peers.all) addImported(peer, builder, context)
 }
 
 /** `dialsOthers`: it has routes to other partitions, or to their peers. */
-function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
+function gatewaySelf(
+  instance: CheckServiceNode,
+  peers: Peers,
+  dialsOthers: boolean,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): Self {
   const { service } = instance
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
   const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
-  const consumerExports = builder.part(part => gatewayExports(part, context))
+  const consumerExports = builder.part(part => gatewayExports(peers.live, part, context))
   return {
     proxyId: service.id,
     kind: 'mesh-gateway',
@@ -85,7 +102,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
-    ...((builder.read(context.tables.peerings()).length > 0 || dialsOthers) && hasLocalMode(builder, context) && { passesToPeers: true }),
+    ...((peers.all.length > 0 || dialsOthers) && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
 }
 
@@ -113,7 +130,7 @@ function unreachableServices(builder: SnapshotBuilder, { tables }: SnapshotConte
   return others.flatMap(name => unreachableBy(builder.read(tables.connectInstances(name))).filter(each => each.service === name))
 }
 
-function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+function addOwnServices(instance: CheckServiceNode, peers: Peers, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables } = context
   const exportable = builder.part(part => exportableNames(part, context))
   const hasPartitions = builder.part(part => exportsToPartitions(part.read(tables.configEntry('exported-services', tables.partitionName))))
@@ -125,7 +142,7 @@ function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, co
     if (!isSameName(service, neverExported) && !shared.has(sni.toLowerCase()))
       builder.part(part => addInternal(service, sni, part, context))
   }
-  for (const service of exportable) builder.part(part => addExported(service, instance, part, context))
+  for (const service of exportable) builder.part(part => addExported(service, instance, peers, part, context))
 }
 
 function addInternal(service: string, sni: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
@@ -141,10 +158,16 @@ function addInternal(service: string, sni: string, builder: SnapshotBuilder, { t
  * Adds a service under its external names. If its chain leads to a single target, the gateway passes bytes through, so that TLS is end to
  * end. If requests must be read, or the operator wants it, the gateway terminates TLS and routes by the chain.
  */
-function addExported(service: string, instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+function addExported(
+  service: string,
+  instance: CheckServiceNode,
+  { live }: Peers,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
   const { tables, datacenter } = context
   const { trustDomain } = context.ca
-  const consumers = consumersOf(service, builder, context)
+  const consumers = listedConsumers(service, builder, context).filter(peer => live.has(peer))
   if (consumers.length === 0) return
   const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain }))
   if (!compiled.ok) return
@@ -180,17 +203,17 @@ function passedEndpoints(chain: DiscoveryChain, builder: SnapshotBuilder, contex
   return endpoints
 }
 
-function addImported(peering: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): void {
+function addImported(peer: string, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables } = context
-  const peer = peering.name
-  if (!rootsOfPeer(peer, builder, context)) return
-  const services = builder.part(part => importedNames(part.read(tables.importedServices(peer))))
+  const services = builder.part(part => rootsOfPeer(peer, part, context) && importedNames(part.read(tables.importedServices(peer))))
+  if (!services) return
   for (const service of services) builder.part(part => addImportedService(service, peer, part, context))
   builder.part(part => {
     // Each service in the mesh of a peer lists all of its gateways.
     const first = services.find(service => part.read(tables.connectInstances(service, peer)).length > 0)
     const gateways = first === undefined ? [] : wanEndpoints(tables.connectInstances(first, peer).value).endpoints
-    addReverse(peering, gateways, part, context)
+    const peering = part.read(tables.peering(peer))
+    if (peering) addReverse(peering, gateways, part, context)
   })
 }
 

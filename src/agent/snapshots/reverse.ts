@@ -3,6 +3,7 @@ import { splitHostPort } from '../../lib/address.ts'
 import { allowsReverse, maxReverseGateways } from '../../mesh/peer-way.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering.ts'
 import { addressOf, type Endpoint, type Reverse } from '../../mesh/plan/snapshot.ts'
+import { isConsumer } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /**
@@ -30,8 +31,7 @@ export function addReverse(
 
 /** Only a cluster that exports something to the peer. */
 function dialling({ name, offer }: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): Reverse | undefined {
-  const exported = builder.read(context.tables.configEntry('exported-services', context.tables.partitionName))
-  if (offer === undefined || !exported?.services.some(({ consumers }) => consumers.some(({ peer }) => peer === name))) return undefined
+  if (offer === undefined || !isConsumer(name, builder, context)) return undefined
   if (!isAllowed(builder, context)) return { role: 'answer', gateways: [], way: 'direct' }
   const gateways = offer.gateways.flatMap(text => splitHostPort(text) ?? [])
   return { role: 'dial', gateways: gateways.map(({ host, port }) => ({ address: host, port })), way: 'direct' }

@@ -1,7 +1,7 @@
 /** Adds the CA roots with which a proxy verifies others: those of the local cluster and of the peers it deals with. */
-import { names, type Resource } from '../../mesh/plan/snapshot.ts'
+import { names, type Resource, type Roots } from '../../mesh/plan/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
-import { hasEnded } from '../../mesh/peering.ts'
+import { hasEnded, type TrustBundle } from '../../mesh/peering.ts'
 
 /** All local roots, including rotated-out ones. */
 export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -14,13 +14,25 @@ export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): 
   })
 }
 
+/** One value for each stored bundle, so that it is hashed once for all proxies and builds. */
+const rootsOfBundle = new WeakMap<TrustBundle, Roots>()
+
 /** Adds a peer's roots; returns false while its bundle is unknown. */
 export function rootsOfPeer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const bundle = builder.read(context.tables.trustBundle(peer))
   if (bundle === undefined) return false
   const { trustDomain, exportedPartition, rootPems } = bundle
-  builder.add('roots', peer, { trustDomain, peer, exportedPartition, pems: rootPems })
+  if (rootsOfBundle.get(bundle)?.peer !== peer) rootsOfBundle.set(bundle, { trustDomain, peer, exportedPartition, pems: rootPems })
+  builder.add('roots', peer, rootsOfBundle.get(bundle)!)
   return true
+}
+
+/** Like `rootsOfPeer`, unless the peering has ended. It is a part of its own, so that a rotation builds nothing else. */
+export function rootsOfLivePeer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
+  return builder.part(part => {
+    const peering = part.read(context.tables.peering(peer))
+    return peering !== undefined && !hasEnded(peering) && rootsOfPeer(peer, part, context)
+  })
 }
 
 /**
@@ -35,13 +47,6 @@ export class CalledPeers {
   }
 
   addRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
-    for (const peer of this.#peers) {
-      if (builder.get('roots', peer)) continue
-      const isKept = builder.part(part => {
-        const peering = part.read(context.tables.peering(peer))
-        return peering !== undefined && !hasEnded(peering) && rootsOfPeer(peer, part, context)
-      })
-      if (!isKept) this.#peers.delete(peer)
-    }
+    for (const peer of this.#peers) if (!builder.get('roots', peer) && !rootsOfLivePeer(peer, builder, context)) this.#peers.delete(peer)
   }
 }

@@ -23,7 +23,7 @@ import { isDown, servingStatus } from './endpoints.ts'
 import { callersOf, sidecarExports, peerRoutesOf } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { ipv6PortsOfOthers } from './ipv6-ports.ts'
-import { localRoots, rootsOfPeer } from './roots.ts'
+import { localRoots, rootsOfLivePeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { hostNamesOf } from './host-names.ts'
@@ -37,7 +37,7 @@ import { sourceAddressMeta, sourceAddressOf } from '../../mesh/config/source-add
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
-  const inboundPeers = builder.part(part => callersOf(service, part, context)).filter(peer => rootsOfPeer(peer, builder, context))
+  const inboundPeers = builder.part(part => callersOf(service, part, context)).filter(peer => rootsOfLivePeer(peer, builder, context))
   localRoots(builder, context)
   builder.part(part => {
     const self = sidecarSelf(instance, service, inboundPeers, part, context)

@@ -1,0 +1,36 @@
+/**
+ * Topics for one peer's part of the exports and of the intentions. One entry may name a thousand peers, and a change for one of them must not wake the
+ * readers for all others. Their index is that of the entries.
+ */
+import { isSameJson } from '../../lib/same-json.ts'
+import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import type { Topics } from './topics.ts'
+
+/** By the kind of entry. */
+const classes = { 'exported-services': 'peer-exports', 'service-intentions': 'peer-intentions' } as const
+
+export function peerTopic(kind: keyof typeof classes, peer: string): string {
+  return `${classes[kind]}/${peer}`
+}
+
+export function delegatePeerTopics(topics: Topics): void {
+  for (const [kind, className] of Object.entries(classes)) topics.delegate(className, () => topics.indexOf(`config/${kind}`))
+}
+
+/** Call it for each change of a config entry. */
+export function touchPeerTopics(topics: Topics, before: ConfigEntry | undefined, after: ConfigEntry | undefined): void {
+  const kind = (before ?? after)?.kind
+  if (kind !== 'exported-services' && kind !== 'service-intentions') return
+  const [old, now] = [partsByPeer(before), partsByPeer(after)]
+  for (const [peer, parts] of now) if (!isSameJson(parts, old.get(peer))) topics.touch(peerTopic(kind, peer))
+  for (const peer of old.keys()) if (!now.has(peer)) topics.touch(peerTopic(kind, peer))
+}
+
+function partsByPeer(entry: ConfigEntry | undefined): Map<string, unknown[]> {
+  const parts = new Map<string, unknown[]>()
+  const add = (peer: string | undefined, part: unknown) => peer && (parts.get(peer)?.push(part) ?? parts.set(peer, [part]))
+  if (entry?.kind === 'exported-services')
+    for (const { name, consumers } of entry.services) for (const { peer } of consumers) add(peer, name)
+  if (entry?.kind === 'service-intentions') for (const source of entry.sources) add(source.peer, [entry.jwt, source])
+  return parts
+}

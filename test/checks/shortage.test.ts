@@ -18,19 +18,19 @@ void t.test('every kind of check', { skip }, async t => {
     stream.on('error', () => {}).respond({ ':status': 200, 'grpc-status': '0' })
     stream.end(Buffer.from([0, 0, 0, 0, 2, 8, 1]))
   })
-  await Promise.all([once(app, 'listening'), once(grpc, 'listening')])
-  const [port, grpcPort] = [app, grpc].map(each => (each.address() as AddressInfo).port)
+  const udp = createSocket('udp4').bind(0, '127.0.0.1')
+  udp.on('message', (_, from) => udp.send('', from.port, from.address))
+  await Promise.all([app, grpc, udp].map(each => once(each, 'listening')))
+  const [port, grpcPort, udpPort] = [app, grpc, udp].map(each => (each.address() as AddressInfo).port)
   const polled = {
     tcp: { tcp: `127.0.0.1:${port}` },
     http: { http: `http://127.0.0.1:${port}/` },
     named: { http: `http://localhost:${port}/` },
-    udp: { udp: `127.0.0.1:${port}` },
+    udp: { udp: `127.0.0.1:${udpPort}` },
     h2ping: { h2ping: `127.0.0.1:${grpcPort}`, h2ping_use_tls: false },
     grpc: { grpc: `127.0.0.1:${grpcPort}` },
     script: { args: ['true'] },
   }
-  const udp = createSocket('udp4').bind(port, '127.0.0.1')
-  udp.on('message', (_, from) => udp.send('', from.port, from.address))
   const checks = Object.entries(polled).map(([name, check]) => ({ name, interval: '1s', timeout: '60s', ...check }))
   const cluster = await ClusterProcess.start('dc1', { enable_local_script_checks: true, checks })
   // The only connection that the agent still serves.

@@ -79,6 +79,8 @@ void t.test('reverse sessions to a gateway with workers', async t => {
   await until('a tunnel crosses', async () => (await exchange(tunnelPort, 'x')) === 'Xbye', moveMs)
   const answers = await Promise.all(Array.from({ length: 30 }, () => exchange(tunnelPort, 'x').catch(String)))
   t.same([...new Set(answers)], ['Xbye'], 'every worker serves calls')
+  // Calls already cross when the first session is up.
+  await until('all sessions are up', async () => (await gatewayMetric(west, 'reverse_sessions')) >= 4)
   t.equal(await gatewayMetric(west, 'reverse_sessions'), 4, 'the workers have one set of sessions')
   await t.test('its hot restart', t => restartUnderLoad(t, west, webPort, tunnelPort))
   await t.test('a hot restart of the gateway that dials', t => restartUnderLoad(t, east, webPort, tunnelPort))

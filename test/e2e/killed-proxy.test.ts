@@ -64,15 +64,21 @@ async function open(port: number, request = 'HTTP/1.0', reply = 'part'): Promise
     const number = ++lastNumber
     const client = connect({ port, host: '127.0.0.1', allowHalfOpen: true }).on('error', () => {})
     sockets.push(client)
-    client.resume().write(`GET /${number} ${request}\r\nhost: app\r\n\r\n`)
-    await until('it is accepted or refused', async () => accepted.has(number) || client.destroyed || client.readableEnded)
+    let received = ''
+    client.on('data', (chunk: Buffer) => (received += String(chunk))).write(`GET /${number} ${request}\r\nhost: app\r\n\r\n`)
+    // A proxy that refuses an HTTP/1.1 request may keep the connection open.
+    await until(
+      'it is accepted or refused',
+      async () => accepted.has(number) || received !== '' || client.destroyed || client.readableEnded,
+    )
     const server = accepted.get(number)
     if (server === undefined) {
       await delay(200)
       continue
     }
     server.write(reply)
-    await once(client, 'data')
+    // Node reports an orderly end if it reads the rest of a reply together with the reset.
+    await until('the whole reply has arrived', async () => received.endsWith(reply.slice(-4)))
     return { client, server }
   }
 }

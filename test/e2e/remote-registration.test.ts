@@ -32,6 +32,8 @@ if (enterNetwork()) {
   const root = readFileSync(file('data/management-token'), 'utf8').trim()
   const tokenOf = async (flags: string) => JSON.parse(await cli(`acl token create --format json ${flags}`)).SecretID as string
   const web = await tokenOf('--service-identity web')
+  // The tests begin while this module still runs, and one of them restarts the server.
+  const joinFile = file('join', /^eyJ.*/m.exec(await cli('join-token create'))![0])
 
   const seen: string[] = []
   const api = createServer((request, response) => (seen.push(`${request.method} ${request.url}`), response.end('all orders')))
@@ -162,7 +164,7 @@ if (enterNetwork()) {
   })
 
   const client = isthmus(
-    `agent --secure --node client --data-dir ${file('client')} --bind ${router.ipv4} --client 0.0.0.0 --https-port 9501 --dns-port -1 --join @${file('join', /^eyJ.*/m.exec(await cli('join-token create'))![0])}`,
+    `agent --secure --node client --data-dir ${file('client')} --bind ${router.ipv4} --client 0.0.0.0 --https-port 9501 --dns-port -1 --join @${joinFile}`,
   )
   t.teardown(() => Promise.all([client, server, ...apps].map(each => each.stop())))
 

@@ -116,7 +116,7 @@ t.test('a client that leaves TLS to its proxy is served', async t => {
 t.test('a call to another host keeps its Host header, and fails if that host does', needs('curl'), async t => {
   const echo = await listen(createServer(({ headers }, response) => response.end(headers.host)))
   const silent = await listen(createTcpServer(socket => socket.on('error', () => {}).once('data', () => socket.end())))
-  const curl = (rest: string, env = {}) => sh(`$RUN curl -s --noproxy '' ${rest}; echo " $?"`, env)
+  const curl = (rest: string, env = {}) => sh(`$RUN curl -s --noproxy '' ${rest} 2>&1; echo " $?"`, env)
   t.equal(await curl(`-H 'Host: other.example' http://127.0.0.1:${echo}/`), 'other.example 0\n', 'the virtual host')
   t.match(await curl('http://127.0.0.1:1/'), /cannot connect to 127.0.0.1:1: .*ECONNREFUSED[^]* 5[256]\n$/, 'a refused connection')
   t.match(await curl(`http://127.0.0.1:${silent}/`), /^ 5[256]\n$/, 'a server that closes without a response')
@@ -124,7 +124,7 @@ t.test('a call to another host keeps its Host header, and fails if that host doe
 })
 
 t.test('a background job outlives its script', needs('mkfifo'), async t => {
-  const job = 'mkfifo go done; $RUN sh -c "(cat go >done) >/dev/null 2>&1 &"; echo alive >go & timeout 60 cat done'
+  const job = 'mkfifo go done; $RUN sh -c "(cat go >done) >/dev/null 2>&1 &" 2>&1; echo alive >go & timeout 60 cat done'
   t.match(await sh(job), /left processes in the background.*\nalive\n$/)
 })
 

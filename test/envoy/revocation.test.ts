@@ -168,7 +168,11 @@ t.test('check and unshare say that the requests of a peer outlast a revocation',
   envoy.running.child.kill('SIGSTOP')
   const frozen = await cluster.cli('intention', 'create', '--deny', 'job', 'api').finally(() => envoy.running.child.kill('SIGCONT'))
   t.match(frozen.stderr, /Not confirmed: the sidecar of api/, 'the agent does not confirm for a frozen Envoy')
-  t.match((await cluster.cli('intention', 'create', '--deny', 'cron', 'api')).stderr, /Confirmed by 1 proxy/, 'it confirms again')
+  // No command waits for an overdue proxy until it has answered for the earlier change.
+  let denials = 0
+  const isConfirmed = async () =>
+    /Confirmed by 1 proxy/.test((await cluster.cli('intention', 'create', '--deny', `cron${++denials}`, 'api')).stderr)
+  t.ok(await until('a denial is confirmed', isConfirmed), 'it confirms again')
 })
 
 t.test('a second Envoy does not share an upstream port', { skip }, async t => {

@@ -3,7 +3,6 @@ import { once } from 'node:events'
 import { Agent, createServer, type ServerResponse } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
 import type { AddressInfo } from 'node:net'
-import { setTimeout as delay } from 'node:timers/promises'
 import t, { type Test } from 'tap'
 import type { RunningProxy } from '../../src/proxy/proxy-base.ts'
 import { freePorts } from '../support/free-ports.ts'
@@ -67,8 +66,8 @@ void t.test('idle connections of an exposed path', async t => {
   const session = connectHttp2(`http://127.0.0.1:${exposedPort}`)
   await once(session.request({ ':path': '/other' }).resume(), 'close')
   await scene.api.handOver(0)
-  // Less than their idle timeouts. Both ends are in this process, so a slow machine does not matter.
-  await delay(1000)
+  // The limit is below their idle timeouts, and does not count the time in which this process waits for a processor.
+  await until(() => session.closed && Object.keys(agent.freeSockets).length === 0, 2000)
   t.ok(session.closed, 'HTTP/2 is asked to leave')
   t.same(Object.keys(agent.freeSockets), [], 'HTTP/1.1 is closed')
 })

@@ -63,10 +63,11 @@ async function failingAt(address: string): Promise<string[]> {
 
 async function report(step: string, address: string): Promise<void> {
   const beganMs = performance.now()
-  await until(step, async () => (await failingAt(address)).length === 0, 120_000, 250).catch(() => {
+  let failing = ['every probe']
+  await until(step, async () => (failing = await failingAt(address)).length === 0, 120_000, 250).catch(() => {
     for (const each of programs) console.error(each.log())
   })
-  console.log(JSON.stringify([step, await failingAt(address), Math.round(performance.now() - beganMs)]))
+  console.log(JSON.stringify([step, failing, Math.round(performance.now() - beganMs)]))
 }
 
 await report('at the first address', host.address)

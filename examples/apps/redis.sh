@@ -8,6 +8,7 @@ for n in 0 1 2; do
   on app-$n redis-server --dir app-$n --requirepass "$REDISCLI_AUTH" --cluster-enabled yes \
     --cluster-announce-hostname redis-$n.west.example --cluster-preferred-endpoint-type hostname >redis-$n.log &
   sidecar app-$n redis --port 6379 --member redis-$n
+  await on app-$n redis-cli ping
 done
 on app-0 redis-cli --cluster create 10.1.0.1{0,1,2}:6379 --cluster-yes >create.log
 for n in 0 1 2; do await on app-$n sh -c 'redis-cli cluster info | grep cluster_state:ok'; done
@@ -15,7 +16,7 @@ for n in 0 1 2; do await on app-$n sh -c 'redis-cli cluster info | grep cluster_
 isthmus west share redis --with billing@east --members redis-0,redis-1,redis-2
 isthmus east import 'redis*@west' --for billing --host '{service}.west.example'
 capture
-for n in 0 1 2; do await as_user east redis-cli -h redis-$n.west.example ping; done
+for name in redis redis-{0,1,2}; do await as_user east redis-cli -h $name.west.example ping; done
 
 # These keys are on three different nodes. Without -c, redis-cli shows the redirect instead of following it.
 as_user east redis-cli -h redis-0.west.example get a | grep 'MOVED .* redis-2.west.example:6379'

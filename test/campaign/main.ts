@@ -13,7 +13,7 @@ import { breachOf, checkArrivals } from './checker.ts'
 import { Dice } from './dice.ts'
 import { faults, type Fault } from './faults.ts'
 import { count, counts, directory, note, violation, violations } from './journal.ts'
-import { operations, revocations, type Operation } from './operations.ts'
+import { operations, restoreRevokedShare, revocations, type Operation } from './operations.ts'
 import { rulesOn, storedRulesOf } from './policy.ts'
 import { startSites } from './scene.ts'
 import { recoveryMs, type Site } from './site.ts'
@@ -121,6 +121,8 @@ async function runCampaign(): Promise<void> {
   const endMs = performance.now() + seconds * 1000
   do await runRound(sites, dice.fork())
   while (performance.now() < endMs)
+  // The output of a restore is not checked if a fault made it repeat, which may have happened at both sites.
+  if (!droppedCaller && !counts['shares named by a restore']) await restoreRevokedShare(sites[0]!, dice.fork())
   await writeEveryRule(sites, () => dice.chance(0.5))
 }
 

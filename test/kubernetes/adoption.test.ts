@@ -39,6 +39,9 @@ async function start(t: Test, mode: string) {
     pod.setReady(true)
     const { secretId: token } = await pod.login()
     await pod.register()
+    // A proxy that stays silent for 15 s is lost.
+    const heartbeat = setInterval(() => parts.proxyNodes.heard(pod.node), 1000)
+    t.teardown(() => clearInterval(heartbeat))
     await eventually(() => pod.status() === 'passing' && cluster.names.owns(service, namespace))
     const client = new InternalClient({ url, token, node: pod.node })
     const proxyId = `${service}-sidecar-proxy`

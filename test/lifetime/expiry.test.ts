@@ -22,10 +22,14 @@ t.test('expiry and skew', { ...needsFaketime, timeout: 850_000 }, async t => {
       150_000,
       1000,
     )
-  /** From the metrics. */
+  /** Waits for the metric, which is absent until the host has reported a skewed clock. */
   const skewMinutes = async (server: Server, label: string) => {
-    const lines = (await server.api<string>('GET', '/v1/agent/metrics?format=prometheus')).split('\n')
-    return Math.round(Number(lines.find(line => line.includes(`_clock_skew_seconds{${label}`))?.split(' ')[1]) / 60)
+    const metric = async () =>
+      (await server.api<string>('GET', '/v1/agent/metrics?format=prometheus'))
+        .split('\n')
+        .find(line => line.includes(`_clock_skew_seconds{${label}`))
+    const line = await until(`${server.name} has the skew of ${label}`, metric, 150_000, 250)
+    return Math.round(Number(line.split(' ')[1]) / 60)
   }
   const serverTime = async (server: Server) => Date.parse((await server.api<{ Time: string }>('GET', '/v1/isthmus/traffic')).Time)
 

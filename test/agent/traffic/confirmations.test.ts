@@ -9,7 +9,7 @@ import { agentWithHttp } from '../../support/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { severalServers } from '../../support/several-servers.ts'
-import { until } from '../../support/until.ts'
+import { until, within } from '../../support/until.ts'
 
 const proxy = {
   node: 'n',
@@ -83,6 +83,7 @@ t.test('a change at one server is confirmed by the proxy of another', async t =>
   await put(two.url, 'agent/service/register', { Name: 'api', Port: 9, Connect: { SidecarService: { Port } } })
   const sidecar = await startSidecar({ agent: { url: two.url }, proxyId: proxy.proxyId, logger: silentLogger() })
   t.teardown(() => sidecar.close())
+  await within('the sidecar follows its server', sidecar.serving())
   for (const server of [one, two]) t.has(await deny(server.url, randomUUID()), { IsEnforced: true, Confirmed: 1, Unconfirmed: [] })
 })
 

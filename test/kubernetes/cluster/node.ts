@@ -38,6 +38,16 @@ export const apply = (namespace: string, ...items: object[]) => sh(`kubectl appl
 export const dryRun = (namespace: string, item: object) =>
   sh(`kubectl create -n ${namespace} --dry-run=server -o json -f -`, JSON.stringify(item))
 
+/** Repeats a dry run of a kubectl command until the webhook refuses it, because the API server skips a validation that takes over 5 s. */
+export function refused(command: string, reason: RegExp, input?: string): Promise<boolean> {
+  return wait(`the refusal ${reason}`, () =>
+    sh(`${command} --dry-run=server`, input).then(
+      () => false,
+      (error: Error) => reason.test(error.message) || Promise.reject(error),
+    ),
+  )
+}
+
 export function namespace(name: string, labels: object): Promise<string> {
   return apply(name, { apiVersion: 'v1', kind: 'Namespace', metadata: { name, labels } })
 }

@@ -11,6 +11,7 @@ import {
   namespace,
   pod,
   pods,
+  refused,
   resource,
   responds,
   rolledOut,
@@ -187,11 +188,11 @@ t.test('without capabilities, pods pass Pod Security restricted', async t => {
 
 t.test('Synced carries the error of a bad resource, and a namespace writes only for its own services', async t => {
   const sources = [{ name: 'manual', permissions: [{ action: 'allow', http: { methods: ['GET'], pathExat: '/public' } }] }]
-  const intentions = (list: object[]) =>
-    apply('shop', resource('ServiceIntentions', 'client', { destination: { name: 'client' }, sources: list }))
-  await t.rejects(intentions(sources), /invalid config key.*pathExat/s)
-  await t.rejects(intentions([{ name: 'manual', namespace: 'shop', action: 'allow' }]), /remove the field/)
-  await intentions([])
+  const intentions = (list: object[]) => resource('ServiceIntentions', 'client', { destination: { name: 'client' }, sources: list })
+  const refuses = (list: object[], reason: RegExp) => t.resolves(refused('kubectl apply -n shop -f -', reason, listOf(intentions(list))))
+  await refuses(sources, /invalid config key.*pathExat/s)
+  await refuses([{ name: 'manual', namespace: 'shop', action: 'allow' }], /remove the field/)
+  await apply('shop', intentions([]))
   await synced('-n shop serviceintentions/client')
   await apply('staging', allow('api', 'manual'), resource('ProxyDefaults', 'global', {}))
   t.match(await synced('-n staging serviceintentions/api', 'False'), /belongs to the namespace shop/)

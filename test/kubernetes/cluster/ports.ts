@@ -9,6 +9,7 @@ import {
   isthmus,
   namespace,
   pods,
+  refused,
   responds,
   service,
   sh,
@@ -44,7 +45,8 @@ const label = (value: string) => sh(`kubectl label --overwrite namespace ports i
 t.test('observe opens what was open without the mesh, and nothing else', async t => {
   await allowObserve()
   await namespace('ports', { 'isthmus.mesh/inject': 'observe' })
-  await t.rejects(label('observed'), /not a value of the label/, 'a misspelled label is refused at once')
+  const misspelled = 'kubectl label --overwrite namespace ports isthmus.mesh/inject=observed'
+  await t.resolves(refused(misspelled, /not a value of the label/), 'a misspelled label is refused at admission')
   await apply('ports', account('panel'), panel, service('panel', { ports }))
   const caller = await startPod('ports', 'operator')
   await t.resolves(sh('kubectl wait -n ports --for condition=Ready --timeout 300s pod/panel'), "a probe reaches the pod's address")

@@ -38,6 +38,16 @@ t.test('at the limit, the least recently used name is dropped', async t => {
   t.strictSame([next.length, ...['new', 's0', 's1'].map(name => next.includes(name))], [nameLimits.count, true, true, false])
 })
 
+t.test('all addresses outside the mesh are remembered, but only the latest unknown names', async t => {
+  const subscriptions = new Subscriptions()
+  const refused = (reason: string) => Array.from({ length: 100 }, (_, i) => [`${reason}-${i}`, { refusal: { reason, text: '' } }] as const)
+  const known = new Map([...refused('outside'), ...refused('unknown')])
+  for (const name of known.keys()) subscriptions.use(name)
+  const next = subscriptions.next(known)
+  t.equal(next.filter(name => name.startsWith('outside')).length, 100, 'addresses')
+  t.equal(next.filter(name => name.startsWith('unknown')).length, 64, 'unknown names')
+})
+
 t.test('the capture address of a service stays as installed rules have it', async t => {
   t.equal(captureAddress('web'), '127.93.111.138')
 })

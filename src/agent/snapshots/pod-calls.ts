@@ -16,7 +16,7 @@ import {
   type ServiceRoute,
 } from '../../mesh/kubernetes.ts'
 import { defaultPartition } from '../../mesh/partition-name.ts'
-import { names, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
+import { names, outsideMesh, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
 import type { CheckServiceNode } from '../../mesh/service.ts'
 import { internalSni } from '../../mesh/sni.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
@@ -137,7 +137,7 @@ export function addPodAddress(key: string, caller: PodCaller): NameResource | un
     if (target && mayCall(target, source, builder, context))
       return { upstream: addPods(key, 'pod', [{ address, port, target }], source, caller) }
   }
-  return { refusal: { reason: 'outside', text: `${key} is not a port of a pod in the mesh` } }
+  return { refusal: { reason: outsideMesh, text: `${key} is not a port of a pod in the mesh` } }
 }
 
 function partitionsOf(builder: ReadSet, { tables }: SnapshotContext): ForeignTables[] {

@@ -227,7 +227,10 @@ export const ChainResource = z.object({
 })
 export type ChainResource = z.infer<typeof ChainResource>
 
-/** `reason` is `unknown`, `unexported` or `unavailable`; or `outside`, for an address that is called without the mesh. */
+/** The reason for an address in the pod networks that does not lead into the mesh. A sidecar calls it in plaintext. */
+export const outsideMesh = 'outside'
+
+/** `reason` is `unknown`, `unexported`, `unavailable` or `outsideMesh`. */
 export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
 export type NameRefusal = z.infer<typeof NameRefusal>
 

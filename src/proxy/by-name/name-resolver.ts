@@ -45,12 +45,10 @@ export class NameResolver {
     return plan?.kind === 'sidecar' && plan.captured.has(key) ? key : undefined
   }
 
-  /** The key of an address that may be that of a pod in the mesh; `route` finds out. Undefined if that would wait for an agent that is away. */
+  /** The key of an address that may be that of a pod in the mesh; `route` finds out. */
   podKey({ host, port }: HostPort): string | undefined {
-    const { plan, connected } = this.#control
-    if (plan?.kind !== 'sidecar' || !plan.mayBePod(host, port)) return undefined
-    const key = hostPort(host, port)
-    return connected || plan.names.has(key) ? key : undefined
+    const { plan } = this.#control
+    return plan?.kind === 'sidecar' && plan.mayBePod(host, port) ? hostPort(host, port) : undefined
   }
 
   /** The upstream, if the current plan has it. */

@@ -2,7 +2,7 @@
  * The names that a sidecar asks its agent for. Refused names stay, too, so that repeated calls fail without a request and succeed as soon as the service
  * appears. At the limit, the least recently used names are dropped.
  */
-import type { NameResource } from '../../mesh/plan/snapshot.ts'
+import { outsideMesh, type NameResource } from '../../mesh/plan/snapshot.ts'
 import { withinNameLimits } from '../../wire/name-subscriptions.ts'
 
 const maxRefused = 64
@@ -24,13 +24,16 @@ export class Subscriptions {
     const recent = [...this.#lastUse].sort((a, b) => b[1] - a[1]).map(([name]) => name)
     const all = [...new Set([...recent, ...known.keys()])]
     const fresh = all.filter(name => !known.has(name))
+    const isOutside = (name: string) => known.get(name)?.refusal?.reason === outsideMesh
     // A burst of wrong names must not displace the upstreams that are in use.
     const kept = withinNameLimits([
       ...this.pinned,
       ...fresh.slice(0, maxRefused),
       ...all.filter(name => known.has(name) && !known.get(name)!.refusal),
       ...fresh,
-      ...recent.filter(name => known.get(name)?.refusal).slice(0, maxRefused),
+      ...recent.filter(name => known.get(name)?.refusal && !isOutside(name)).slice(0, maxRefused),
+      // Calls to these addresses work, and need the answer during an outage of the control plane.
+      ...all.filter(isOutside),
     ])
     const isKept = new Set(kept)
     for (const name of recent) if (!isKept.has(name)) this.#lastUse.delete(name)

@@ -10,7 +10,7 @@ import { systemClock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { outsideMesh, type Self } from '../../mesh/plan/snapshot.ts'
 import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
@@ -191,7 +191,7 @@ export class Capture {
     void this.#serveMesh(client, key ?? podKey!, key === undefined ? to : undefined)
   }
 
-  /** `otherwise` is called without the mesh unless the agent knows it as a pod's port. A pod with a sidecar refuses such a call by itself. */
+  /** `otherwise` is called in plaintext only if the agent has answered that it is outside the mesh. Without an answer, the connection is reset. */
   async #serveMesh(client: ClientSocket, key: string, otherwise: HostPort | undefined): Promise<void> {
     const { resolver } = this.#parts
     const routed = resolver.route(key)
@@ -199,7 +199,7 @@ export class Capture {
     if ('adopt' in found) return found.adopt(client, key)
     if (client.destroyed) return
     if ('host' in found) return this.#pass(this.#parts.outbound.trackAsNodeSocket(client), found)
-    if (otherwise) return this.#serveOutside(client, otherwise)
+    if (otherwise && found.reason === outsideMesh) return this.#serveOutside(client, otherwise)
     resolver.logRefusal(key, found, client)
     resetWhenHeard(toNodeSocket(client))
   }

@@ -54,7 +54,7 @@ async function prepare(size: number, closing: Closing): Promise<() => Promise<Re
     const onLines = (lines: SnapshotLine[]) => {
       const changed = lines.filter(each => each.kind !== 'sync')
       for (const each of changed) void (each.value === null ? resources.delete(resourceKey(each)) : resources.set(resourceKey(each), each))
-      if (changed.length > 0) plan = compile(resources, plan)
+      if (changed.length > 0) plan = compile(new Map(resources), plan)
       sent += changed.length
     }
     let known: { resolved: unknown; view: TokenView } | undefined

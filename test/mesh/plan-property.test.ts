@@ -113,7 +113,7 @@ t.test('a plan made from the one before says the same as one made afresh', t => 
       let plan: Plan | undefined
       for (const set of sets) {
         for (const resource of set) resources.set(resourceKey(resource), resource)
-        plan = compile(resources, plan)
+        plan = compile(new Map(resources), plan)
         t.same(said(plan), said(compile(resources)), { quiet: true })
       }
       return t.passing()

@@ -3,13 +3,13 @@
  * unchanged parts are the same objects, so that their TLS contexts and connection pools stay valid. Contradictory resources (a peer's name
  * in another trust domain, two owners of one SNI) are refused and listed in `problems`; the rest of the plan works.
  */
+import { changedKeys, patched } from '../../lib/map-versions.ts'
 import { compileIntentions, type Authorizer } from '../authorize.ts'
 import {
   defaultBalance,
   defaultCircuitLimits,
   defaultOutlierLimits,
   defaultRetryLimits,
-  type Balance,
   type CircuitLimits,
   type OutlierLimits,
   type RetryLimits,
@@ -51,6 +51,11 @@ export type Resources = ReadonlyMap<string, Resource>
 
 export function resourceKey(resource: { kind: string; name: string }): string {
   return `${resource.kind}/${resource.name}`
+}
+
+/** The keys of the resources that were added, removed or changed. Equal content always has an equal version. */
+export function changedResources(before: Resources | undefined, after: Resources): string[] {
+  return changedKeys(before, after, (a, b) => a.version === b.version && (a.value === null) === (b.value === null))
 }
 
 /** The CA roots of the local cluster, which are valid for all its partitions, or those of a peer, valid for its exported partition. */
@@ -96,6 +101,7 @@ export interface UpstreamPlan extends EndpointsPlan {
   retry: RetryLimits
   /** Changes when existing connections must not be used any more. Changed endpoints do not affect it. */
   version: string
+  endpointsVersion?: string
 }
 
 export interface UpstreamProblem {
@@ -112,6 +118,7 @@ export interface ChainPlan {
   name: string
   resource: ChainResource
   routing: RoutingPlan
+  problems?: readonly string[]
 }
 
 export interface LinkedPlan {
@@ -150,7 +157,8 @@ export interface SidecarPlan {
   /** Only a terminating gateway has any. By service. */
   linked: ReadonlyMap<string, LinkedPlan>
   problems: readonly string[]
-  /** Used by the next compilation. */
+  /** The next compilation uses these two. */
+  resources: Resources
   memo: Memo
 }
 
@@ -191,16 +199,17 @@ export interface GatewayPlan {
   /** The endpoint with this address, if any service has one, whether or not a route leads to it. */
   listed(endpoint: Endpoint): Endpoint | undefined
   problems: readonly string[]
+  resources: Resources
   memo: Memo
 }
 
 export type Plan = SidecarPlan | GatewayPlan
 
-/** Compiles a complete set of resources, ended by a `sync`. Undefined without `self`: the proxy is not registered. */
+/** Compiles a complete set of resources, ended by a `sync`. The caller must not modify it afterwards. Undefined without `self`: the proxy is not registered. */
 export function compile(resources: Resources, previous?: Plan, revision = 0): Plan | undefined {
-  const self = valueOf(resources, 'self', undefined)
+  const self = allOf(resources, 'self')[0]
   if (self === undefined) return undefined
-  const compiler = new Compiler(resources, self.value, previous?.memo)
+  const compiler = new Compiler(resources, self.value, previous)
   const plan = self.value.kind === 'mesh-gateway' ? compiler.gateway(revision) : compiler.sidecar(revision)
   plan.memo.seal()
   return plan
@@ -212,9 +221,7 @@ interface Found<K extends ResourceKind> {
   value: ResourceValue<K>
 }
 
-/** The resource of this kind and name; without a name, the only one of its kind. */
-function valueOf<K extends ResourceKind>(resources: Resources, kind: K, name: string | undefined): Found<K> | undefined {
-  if (name === undefined) return allOf(resources, kind)[0]
+function valueOf<K extends ResourceKind>(resources: Resources, kind: K, name: string): Found<K> | undefined {
   const resource = resources.get(`${kind}/${name}`)
   return resource === undefined || resource.value === null ? undefined : (resource as unknown as Found<K>)
 }
@@ -227,16 +234,26 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
   return found.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
+/** A sidecar may have thousands of resources of these kinds. Only the changed ones are compiled. */
+const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints'])
+
 class Compiler {
   readonly #resources: Resources
+  /** The resources that are not of `patchedKinds`. */
+  readonly #others = new Map<string, Resource>()
+  readonly #previous: Plan | undefined
+  readonly #changed: readonly string[]
   readonly #self: Self
   readonly #memo: Memo
   readonly #problems: string[] = []
 
-  constructor(resources: Resources, self: Self, before: Memo | undefined) {
+  constructor(resources: Resources, self: Self, previous: Plan | undefined) {
     this.#resources = resources
+    resources.forEach((resource, key) => patchedKinds.has(resource.kind) || this.#others.set(key, resource))
+    this.#previous = previous?.self.kind === self.kind ? previous : undefined
+    this.#changed = changedResources(this.#previous?.resources, resources)
     this.#self = self
-    this.#memo = new Memo(before)
+    this.#memo = new Memo(previous?.memo)
     for (const { service, owner } of self.unreachable ?? []) {
       this.#problems.push(`service ${service}: unreachable, because ${owner} was registered first and differs only in case; rename one`)
     }
@@ -256,15 +273,20 @@ class Compiler {
       inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
-      names: new Map(allOf(this.#resources, 'name').map(({ name, value }) => [name, value])),
+      names: patched(
+        (this.#previous as SidecarPlan | undefined)?.names,
+        this.#changedNames('name'),
+        name => valueOf(this.#resources, 'name', name)?.value,
+      ),
       ...this.#memo.part('captured', this.#version('captured', self.service), () => {
         const { addresses, podRanges = [] } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
         return { captured: new Set(addresses), mayBePod: compilePodRanges(podRanges) }
       }),
-      jwtProviders: new Map(allOf(this.#resources, 'jwt-provider').map(({ name, value }) => [name, value])),
-      listeners: allOf(this.#resources, 'listener').map(({ value }) => value),
+      jwtProviders: new Map(allOf(this.#others, 'jwt-provider').map(({ name, value }) => [name, value])),
+      listeners: allOf(this.#others, 'listener').map(({ value }) => value),
       linked: this.#linked(),
       problems: this.#problems,
+      resources: this.#resources,
       memo: this.#memo,
     }
   }
@@ -272,14 +294,14 @@ class Compiler {
   gateway(revision: number): GatewayPlan {
     const self = this.#self
     const rows = (['exported', 'server', 'internal', 'imported', 'peer-server'] as const).flatMap(scope =>
-      allOf(this.#resources, scope).map(({ version, value }) => ({ scope, version, value })),
+      allOf(this.#others, scope).map(({ version, value }) => ({ scope, version, value })),
     )
     const roots = this.#roots()
     const upstreams = this.#upstreams(roots)
     const chains = this.#chains()
     const rootsByPeer = new Map([...roots.values()].map(each => [each.peer, each]))
     const reverse = new Map<string, ReversePlan>()
-    for (const { name, value } of allOf(this.#resources, 'reverse')) {
+    for (const { name, value } of allOf(this.#others, 'reverse')) {
       const pinned = rootsByPeer.get(name)
       if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
     }
@@ -308,6 +330,7 @@ class Compiler {
       reverse,
       listed: endpoint => (listed ??= new Map(lists.flat().map(each => [addressOf(each), each]))).get(addressOf(endpoint)),
       problems: this.#problems,
+      resources: this.#resources,
       memo: this.#memo,
     }
   }
@@ -315,9 +338,9 @@ class Compiler {
   /** Each service is compiled from its own resources alone, so that no rule or token provider of another one applies to it. */
   #linked(): Map<string, LinkedPlan> {
     const linked = new Map<string, LinkedPlan>()
-    const roots = allOf(this.#resources, 'roots').map(({ name }) => `roots/${name}`)
+    const roots = allOf(this.#others, 'roots').map(({ name }) => `roots/${name}`)
     const { draining, partition } = this.#self
-    for (const { name, version, value } of allOf(this.#resources, 'linked')) {
+    for (const { name, version, value } of allOf(this.#others, 'linked')) {
       const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
       const own = keys.flatMap(key => this.#resources.get(key) ?? [])
       const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
@@ -330,13 +353,18 @@ class Compiler {
     return linked
   }
 
+  #changedNames(kind: ResourceKind): string[] {
+    const prefix = `${kind}/`
+    return this.#changed.filter(key => key.startsWith(prefix)).map(key => key.slice(prefix.length))
+  }
+
   #version(kind: ResourceKind, name: string): string {
     return valueOf(this.#resources, kind, name)?.version ?? ''
   }
 
   /** Each realm has one owner. All of the local trust domain belong to this cluster; one claimed by two peers belongs to neither. */
   #roots(): Map<string, RootsPlan> {
-    const found = allOf(this.#resources, 'roots').map(({ name, version, value: { trustDomain, pems, ...value } }) => {
+    const found = allOf(this.#others, 'roots').map(({ name, version, value: { trustDomain, pems, ...value } }) => {
       const local = name === names.localRoots
       const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
       const realm = realmOf(trustDomain, exportedPartition)
@@ -415,65 +443,70 @@ class Compiler {
     })
   }
 
-  /** Requested in every compilation, so that the picker keeps its state when endpoints or settings change. */
-  #picker(name: string, source: string, endpoints: readonly Endpoint[], balance: Balance): Picker {
-    const settings = balance === defaultBalance ? '' : JSON.stringify(balance)
-    const version = `${this.#version('endpoints', source)}/${endpoints.length}/${settings}`
-    return this.#memo.part<Picker>(`picker/${name}`, version, before => pickerOf(endpoints, balance, before))
-  }
-
-  #chains(): Map<string, ChainPlan> {
-    const chains = new Map<string, ChainPlan>()
-    for (const { name, version, value } of allOf(this.#resources, 'chain')) {
-      const { plan, problems } = this.#memo.part(`chain/${name}`, version, () => {
-        const found: string[] = []
-        return { plan: { name, resource: value, routing: compileRouting(value.chain, found) }, problems: found }
-      })
-      chains.set(name, plan)
-      for (const problem of problems) this.#problems.push(`chain ${name}: ${problem}`)
-    }
+  #chains(): ReadonlyMap<string, ChainPlan> {
+    const chains = patched(this.#previous?.chains, this.#changedNames('chain'), name => {
+      const resource = valueOf(this.#resources, 'chain', name)?.value
+      const problems: string[] = []
+      return resource && { name, resource, routing: compileRouting(resource.chain, problems), problems }
+    })
+    for (const { name, problems = [] } of chains.values()) for (const problem of problems) this.#problems.push(`chain ${name}: ${problem}`)
     return chains
   }
 
-  #upstreams(roots: ReadonlyMap<string, RootsPlan>): Map<string, UpstreamPlan> {
+  #upstreams(roots: ReadonlyMap<string, RootsPlan>): ReadonlyMap<string, UpstreamPlan> {
+    const previous = this.#previous?.upstreams
     const byPeer = new Map([...roots.values()].map(each => [each.peer, each]))
-    const upstreams = new Map<string, UpstreamPlan>()
-    for (const { name, version, value } of allOf(this.#resources, 'upstream')) {
-      const owner = byPeer.get(value.peer)
-      const problem = upstreamProblem(value, owner)
-      if (problem !== undefined && !isRefusal(problem)) this.#problems.push(`upstream ${name}: ${problem.text}`)
-      // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
-      const source = problem === undefined ? valueOf(this.#resources, 'endpoints', value.endpoints)?.value : undefined
-      const endpoints = source?.endpoints ?? []
-      const balance = value.balance ?? defaultBalance
-      const picker = this.#picker(name, value.endpoints, endpoints, balance)
-      const session = `${version}/${owner?.version ?? ''}/${problem?.text ?? ''}`
-      upstreams.set(
-        name,
-        this.#memo.part(`upstream/${name}`, `${session}/${this.#version('endpoints', value.endpoints)}`, () => ({
-          name,
-          resource: value,
-          trustDomain: owner?.trustDomain ?? '',
-          realm: owner?.realm ?? '',
-          spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
-          // Without roots, open connections are closed instead of drained.
-          rootPems: problem?.code === 'not-imported' ? [] : (owner?.pems ?? []),
-          endpoints,
-          instances: source?.instances,
-          behind: source?.behind,
-          restarts: source?.restarts,
-          picker,
-          problem,
-          hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
-          limits: value.limits ?? defaultCircuitLimits,
-          // Gateways should not be ejected for errors of the apps behind them, so this is off for them unless configured.
-          outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
-          retry: value.retry ?? defaultRetryLimits,
-          version: session,
-        })),
-      )
-    }
+    const stale = this.#changedNames('upstream')
+    const endpoints = new Set(this.#changedNames('endpoints'))
+    const hasOtherRoots = changedKeys(this.#previous?.roots, roots).length > 0
+    if (hasOtherRoots || endpoints.size > 0)
+      previous?.forEach(({ resource }, name) => (hasOtherRoots || endpoints.has(resource.endpoints)) && stale.push(name))
+    const upstreams = patched(previous, stale, name => {
+      const found = valueOf(this.#resources, 'upstream', name)
+      return found && compileUpstream(found, byPeer.get(found.value.peer), this.#resources, previous?.get(name))
+    })
+    upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
+  }
+}
+
+/** Returns `before` if nothing has changed. The picker keeps its state when endpoints or settings change. */
+function compileUpstream(
+  { name, value, ...found }: Found<'upstream'>,
+  owner: RootsPlan | undefined,
+  resources: Resources,
+  before: UpstreamPlan | undefined,
+): UpstreamPlan {
+  const problem = upstreamProblem(value, owner)
+  const version = `${found.version}/${owner?.version ?? ''}/${problem?.text ?? ''}`
+  // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
+  const { value: source, version: endpointsVersion = '' } = (problem ? undefined : valueOf(resources, 'endpoints', value.endpoints)) ?? {}
+  const hasSameEndpoints = before?.endpointsVersion === endpointsVersion
+  if (hasSameEndpoints && before.version === version) return before
+  const endpoints = source?.endpoints ?? []
+  const balance = value.balance ?? defaultBalance
+  const keepsPicker = hasSameEndpoints && JSON.stringify(before.resource.balance) === JSON.stringify(value.balance)
+  return {
+    name,
+    resource: value,
+    trustDomain: owner?.trustDomain ?? '',
+    realm: owner?.realm ?? '',
+    spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
+    // Without roots, open connections are closed instead of drained.
+    rootPems: problem?.code === 'not-imported' ? [] : (owner?.pems ?? []),
+    endpoints,
+    instances: source?.instances,
+    behind: source?.behind,
+    restarts: source?.restarts,
+    picker: keepsPicker ? before.picker : pickerOf(endpoints, balance, before?.picker),
+    problem,
+    hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
+    limits: value.limits ?? defaultCircuitLimits,
+    // Gateways should not be ejected for errors of the apps behind them, so this is off for them unless configured.
+    outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
+    retry: value.retry ?? defaultRetryLimits,
+    version,
+    endpointsVersion,
   }
 }
 

@@ -9,8 +9,7 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { PeerWay } from '../../mesh/peer-way.ts'
-import { compile, type Plan } from '../../mesh/plan/plan.ts'
-import { resourceKey } from '../../mesh/plan/plan.ts'
+import { changedResources, compile, resourceKey, type Plan } from '../../mesh/plan/plan.ts'
 import { names, type Asks, type NameResource, type Resource, type Roots, type Self } from '../../mesh/plan/snapshot.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/agent-address.ts'
@@ -282,7 +281,7 @@ export class Control {
   }
 
   #apply(received: ReadonlyMap<string, Resource>, revision: number, fromAgent: boolean): void {
-    const changed = this.#plan && changedKeys(this.#received, received)
+    const changed = this.#plan && changedResources(this.#received, received)
     if (changed?.length === 0) {
       // The agent has reconnected and sent the same resources. Only the time of confirmation changes.
       this.#rejection = undefined
@@ -389,13 +388,6 @@ function selfIn(resources: ReadonlyMap<string, Resource>): Self | undefined {
 
 function realmOfSelf({ trustDomain, partition }: Self): string {
   return realmOf(trustDomain, partitionOf(partition))
-}
-
-/** Keys of resources that were added, removed or changed. Equal content always has an equal version. */
-function changedKeys(before: ReadonlyMap<string, Resource>, after: ReadonlyMap<string, Resource>): string[] {
-  const changed = [...after].filter(([key, { version }]) => before.get(key)?.version !== version).map(([key]) => key)
-  for (const key of before.keys()) if (!after.has(key)) changed.push(key)
-  return changed
 }
 
 function adapted(received: ReadonlyMap<string, Resource>, adapt: (self: Self) => Self): ReadonlyMap<string, Resource> {

@@ -3,15 +3,16 @@
  * listener is closed, and its connections once their requests have ended. When a name gains or loses a discovery chain, its connections
  * stay and their next requests use the new route.
  */
-import type { Socket } from 'node:net'
+import { isIP, type Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuShare } from '../io/cpu-share.ts'
 import { splitHostPort } from '../../lib/address.ts'
+import { changedKeys } from '../../lib/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { isRefusal, type SidecarPlan } from '../../mesh/plan/plan.ts'
-import { names, type ChainResource } from '../../mesh/plan/snapshot.ts'
+import { names, type ChainResource, type NameResource } from '../../mesh/plan/snapshot.ts'
 import { nameKey, shown } from '../../mesh/service-name.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { serveHttp1, type RequestHandler } from '../http1/connection.ts'
@@ -111,8 +112,11 @@ export class Outbound {
   readonly #ending = new Set<OpenListener>()
   /** See `track`. */
   readonly #shared: ConnectionSet<ClientSocket>
-  /** By the keys of by-name/name-resolver.ts. */
-  #named = new Map<string, OpenListener | undefined>()
+  #plan: SidecarPlan | undefined
+  /** By the `nameKey` of the upstream. */
+  #byNameKey = new Map<string, OpenListener>()
+  /** The subscribed names by their virtual address; built on demand. */
+  #byAddress: Map<string | undefined, NameResource> | undefined
   readonly #addressClients = new AddressClients()
   readonly #accepted: Tally
   readonly #limits: Http1Limits
@@ -149,8 +153,19 @@ export class Outbound {
     return this.#listeners.get(name)?.listener?.port
   }
 
+  /** `key` is one of by-name/name-resolver.ts. */
   named(key: string): UpstreamPort | undefined {
-    return this.#named.get(key)
+    const upstream = this.#plan?.names.get(key)?.upstream
+    if (upstream !== undefined) return this.#listeners.get(upstream)
+    return this.#byNameKey.get(key) ?? (isIP(key) === 0 ? undefined : this.#atAddress(key))
+  }
+
+  #atAddress(address: string): OpenListener | undefined {
+    if (!this.#byAddress) {
+      this.#byAddress = new Map()
+      for (const name of this.#plan?.names.values() ?? []) this.#byAddress.set(name.address, name)
+    }
+    return this.#listeners.get(this.#byAddress.get(address)?.upstream ?? '')
   }
 
   /** Counts, drains and closes a connection of the app that belongs to no single upstream, until one adopts it. */
@@ -171,10 +186,13 @@ export class Outbound {
   /** Applies a new plan or certificate. Resolves after the first attempt to bind each new port. */
   async update({ plan, identity }: SidecarBinding): Promise<void> {
     const releaseOld = this.#upstreams.update(plan, identity)
-    const planned = this.#listenerPlans(plan)
-    for (const [name, open] of this.#listeners) {
-      const next = planned.get(name)
-      if (next && keyOf(next) === open.key) continue
+    const planned = this.#changedListeners(plan)
+    if (plan.names !== this.#plan?.names) this.#byAddress = undefined
+    this.#plan = plan
+    const { size } = this.#listeners
+    for (const [name, next] of planned) {
+      const open = this.#listeners.get(name)
+      if (!open || (next && keyOf(next) === open.key)) continue
       this.#listeners.delete(name)
       stopListening(open)
       this.#ending.add(open)
@@ -183,20 +201,18 @@ export class Outbound {
         'closed the port of an upstream: it was removed from the registration, or its peer no longer exports it, or has no instance of it or no mesh gateway'
       this.#options.logger.warn({ upstream: name }, text)
     }
+    if (this.#listeners.size < size) this.#byNameKey = new Map([...this.#listeners].map(([name, open]) => [nameKey(name), open]))
     const tried: Promise<void>[] = []
     for (const [name, next] of planned) {
+      if (!next) continue
       const open = this.#listeners.get(name)
       if (open) {
         open.router = next.router
         open.realm = next.realm
-        open.connections.reauthorize()
       } else if (next.isOnDemand) this.#add(next)
       else tried.push(this.#add(next).bind())
     }
-    this.#named = new Map([...this.#listeners].map(([name, open]) => [nameKey(name), open]))
-    for (const [key, { upstream, address = key }] of plan.names) {
-      if (upstream !== undefined) for (const each of [key, address]) this.#named.set(each, this.#listeners.get(upstream))
-    }
+    this.#listeners.forEach(({ connections }) => connections.size > 0 && connections.reauthorize())
     this.#addressClients.update(key => {
       const name = plan.names.get(key)
       return (name?.backends ?? [name]).flatMap(each => this.#listeners.get(each?.upstream ?? '') ?? [])
@@ -204,7 +220,7 @@ export class Outbound {
     releaseOld()
     for (const open of this.#ending) {
       if (open.connections.size === 0) this.#ending.delete(open)
-      else if (plan.roots.has(open.realm)) drainListener(open, planned.get(open.name))
+      else if (plan.roots.has(open.realm)) drainListener(open, this.#listeners.get(open.name))
       else open.connections.cut()
     }
     await Promise.all(tried)
@@ -214,22 +230,39 @@ export class Outbound {
     for (const open of this.#listeners.values()) stopListening(open)
     for (const open of [...this.#listeners.values(), ...this.#ending]) open.connections.cut()
     this.#shared.cut(true)
-    this.#named.clear()
+    this.#plan = undefined
+    this.#byNameKey.clear()
     this.#listeners.clear()
     this.#ending.clear()
     this.#upstreams.close()
   }
 
-  /** The listeners of a plan by the name of their upstream. */
-  #listenerPlans({ upstreams, chains, self, names: subscribed }: SidecarPlan): Map<string, ListenerPlan> {
-    const called = new Set([...subscribed.values()].flatMap(each => [each, ...(each.backends ?? [])]).map(each => each.upstream))
-    const planned = new Map<string, ListenerPlan>()
-    for (const { name, resource } of [...upstreams.values(), ...chains.values()]) {
+  /** The listeners that may differ from those of the last plan, by the name of their upstream. The value is undefined if the plan has none. */
+  #changedListeners({ upstreams, chains, self, names: subscribed }: SidecarPlan): Map<string, ListenerPlan | undefined> {
+    const before = this.#plan
+    const hasSameRealm = before?.self.trustDomain === self.trustDomain
+    const changedNames = changedKeys(before?.names, subscribed)
+    const calledBefore = new Set(changedNames.flatMap(key => upstreamsOf(before?.names.get(key))))
+    const calledNow = new Set(changedNames.flatMap(key => upstreamsOf(subscribed.get(key))))
+    const changed = new Set([
+      ...changedKeys(before?.upstreams, upstreams),
+      ...changedKeys(before?.chains, chains),
+      ...(hasSameRealm ? [] : chains.keys()),
+      ...calledBefore,
+      ...calledNow,
+    ])
+    let called: Set<string> | undefined
+    const isCalled = (name: string) =>
+      calledNow.has(name) ||
+      (!calledBefore.has(name) && this.#listeners.get(name)?.isOnDemand) ||
+      (called ??= new Set([...subscribed.values()].flatMap(upstreamsOf))).has(name)
+    const planned = new Map<string, ListenerPlan | undefined>()
+    for (const name of changed) {
       const router = this.#upstreams.router(name)
-      const { listen, protocol } = resource
+      const { listen, protocol = '' } = (chains.get(name) ?? upstreams.get(name))?.resource ?? {}
       const realm = upstreams.get(name)?.realm ?? self.trustDomain
-      if (router && (listen || called.has(name)))
-        planned.set(name, { name, router, realm, listen: listen ?? anyLocalPort, protocol, isOnDemand: !listen })
+      const isPlanned = router && (listen || isCalled(name))
+      planned.set(name, isPlanned ? { name, router, realm, listen: listen ?? anyLocalPort, protocol, isOnDemand: !listen } : undefined)
     }
     return planned
   }
@@ -282,6 +315,7 @@ export class Outbound {
       },
     }
     this.#listeners.set(name, open)
+    this.#byNameKey.set(nameKey(name), open)
     return open
   }
 
@@ -343,6 +377,10 @@ export class Outbound {
   }
 }
 
+function upstreamsOf(name: NameResource | undefined): string[] {
+  return [name, ...(name?.backends ?? [])].flatMap(each => each?.upstream ?? [])
+}
+
 /** Open to no more users than `listen` is. */
 function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
   return { address: '127.0.0.1', port: 0, ...(socketPath && { socketPath: `${socketPath}.${process.pid}`, socketMode }) }
@@ -354,7 +392,7 @@ function stopListening({ listener, spareListener }: OpenListener): void {
 }
 
 /** `next` is the listener that its upstream has now. */
-function drainListener(open: OpenListener, next: ListenerPlan | undefined): void {
+function drainListener(open: OpenListener, next: OpenListener | undefined): void {
   if (next?.protocol === open.protocol) open.router = next.router
   for (const [socket, served] of open.connections) {
     served?.reauthorize()

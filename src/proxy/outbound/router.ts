@@ -76,7 +76,7 @@ export class ChainRouter implements Router, Watched {
   readonly #resolvers = new Map<string, Resolver>()
   #plan: ChainPlan
 
-  constructor(plan: ChainPlan, upstreams: ReadonlyMap<string, Upstream>, metrics: ProxyMetrics) {
+  constructor(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>, metrics: ProxyMetrics) {
     this.#plan = plan
     this.#metrics = metrics
     this.update(plan, upstreams)
@@ -91,7 +91,7 @@ export class ChainRouter implements Router, Watched {
   }
 
   /** `upstreams` is keyed by the name of the resource. */
-  update(plan: ChainPlan, upstreams: ReadonlyMap<string, Upstream>): void {
+  update(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>): void {
     this.#plan = plan
     const { gauges } = this.#metrics
     const gone = new Set(this.#resolvers.keys())

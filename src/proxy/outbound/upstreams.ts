@@ -3,6 +3,7 @@
  * plan is closed when its requests have ended, or at once if its cluster is trusted no longer or its import is withdrawn.
  */
 import type { CpuShare } from '../io/cpu-share.ts'
+import { changedKeys } from '../../lib/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
 import { mayImport } from '../../mesh/imports.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
@@ -43,6 +44,7 @@ export class Upstreams {
   /** Upstreams that have left the plan and wait for their requests to end. */
   readonly #draining = new Map<Held, NodeJS.Timeout>()
   #outageToleranceMs: number | undefined
+  #applied: { plan: RoutedPlan; identity: ProxyIdentity } | undefined
 
   constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, cpuShare?: CpuShare) {
     this.#cpuShare = cpuShare
@@ -64,17 +66,26 @@ export class Upstreams {
     this.#contexts.setLimits(plan.self.outgoingTls)
     this.#outageToleranceMs = plan.self.outageToleranceMs
     for (const held of this.#draining.keys()) this.#drain(held, plan, identity)
+    const before = this.#applied
+    // If this update throws, the next one checks every upstream.
+    this.#applied = undefined
+    const changed = new Set(before ? changedKeys(before.plan.upstreams, plan.upstreams) : [...plan.upstreams.keys(), ...this.#held.keys()])
     const gone: Held[] = []
-    for (const [name, held] of this.#held) {
-      const next = plan.upstreams.get(name)
-      if (next !== undefined && isSameTarget(held.upstream.plan, next)) continue
+    for (const name of changed) {
+      const [held, next] = [this.#held.get(name), plan.upstreams.get(name)]
+      if (held === undefined || (next !== undefined && isSameTarget(held.upstream.plan, next))) continue
       this.#held.delete(name)
       // The old one is retired first, because both have the same name in the metrics.
       if (next !== undefined) this.#drain(held, plan, identity)
       else gone.push(held)
     }
-    for (const [name, upstream] of plan.upstreams) this.#updateUpstream(name, upstream, identity)
-    this.#updateChains(plan.chains)
+    const hasSameTls = before?.identity === identity && before.plan.self.outgoingTls === plan.self.outgoingTls
+    for (const name of hasSameTls ? changed : plan.upstreams.keys()) {
+      const upstream = plan.upstreams.get(name)
+      if (upstream) this.#updateUpstream(name, upstream, identity)
+    }
+    this.#updateChains(plan.chains, before?.plan.chains, changed)
+    this.#applied = { plan, identity }
     return () => {
       for (const held of gone) this.#drain(held, plan, identity)
     }
@@ -85,6 +96,7 @@ export class Upstreams {
     for (const held of [...this.#held.values(), ...this.#draining.keys()]) this.#close(held)
     this.#chains.clear()
     this.#held.clear()
+    this.#applied = undefined
   }
 
   #updateUpstream(name: string, plan: UpstreamPlan, identity: ProxyIdentity): void {
@@ -99,17 +111,18 @@ export class Upstreams {
     this.#held.set(name, { upstream, router: new SingleRoute(upstream) })
   }
 
-  #updateChains(chains: ReadonlyMap<string, ChainPlan>): void {
+  #updateChains(chains: RoutedPlan['chains'], before: RoutedPlan['chains'] | undefined, changedTargets: ReadonlySet<string>): void {
     for (const [name, chain] of this.#chains) {
       if (chains.has(name)) continue
       this.#chains.delete(name)
       chain.close()
     }
-    const upstreams = new Map([...this.#held].map(([name, held]) => [name, held.upstream]))
+    const upstreams = { get: (name: string) => this.#held.get(name)?.upstream }
     for (const [name, plan] of chains) {
       const chain = this.#chains.get(name)
-      if (chain) chain.update(plan, upstreams)
-      else this.#chains.set(name, new ChainRouter(plan, upstreams, this.#metrics))
+      if (!chain) this.#chains.set(name, new ChainRouter(plan, upstreams, this.#metrics))
+      else if (plan !== before?.get(name) || Object.values(plan.resource.targets).some(each => changedTargets.has(each)))
+        chain.update(plan, upstreams)
     }
   }
 

@@ -1,0 +1,46 @@
+/** Compares and derives the versions of a map that is replaced instead of modified. */
+
+/** The keys that were added, removed or changed. */
+export function changedKeys<T>(
+  before: ReadonlyMap<string, T> | undefined,
+  after: ReadonlyMap<string, T>,
+  isSame: (a: T, b: T) => boolean = Object.is,
+): string[] {
+  if (before === after) return []
+  if (before === undefined) return [...after.keys()]
+  const changed: string[] = []
+  let kept = 0
+  after.forEach((value, key) => {
+    const former = before.get(key)
+    if (former !== undefined) kept += 1
+    if (former !== value && (former === undefined || !isSame(former, value))) changed.push(key)
+  })
+  if (kept < before.size) for (const key of before.keys()) if (!after.has(key)) changed.push(key)
+  return changed
+}
+
+/**
+ * Returns `before` with the entries of `keys` built again, or removed if `build` returns undefined. Without keys, it returns the same map. Both maps are sorted by
+ * key, so that the result does not depend on the order of the changes.
+ */
+export function patched<T>(
+  before: ReadonlyMap<string, T> = new Map(),
+  keys: Iterable<string>,
+  build: (key: string) => T | undefined,
+): ReadonlyMap<string, T> {
+  const left = [...new Set(keys)].sort().reverse()
+  if (left.length === 0) return before
+  const after = new Map<string, T>()
+  const buildNext = () => {
+    const key = left.pop()!
+    const value = build(key)
+    if (value !== undefined) after.set(key, value)
+  }
+  before.forEach((value, key) => {
+    while (left.length > 0 && left.at(-1)! < key) buildNext()
+    if (left.at(-1) === key) buildNext()
+    else after.set(key, value)
+  })
+  while (left.length > 0) buildNext()
+  return after
+}

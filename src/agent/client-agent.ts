@@ -292,7 +292,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
         logger.info({ proxyId }, 'the token of a registration was deleted; the service now uses the token of its sidecar')
         reporter?.changed()
       },
-      request: (path, headers) => relay.request(path, headers),
+      request: (path, headers, method) => relay.request(path, headers, method),
       metrics,
       clock,
       clusterClock,

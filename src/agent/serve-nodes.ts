@@ -8,6 +8,7 @@ import type { Logger } from '../lib/log.ts'
 import type { Registry } from '../lib/metrics.ts'
 import { defaultPartition } from '../mesh/partition-name.ts'
 import { LeaveRequest, nodeApi, NodeSet } from '../wire/node-link.ts'
+import { NameChange } from '../wire/name-subscriptions.ts'
 import { ConcernedProxies, Confirmation, OfPartition, OpenTaps, serverApi, ServerState } from '../wire/server-link.ts'
 import type { Resolver } from './acl/resolver.ts'
 import type { CertificateAuthority } from './ca/authority.ts'
@@ -33,6 +34,7 @@ import { cutOffMs, serverView } from './members/server-view.ts'
 import { accessCalls, type Acl } from './members/token-answer.ts'
 import type { Autopilot } from './servers/autopilot.ts'
 import type { Servers } from './servers/servers.ts'
+import type { Snapshots } from './snapshots/snapshots.ts'
 import type { Store } from './store/store.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
 import type { Traffic } from './traffic/traffic.ts'
@@ -46,6 +48,7 @@ export interface PartitionNodeOptions extends Pick<NameServiceOptions, 'query' |
   /** Judges any token of the cluster for this partition. */
   acl: Acl & { resolver: Resolver }
   traffic: Traffic
+  snapshots: Pick<Snapshots, 'changeNames'>
   logger: Logger
 }
 
@@ -111,6 +114,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
       },
       [serverApi.confirmations]: body => askedOf(body).traffic.streams(parsed(ConcernedProxies, body)),
       [serverApi.confirmation]: body => ({ isKnown: askedOf(body).traffic.confirmations.answer(parsed(Confirmation, body).ask) }),
+      [serverApi.names]: body => ({ isAccepted: askedOf(body).snapshots.changeNames(parsed(NameChange, body)) }),
       [serverApi.denials]: body => recordedDenials(askedOf(body).acl.denials),
       [serverApi.traffic]: body => askedOf(body).traffic.heard(),
     },

@@ -316,6 +316,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       catalog,
       ca,
       acl,
+      snapshots,
       metrics,
       hasOtherServers: !servers.isAlone,
       opened: (nodePort: number) => showOwn({ nodePort }),

@@ -35,6 +35,8 @@ export const internalApi = {
    * `sync`. 404 until the proxy is registered.
    */
   snapshot: (proxyId: string) => `/v1/internal/isthmus/snapshot/${encodeURIComponent(proxyId)}`,
+  /** PUT NameChange (name-subscriptions.ts) -> {}. The resources arrive in the snapshot stream. 409 if no stream accepts the change. */
+  names: (proxyId: string) => `/v1/internal/isthmus/names/${encodeURIComponent(proxyId)}`,
   /** PUT SignRequest -> SignResponse. 400 if the CSR is not for the proxy's own identity. */
   sign: (proxyId: string) => `/v1/internal/isthmus/sign/${encodeURIComponent(proxyId)}`,
   /** PUT {} -> {}. The proxy accepts connections: run its checks now instead of at their next interval. */

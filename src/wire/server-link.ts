@@ -17,6 +17,8 @@ export const serverApi = {
   confirmations: '/servers/confirmations',
   /** Confirmation -> {}. A proxy has sent it to another server than the one that asked. */
   confirmation: '/servers/confirmation',
+  /** NameChange (name-subscriptions.ts) -> NamesChanged. A proxy has sent it to another server than the one with its stream. */
+  names: '/servers/names',
 } as const
 
 /** In the body of each call but `state`: the partition that it is about; absent for the default one. */
@@ -36,6 +38,8 @@ export const ConcernedProxies = z.object({
 export type ConcernedProxies = z.infer<typeof ConcernedProxies>
 
 export const Confirmation = z.object({ ask: z.string() })
+
+export const NamesChanged = z.object({ isAccepted: z.boolean() })
 
 export const ProxyStream = RefusedProxy.extend({
   accessorId: z.string(),

@@ -29,6 +29,7 @@ const Sync = z.object({
   ageMs: z.number().optional(),
   isHeld: z.boolean().optional(),
   nowMs: z.number().optional(),
+  namesKey: z.string().max(64).optional(),
   asks: Asks.optional(),
 })
 

@@ -1,10 +1,11 @@
 // The parsers and limits of calls by name.
 import * as fc from 'fast-check'
 import t from 'tap'
+import type { NameResource } from '../../src/mesh/plan/snapshot.ts'
 import { captureAddress } from '../../src/mesh/transparent.ts'
 import { hostIn } from '../../src/proxy/capture/host-peek.ts'
 import { Subscriptions } from '../../src/proxy/by-name/subscriptions.ts'
-import { nameLimits, namesHeader, namesHeaders, parseNames } from '../../src/wire/name-subscriptions.ts'
+import { nameChange, nameLimits, namesHeader, namesHeaders, parseNames } from '../../src/wire/name-subscriptions.ts'
 
 const runs = { seed: 40, numRuns: process.env['ISTHMUS_DEEP'] === '1' ? 200_000 : 2000 }
 
@@ -46,6 +47,26 @@ t.test('all addresses outside the mesh are remembered, but only the latest unkno
   const next = subscriptions.next(known)
   t.equal(next.filter(name => name.startsWith('outside')).length, 100, 'addresses')
   t.equal(next.filter(name => name.startsWith('unknown')).length, 64, 'unknown names')
+})
+
+t.test('requests that bring only refusals are rate limited', async t => {
+  t.capture(performance, 'now', () => 0)
+  const waitAfterRequests = (answer: NameResource) => {
+    const [subscriptions, known] = [new Subscriptions(), new Map<string, NameResource>()]
+    for (let i = 0; i < 60; i++) {
+      subscriptions.use(`s${i}`)
+      subscriptions.next(known)
+      known.set(`s${i}`, answer)
+    }
+    return subscriptions.waitMs()
+  }
+  t.equal(waitAfterRequests({ upstream: 'api' }), 0, 'services never wait')
+  t.ok(waitAfterRequests({ refusal: { reason: 'unknown', text: '' } }) > 0, 'unknown names do')
+})
+
+t.test('a change of names repeats those that have no answer', async t => {
+  const change = nameChange('key', new Set(['kept', 'lost', 'old']), new Set(['kept', 'lost', 'new']), name => name !== 'lost')
+  t.strictSame(change, { key: 'key', add: ['lost', 'new'], drop: ['old'] })
 })
 
 t.test('the capture address of a service stays as installed rules have it', async t => {

@@ -19,7 +19,7 @@ const unaudited = new Set(
     ...['register', 'deregister'].map(each => `catalog/${each}`),
     ...['register', 'deregister/*', 'maintenance/*'].map(each => `agent/service/${each}`),
     ...['register', 'deregister/*', 'pass/*', 'warn/*', 'fail/*', 'update/*'].map(each => `agent/check/${each}`),
-    ...['traffic', 'tap', 'serving', 'sign', 'default-call', 'observed'].map(each => `internal/isthmus/${each}/:proxy`),
+    ...['traffic', 'tap', 'serving', 'names', 'sign', 'default-call', 'observed'].map(each => `internal/isthmus/${each}/:proxy`),
     'internal/isthmus/proxy-node/:node',
     'internal/isthmus/confirm/:ask/:process/:proxy',
   ].map(path => `/v1/${path}`),

@@ -80,7 +80,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
     query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
   }
-  const { nodes, roster } = cluster.ofPartition({ ...names, store, members, catalog, acl, traffic, logger }, closing)
+  const { nodes, roster } = cluster.ofPartition({ ...names, store, members, catalog, acl, traffic, snapshots, logger }, closing)
 
   const memory = { events: new UserEvents(), coordinates: new Coordinates() }
   const mesh = { ca, peerings, snapshots, traffic }

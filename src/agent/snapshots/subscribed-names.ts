@@ -26,7 +26,8 @@ export function addSubscribedNames(
 ): void {
   const { kind, proxy } = instance.service
   if (kind !== 'connect-proxy') return
-  const { tables, names: subscribed = [] } = context
+  const { tables } = context
+  const subscribed = [...(context.names ?? [])]
   const caller = proxy.destinationServiceName ?? ''
   const isTransparent = builder.part(part => {
     const global = part.read(tables.configEntry('proxy-defaults', 'global'))
@@ -41,7 +42,6 @@ export function addSubscribedNames(
       caller,
       captured.size === 0 ? ofCluster : { ...ofCluster, addresses: [...captured.keys(), ...ofCluster.addresses] },
     )
-  if (subscribed.length === 0) return
   const listedByName = new Map(listed.filter(leadsToService).map(each => [nameKey(resourceName(each)), each]))
   const resolve = (key: string, part: SnapshotBuilder): NameResource => {
     const podCaller = { instance, resolve: (name: string) => resolve(name, part), builder: part, context }
@@ -69,7 +69,10 @@ export function addSubscribedNames(
       : 'it redirects to a service that is not imported'
     return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
   }
-  for (const key of subscribed) if (!names.isReserved(key)) builder.part(part => part.add('name', key, resolve(key, part)))
+  builder.namedParts(
+    subscribed.filter(key => !names.isReserved(key)),
+    (key, part) => part.add('name', key, resolve(key, part)),
+  )
   if (!isTransparent || !subscribed.includes(names.allCallable)) return
   const callable = [
     ...builder.part(part => callableNames(caller, part, context)),

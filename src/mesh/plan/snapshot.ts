@@ -381,6 +381,8 @@ export interface SyncMarker {
   isHeld?: boolean | undefined
   /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
   nowMs?: number | undefined
+  /** In the first `sync`, and in the one that completes a change of names (wire/name-subscriptions.ts). Earlier releases do not send it. */
+  namesKey?: string | undefined
   asks?: Asks | undefined
 }
 

@@ -96,7 +96,7 @@ export class NameResolver {
     if (!control.names?.has(key)) {
       // The timer also keeps the process of an app alive while it waits.
       const answered = new AbortController()
-      await Promise.race([control.resubscribe(), delay(resolverLimits.timeoutMs, undefined, answered).catch(() => {})])
+      await Promise.race([this.#subscribe(key, answered.signal), delay(resolverLimits.timeoutMs, undefined, answered).catch(() => {})])
       answered.abort()
     } else if (isNew) void control.resubscribe()
     const found = control.names?.get(key)
@@ -104,6 +104,14 @@ export class NameResolver {
     if (found.refusal === undefined || isIP(key) !== 0 || splitHostPort(key)) return found
     const why = [this.self!.service, `http://${hostOf(names.parse(key))}`].map(shellWord).join(' ')
     return { refusal: { ...found.refusal, text: `${found.refusal.text}; see: isthmus why ${why}` } }
+  }
+
+  /** At the limit of names, a request has room for only some of the new ones. The others follow in the next requests. */
+  async #subscribe(key: string, signal: AbortSignal): Promise<void> {
+    const control = this.#control
+    await control.resubscribe()
+    const wasLeftOut = !signal.aborted && control.connected && !control.names?.has(key) && control.subscriptions.use(key)
+    if (wasLeftOut) await this.#subscribe(key, signal)
   }
 
   /** For protocols that cannot carry the reason to the app. */

@@ -97,6 +97,8 @@ export class Control {
       logger,
       onSnapshot,
       names: () => this.subscriptions.next(this.names),
+      isAnswered: name => this.names?.has(name) || names.isReserved(name),
+      namesWaitMs: () => this.subscriptions.waitMs(),
       revision: () => this.#plan?.revision,
       isApplied: () => this.#rejection === undefined,
       refuses: (resources, sync) =>

@@ -5,6 +5,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import type { ClientRequest, IncomingMessage } from 'node:http'
+import { setTimeout as delay } from 'node:timers/promises'
 import { Backoff } from '../../lib/backoff.ts'
 import { systemClock } from '../../lib/clock.ts'
 import { ClusterClock } from '../../lib/cluster-clock.ts'
@@ -13,7 +14,7 @@ import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/plan/snapshot.ts'
 import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
-import { namesHeaders } from '../../wire/name-subscriptions.ts'
+import { nameChange, namesHeaders } from '../../wire/name-subscriptions.ts'
 import { decodeResource, SnapshotReader } from '../../wire/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 import { AgentWait } from './agent-wait.ts'
@@ -39,8 +40,12 @@ export interface SnapshotClientOptions {
   onRefused?: ((error: MeshError) => void) | undefined
   /** Logged when the connection is lost: until when the certificate of the proxy is valid. Undefined: the proxy has no plan. */
   validUntil?: (() => { certificateUntil?: string } | undefined) | undefined
-  /** The names to subscribe to. Called for each connection. */
+  /** The names to subscribe to. Called for each connection and each `resubscribe`. */
   names?: () => readonly string[]
+  /** Whether the plan has the agent's answer for a name. */
+  isAnswered?: (name: string) => boolean
+  /** How long `resubscribe` has to wait before it asks the agent. */
+  namesWaitMs?: () => number
   /** The revision of the plan in use. */
   revision?: () => number | undefined
   /** Whether the last snapshot is in force. The agent asks for that after a revocation. Without it, this client never confirms. */
@@ -87,7 +92,11 @@ export class SnapshotClient {
   #request: ClientRequest | undefined
   /** The stream before `resubscribe`. It stays open until the next one has begun, because an agent takes the end of all streams for the end of the proxy. */
   #replaced: ClientRequest | undefined
-  /** Resolves when the current request has brought its first snapshot, or has failed. */
+  /** The names of the current stream, with those of a change that is under way. */
+  #names: ReadonlySet<string> = new Set()
+  /** Set while the current stream accepts a change of names. */
+  #namesKey: string | undefined
+  /** Resolves when the current request has brought its first snapshot or the current change of names is complete, or either has failed. */
   #attempt: Promise<void> = Promise.resolve()
   #settleAttempt: (() => void) | undefined
   #resubscribed: Promise<void> | undefined
@@ -114,14 +123,15 @@ export class SnapshotClient {
     this.#backoff = options.backoff ?? new Backoff({ firstMs: 200, maxMs: 10_000, jitter: 0.5 })
   }
 
-  start(): void {
-    const { agent, proxyId, onUnknown, onRefused, names, revision, isApplied } = this.#options
+  start(names = this.#options.names?.() ?? []): void {
+    const { agent, proxyId, onUnknown, onRefused, revision, isApplied } = this.#options
     const beganMs = performance.now()
-    this.#retry = undefined
-    this.#attempt = new Promise(resolve => (this.#settleAttempt = resolve))
+    this.#retry = this.#namesKey = undefined
+    this.#names = new Set(names)
+    this.#beginAttempt()
     const end = (problem: string, code?: ErrorCode, isDown = false) => {
       if (this.#request !== request) return
-      this.#request = undefined
+      this.#request = this.#namesKey = undefined
       request.destroy()
       this.isReceiving = false
       this.permanentError = code && { error: new MeshError(code, problem), beganMs }
@@ -145,7 +155,7 @@ export class SnapshotClient {
       },
       (problem, isDown) => end(problem, undefined, isDown),
       {
-        ...namesHeaders(names?.() ?? []),
+        ...namesHeaders(names),
         [heldRevisionHeader]: String(revision?.() ?? 0),
         ...(isApplied && { [confirmsHeader]: this.#process }),
       },
@@ -153,18 +163,43 @@ export class SnapshotClient {
     this.#request = request
   }
 
-  /** Requests the snapshot again with the current names. Resolves when it was applied, or the request has failed. Concurrent calls share a request. */
+  /** Subscribes to the current names. Resolves when their resources were applied, or the request has failed. Concurrent calls share a request. */
   resubscribe(): Promise<void> {
-    const reopen = (): Promise<void> => {
-      if (this.#settleAttempt) return this.#attempt.then(reopen)
+    const send = (): Promise<void> => {
+      if (this.#settleAttempt) return this.#attempt.then(send)
+      const waitMs = this.#options.namesWaitMs?.() ?? 0
+      if (waitMs > 0) return delay(waitMs).then(send)
       this.#resubscribed = undefined
-      if (this.#closed) return this.#attempt
-      clearTimeout(this.#retry)
-      this.#replaced = this.#request
-      this.start()
+      if (!this.#closed) this.#changeNames(this.#options.names?.() ?? [])
       return this.#attempt
     }
-    return (this.#resubscribed ??= this.#attempt.then(reopen))
+    return (this.#resubscribed ??= this.#attempt.then(send))
+  }
+
+  #changeNames(names: readonly string[]): void {
+    if (this.#namesKey === undefined) return this.#reopen(names)
+    const after = new Set(names)
+    const change = nameChange(this.#namesKey, this.#names, after, this.#options.isAnswered)
+    if (!change) return
+    this.#names = after
+    this.#namesKey = undefined
+    this.#beginAttempt()
+    const { agent, proxyId } = this.#options
+    const request = this.#request
+    agent.put(internalApi.names(proxyId), change, this.#abort.signal).catch(() => {
+      const isPending = this.#request === request && this.#names === after && this.#namesKey === undefined
+      if (isPending && !this.#closed) this.#reopen(names)
+    })
+  }
+
+  #reopen(names: readonly string[]): void {
+    clearTimeout(this.#retry)
+    this.#replaced = this.#request
+    this.start(names)
+  }
+
+  #beginAttempt(): void {
+    if (!this.#settleAttempt) this.#attempt = new Promise(resolve => (this.#settleAttempt = resolve))
   }
 
   #endAttempt(): void {
@@ -225,10 +260,12 @@ export class SnapshotClient {
     this.permanentError = undefined
     const request = this.#request
     let refused: string | undefined
+    let isFirst = true
     const reader = new SnapshotReader({
       decode: decodeResource,
       onSync: (resources, sync, changed) => {
-        if (!this.#closed) refused ??= this.#apply(resources, sync, changed)
+        if (!this.#closed) refused ??= this.#apply(resources, sync, changed, isFirst)
+        isFirst = false
       },
     })
     clearTimeout(this.#silence)
@@ -248,8 +285,7 @@ export class SnapshotClient {
   }
 
   /** Returns the problem if the snapshot is refused. */
-  #apply(resources: ReadonlyMap<string, Resource>, sync: SyncMarker, changed: boolean): string | undefined {
-    const first = this.#settleAttempt !== undefined
+  #apply(resources: ReadonlyMap<string, Resource>, sync: SyncMarker, changed: boolean, first: boolean): string | undefined {
     const wasLost = !this.connected
     const refused = first ? this.#options.refuses?.(resources, sync) : undefined
     if (refused !== undefined) return refused
@@ -268,7 +304,8 @@ export class SnapshotClient {
     else if (wasLost) this.#options.logger.info({ revision: sync.revision }, 'following the agent')
     this.#wasConnected = true
     if (changed || first) this.#options.onSnapshot(resources, sync.revision)
-    this.#endAttempt()
+    this.#namesKey = sync.namesKey ?? this.#namesKey
+    if (first || sync.namesKey !== undefined) this.#endAttempt()
     this.#options.onSync?.(sync.asks)
     const ask = sync.asks?.['confirm']
     this.#ask = typeof ask === 'string' ? ask : undefined

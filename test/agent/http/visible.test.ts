@@ -2,6 +2,8 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
+import { clientOnlyId } from '../../../src/mesh/client-only.ts'
+import { internalApi } from '../../../src/wire/internal-api.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { isAllowed, textOf, type Rule } from '../../support/slow-rules.ts'
 import { root, withTokens } from '../../support/test-tokens.ts'
@@ -18,6 +20,7 @@ const elsewhere = [
   'GET /v1/agent/metrics/stream',
   'GET /v1/internal/isthmus/snapshot/:proxy',
   'PUT /v1/internal/isthmus/serving/:proxy',
+  'PUT /v1/internal/isthmus/names/:proxy',
   'PUT /v1/internal/isthmus/traffic/:proxy',
   'GET /v1/isthmus/traffic',
   'GET /v1/isthmus/suggestions',
@@ -138,6 +141,7 @@ t.test('offboarding, eviction and confirmation need each of their permissions, a
     [['peering = "write"', 'mesh = "write"', intentions('web')], 'POST', '/v1/isthmus/offboard', { Peer: 'north' }],
     [['acl = "write"', 'operator = "write"'], 'POST', '/v1/isthmus/evict', { Name: 'nobody' }],
     [['service "web" { policy = "write" }'], 'PUT', '/v1/internal/isthmus/confirm/a/b/c', {}],
+    [['service "web" { policy = "write" }'], 'PUT', internalApi.names(clientOnlyId('web')), {}],
   ]
   for (const [rules, ...request] of requests) {
     for (const rule of rules)

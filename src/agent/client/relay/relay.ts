@@ -158,11 +158,11 @@ export class Relay {
   }
 
   /** A request of this agent itself. The caller ends it. */
-  request(path: string, headers: Record<string, string>): ClientRequest {
+  request(path: string, headers: Record<string, string>, method = 'GET'): ClientRequest {
     const { partition = defaultPartition } = this.#options
     // Otherwise the token of a proxy would choose the partition.
     const own = partition === defaultPartition ? undefined : { 'x-consul-partition': partition }
-    return sendRequest({ agent: this.#tunnels, path, headers: { host: 'localhost', ...own, ...headers } })
+    return sendRequest({ agent: this.#tunnels, method, path, headers: { host: 'localhost', ...own, ...headers } })
   }
 
   /** A server has proxies of many nodes. */

@@ -23,10 +23,11 @@ import {
   registrationTokenHeader,
   remoteProxyHeader,
 } from '../../../wire/internal-api.ts'
-import { namesHeader, namesHeaders, parseNames } from '../../../wire/name-subscriptions.ts'
+import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import type { Resolver } from '../../acl/resolver.ts'
 import type { LocalAgent } from '../../local/local-agent.ts'
+import { NameChanges } from './name-changes.ts'
 import { ownerKey, type SnapshotCache, type SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
@@ -51,7 +52,7 @@ export interface ProxySnapshotsOptions {
   /** Called when a proxy of this host begins a stream whose token a server has accepted. */
   onAccepted?: (proxyId: string, token: string) => Promise<void>
   /** Sends a request to a server. */
-  request: (path: string, headers: Record<string, string>) => ClientRequest
+  request: (path: string, headers: Record<string, string>, method?: string) => ClientRequest
   metrics: Registry
   clock: Clock
   clusterClock: ClusterClock
@@ -66,6 +67,7 @@ const maxUnsentBytes = 16 * 1024 * 1024
 export class ProxySnapshots {
   readonly #options: ProxySnapshotsOptions
   readonly #feeds = new Map<string, SnapshotFeed>()
+  readonly #nameChanges = new NameChanges()
   /** Streams of proxies without a token of their own, with the default token that they began with. */
   readonly #byDefault = new Map<ServerResponse, string>()
   /** They may still be writing. */
@@ -93,6 +95,13 @@ export class ProxySnapshots {
     const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
     if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
     if (this.#holdsBack(request, isRemote)) return Boolean(response.end('{}'))
+    if (this.#ownerOf(request, 'PUT', internalApi.names(''))) {
+      this.#nameChanges.take(request).then(
+        isAccepted => (isAccepted ? response.end('{}') : refuse(response, 409, namesRefusal)),
+        () => refuse(response, 400, 'Request decode failed: the body is not a change of names within the limits'),
+      )
+      return true
+    }
     const owner = this.#ownerOf(request, 'GET', internalApi.snapshot(''))
     if (!owner) return false
     if (request.headers['x-consul-token'] === undefined) {
@@ -168,8 +177,8 @@ export class ProxySnapshots {
       isRegisteredHere,
     )
     const names = parseNames(response.req.headers[namesHeader]?.toString())
-    const release = feed.hold(names)
-    response.once('close', release)
+    let release = feed.hold(names)
+    response.once('close', () => release())
     await feed.settled(patience, names)
     const { snapshot, refusal } = feed
     if (!snapshot) {
@@ -191,8 +200,20 @@ export class ProxySnapshots {
       if (response.writableLength > maxUnsentBytes) response.destroy()
       else response.write(text)
     }
-    const reader = feed.follow(write, () => response.end(), response.req.headers[confirmsHeader]?.toString())
+    const stream = {
+      names: new Set(names),
+      onChange: (added: readonly string[]) => {
+        const releaseFormer = release
+        // At the limit, the names that come first are kept.
+        release = feed.hold([...added, ...stream.names])
+        releaseFormer()
+        void feed.settled(patience, added).then(() => response.destroyed || reader.sendKey((key = this.#nameChanges.newKey(stream))))
+      },
+    }
+    let key = this.#nameChanges.newKey(stream)
+    const reader = feed.follow(write, () => response.end(), response.req.headers[confirmsHeader]?.toString(), key)
     response.once('close', () => {
+      this.#nameChanges.revoke(key)
       reader.close()
       // When a proxy is killed, this connection is the first to close.
       if (isOwn) localAgent.runChecksNow(owner.proxyId)
@@ -209,15 +230,16 @@ export class ProxySnapshots {
     const known = this.#feeds.get(key)
     if (known) return known
     const { request, localAgent } = this.#options
-    const path = `${internalApi.snapshot(owner.proxyId)}?${proxyNode}=${encodeURIComponent(owner.node)}`
+    const query = `?${proxyNode}=${encodeURIComponent(owner.node)}`
+    const token: Record<string, string> = owner.token === '' ? {} : { 'X-Consul-Token': owner.token }
     const feed = new SnapshotFeed({
       ...this.#options,
       owner,
       request: (held, names) => {
-        const sent = request(path, {
+        const sent = request(internalApi.snapshot(owner.proxyId) + query, {
           ...this.#registrationHeader(owner),
           ...namesHeaders(names),
-          ...(owner.token !== '' && { 'X-Consul-Token': owner.token }),
+          ...token,
           ...(owner.isRemote && { [remoteProxyHeader]: '1' }),
           ...Object.fromEntries(features.map(name => [name, '1'])),
           ...(held && { [heldSnapshotHeader]: held.digest, [heldRevisionHeader]: String(held.revision) }),
@@ -227,6 +249,13 @@ export class ProxySnapshots {
         )
         return sent.once('close', () => watch?.close())
       },
+      changeNames: change =>
+        new Promise((resolve, reject) => {
+          request(internalApi.names(owner.proxyId) + query, token, 'PUT')
+            .on('error', reject)
+            .on('response', answer => (answer.resume().statusCode === 200 ? resolve() : reject(new Error(namesRefusal))))
+            .end(JSON.stringify(change))
+        }),
       isRegisteredHere,
       onEnd: () => this.#end(key, feed),
     })

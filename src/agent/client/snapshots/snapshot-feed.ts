@@ -11,11 +11,11 @@ import type { Logger } from '../../../lib/log.ts'
 import { isSameJson } from '../../../lib/same-json.ts'
 import { names as resourceNames, type Asks } from '../../../mesh/plan/snapshot.ts'
 import { nextHeartbeatMs, snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
-import { withinNameLimits } from '../../../wire/name-subscriptions.ts'
+import { nameChange, withinNameLimits, type NameChange } from '../../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
 import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
-import { syncText, textReader, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
+import { difference, hasNewRules, isSame, isUsable, syncText, textReader, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/cluster-clock.ts'
 
 /** What this agent knows better than a server. */
@@ -30,6 +30,8 @@ export interface SnapshotFeedOptions {
   link: ServerLink
   /** Asks a server for the stream. `held` describes the snapshot that is kept. */
   request: (held: { digest: string; revision: number } | undefined, names: readonly string[]) => ClientRequest
+  /** Sends a change of names to the server. Rejects unless the server accepts it. */
+  changeNames: (change: NameChange) => Promise<void>
   kept: SnapshotCache
   corrections: Corrections
   /** Whether the proxy is registered with this agent, so that a server which does not know it will hear of it soon. */
@@ -83,6 +85,10 @@ export class SnapshotFeed {
   readonly #holders = new Set<{ names: readonly string[] }>()
   /** The names of the last request that a server has answered. */
   #answered: ReadonlySet<string> = new Set()
+  /** The names of a request or change that the server has not answered yet. */
+  #asked: ReadonlySet<string> | undefined
+  /** Set while the server's stream accepts a change of names. */
+  #namesKey: string | undefined
   /** A stream with fewer names. It stays open until its replacement has begun, because a server takes the end of all streams for the end of the proxy. */
   #replaced: ClientRequest | undefined
   /** Why the server sends no snapshot. */
@@ -129,12 +135,20 @@ export class SnapshotFeed {
     }
   }
 
-  /** Sends the whole snapshot, then what changes. `end` is called if the feed ends. */
-  follow(write: (text: string) => void, end: () => void, process?: string): { close(): void } {
+  /** Sends the whole snapshot, then what changes. `end` is called if the feed ends. `namesKey` is for the first `sync`; `sendKey` sends another. */
+  follow(
+    write: (text: string) => void,
+    end: () => void,
+    process?: string,
+    namesKey?: string,
+  ): { close(): void; sendKey(key: string): void } {
     const reader = { write, end, process, sent: new Map<string, string>() }
     this.#readers.add(reader)
-    this.#send([reader])
-    return { close: () => void this.#readers.delete(reader) }
+    this.#send([reader], namesKey)
+    return {
+      close: () => void this.#readers.delete(reader),
+      sendKey: key => void (this.#readers.has(reader) && this.#snapshot && write(`${this.#sync(key)}\n`)),
+    }
   }
 
   /** Notes the confirmation of one process. True if others of the proxy have not confirmed yet. */
@@ -178,16 +192,28 @@ export class SnapshotFeed {
 
   /** Those of all processes of the proxy, then those that earlier ones have used, so that they are still cached when an outage begins. */
   #names(): string[] {
-    const used = [...(this.#snapshot?.resources ?? [])].filter(([, { kind, text }]) => kind === 'name' && text.includes('"upstream":'))
-    return withinNameLimits([
-      ...[...this.#holders].reverse().flatMap(each => each.names),
-      ...used.map(([key]) => key.slice('name/'.length)),
-    ])
+    const names = [...this.#holders].reverse().flatMap(each => each.names)
+    for (const [key, each] of this.#snapshot?.resources ?? [])
+      if (each.kind === 'name' && isUsable(each)) names.push(key.slice('name/'.length))
+    return withinNameLimits(names)
   }
 
-  /** Replaces the server's stream if it lacks a name. */
+  /** Changes the names of the server's stream if it lacks one. */
   #subscribe(): void {
-    if (!this.#isConfirmed || this.#replaced || !this.#options.link.isUp || this.#names().every(name => this.#answered.has(name))) return
+    if (!this.#isConfirmed || this.#asked || !this.#options.link.isUp) return
+    if ([...this.#holders].every(({ names }) => names.every(name => this.#answered.has(name)))) return
+    const asked = new Set(this.#names())
+    const change = nameChange(this.#namesKey ?? '', this.#answered, asked)
+    if (!change?.add.length) return
+    if (this.#namesKey === undefined) return this.#reopen()
+    this.#asked = asked
+    this.#namesKey = undefined
+    this.#options.changeNames(change).catch(() => this.#asked === asked && this.#reopen())
+  }
+
+  #reopen(): void {
+    this.#asked = undefined
+    if (this.#closed || !this.#options.link.isUp) return
     this.#replaced = this.#request
     this.#request = undefined
     this.#connect()
@@ -208,12 +234,13 @@ export class SnapshotFeed {
       this.#ended(problem)
     }
     const held = this.#snapshot?.resources
-    const names = new Set(this.#names())
+    const names = (this.#asked = new Set(this.#names()))
+    this.#namesKey = undefined
     const digest = held && snapshotDigest([...held].map(([key, { version }]) => [key, version]))
     const sent = (this.#request = request(digest === undefined ? undefined : { digest, revision: this.#snapshot!.revision }, [...names]))
     sent.on('error', error => end(messageOf(error)))
     sent.on('response', answer => {
-      if (answer.statusCode === 200) this.#receive(answer, end, held, names)
+      if (answer.statusCode === 200) this.#receive(answer, end, held)
       else this.#refused(answer, end)
     })
     sent.end()
@@ -223,7 +250,7 @@ export class SnapshotFeed {
   #ended(problem: string): void {
     const { owner, clock, logger } = this.#options
     this.#silence?.cancel()
-    this.#request = undefined
+    this.#request = this.#asked = this.#namesKey = undefined
     this.#closeReplaced()
     if (this.#closed) return
     logger.debug({ proxyId: owner.proxyId, problem }, 'no snapshots from a server; retrying')
@@ -240,18 +267,17 @@ export class SnapshotFeed {
     this.#silence = this.#options.clock.after(silenceMs, () => end('the server is unresponsive'))
   }
 
-  #receive(
-    answer: IncomingMessage,
-    end: (problem: string) => void,
-    held: SnapshotText['resources'] | undefined,
-    names: ReadonlySet<string>,
-  ): void {
+  #receive(answer: IncomingMessage, end: (problem: string) => void, held: SnapshotText['resources'] | undefined): void {
     const request = this.#request
-    const reader = textReader((resources, { revision, asks, nowMs }) => {
+    let isFirst = true
+    const reader = textReader((resources, { revision, asks, nowMs, namesKey }) => {
       this.#options.clusterClock.set(nowMs)
       this.#received(resources, revision, asks)
-      if (this.#answered === names) return
-      this.#answered = names
+      if (!isFirst && namesKey === undefined) return
+      isFirst = false
+      this.#namesKey = namesKey
+      this.#answered = this.#asked ?? this.#answered
+      this.#asked = undefined
       this.#closeReplaced()
       this.#changed.tell()
       this.#subscribe()
@@ -279,7 +305,7 @@ export class SnapshotFeed {
     this.#backoff.reset()
     const wasConfirmed = this.#isConfirmed
     this.#isConfirmed = true
-    if (isChanged) this.#writeSoon(before !== undefined && !isSame(before.resources, resources, 'endpoints'))
+    if (isChanged) this.#writeSoon(before !== undefined && hasNewRules(before.resources, resources))
     else this.#confirm(this.#snapshot)
     const asksDiffer = !isSameJson(asks, this.#asks)
     this.#asks = asks
@@ -324,29 +350,30 @@ export class SnapshotFeed {
   }
 
   /** Sends each reader what it does not have yet, and a `sync`. */
-  #send(readers: Iterable<Reader>): void {
+  #send(readers: Iterable<Reader>, namesKey?: string): void {
     const snapshot = this.#snapshot
     if (!snapshot || this.#closed) return
     const { corrections } = this.#options
     const current = [...snapshot.resources].map(([key, each]) => [key, corrections.correct(each, this.#isConfirmed)] as const)
-    for (const reader of readers) reader.write([...difference(reader.sent, current), this.#sync(), ''].join('\n'))
+    for (const reader of readers) reader.write([...difference(reader.sent, current), this.#sync(namesKey), ''].join('\n'))
   }
 
-  #sync(): string | undefined {
+  #sync(namesKey?: string): string | undefined {
     if (!this.#snapshot) return undefined
     const { revision, confirmedAtMs } = this.#snapshot
     const ageMs = Math.max(1, Math.round(this.#options.clock.nowMs() - confirmedAtMs))
     const nowMs = this.#options.clusterClock.nowMs()
-    return syncText(revision, this.#isConfirmed && ageMs < freshMs ? { ageMs: 0, asks: this.#asks, nowMs } : { ageMs, nowMs })
+    const age = this.#isConfirmed && ageMs < freshMs ? { ageMs: 0, asks: this.#asks } : { ageMs }
+    return syncText(revision, { ...age, nowMs, namesKey })
   }
 
   /** Endpoints may change many times a second. New rules are written at once, or a crash of this host would undo them. */
-  #writeSoon(hasNewRules: boolean): void {
+  #writeSoon(isUrgent: boolean): void {
     const { clock, kept, owner } = this.#options
     kept.remember(owner, this.#snapshot!)
     this.#unwritten = true
-    this.#hasUnwrittenRules ||= hasNewRules
-    if (this.#isWriting || (this.#write && !hasNewRules)) return
+    this.#hasUnwrittenRules ||= isUrgent
+    if (this.#isWriting || (this.#write && !isUrgent)) return
     this.#write?.cancel()
     const waitMs = this.#hasUnwrittenRules ? 0 : Math.max(writeAfterMs, this.#writtenMs + writeEveryMs - clock.monotonicMs())
     this.#write = clock.after(waitMs, () => {
@@ -377,30 +404,4 @@ interface Reader {
   confirmed?: string
   /** Versions by key. */
   sent: Map<string, string>
-}
-
-/** Resources that the reader does not have, and deletions. */
-function difference(sent: Map<string, string>, current: readonly (readonly [string, ResourceText])[]): string[] {
-  const lines: string[] = []
-  const present = new Set<string>()
-  for (const [key, { version, text }] of current) {
-    present.add(key)
-    if (sent.get(key) === version) continue
-    sent.set(key, version)
-    lines.push(text)
-  }
-  for (const key of sent.keys()) {
-    if (present.has(key)) continue
-    sent.delete(key)
-    const at = key.indexOf('/')
-    lines.push(JSON.stringify({ kind: key.slice(0, at), name: key.slice(at + 1), version: '', value: null }))
-  }
-  return lines
-}
-
-function isSame(before: ReadonlyMap<string, ResourceText>, after: ReadonlyMap<string, ResourceText>, ignoredKind?: string): boolean {
-  return (
-    before.size === after.size &&
-    [...after].every(([key, { kind, version }]) => kind === ignoredKind || before.get(key)?.version === version)
-  )
 }

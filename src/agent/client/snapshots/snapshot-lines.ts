@@ -39,6 +39,46 @@ export function lengthOf(resources: ReadonlyMap<string, ResourceText>): number {
 }
 
 /** In files, only the revision is given. */
-export function syncText(revision: number, more: Pick<SyncMarker, 'ageMs' | 'asks' | 'nowMs'> = {}): string {
+export function syncText(revision: number, more: Pick<SyncMarker, 'ageMs' | 'asks' | 'nowMs' | 'namesKey'> = {}): string {
   return JSON.stringify({ kind: 'sync', revision, ...more })
+}
+
+/** Resources that the reader does not have, and deletions. */
+export function difference(sent: Map<string, string>, current: readonly (readonly [string, ResourceText])[]): string[] {
+  const lines: string[] = []
+  for (const [key, { version, text }] of current) {
+    if (sent.get(key) === version) continue
+    sent.set(key, version)
+    lines.push(text)
+  }
+  if (sent.size === current.length) return lines
+  const present = new Set(current.map(([key]) => key))
+  for (const key of sent.keys()) {
+    if (present.has(key)) continue
+    sent.delete(key)
+    const at = key.indexOf('/')
+    lines.push(JSON.stringify({ kind: key.slice(0, at), name: key.slice(at + 1), version: '', value: null }))
+  }
+  return lines
+}
+
+type Resources = SnapshotText['resources']
+
+export function isSame(before: Resources, after: Resources): boolean {
+  return before.size === after.size && [...after].every(([key, { version }]) => before.get(key)?.version === version)
+}
+
+/** Changed endpoints are no new rules. Nor are refused names that come and go with their subscriptions. */
+export function hasNewRules(before: Resources, after: Resources): boolean {
+  const differs = (one: Resources, other: Resources) =>
+    [...one].some(([key, each]) => {
+      const counterpart = other.get(key)
+      return counterpart ? each.kind !== 'endpoints' && counterpart.version !== each.version : each.kind !== 'name' || isUsable(each)
+    })
+  return differs(after, before) || differs(before, after)
+}
+
+/** True for a `name` resource that has an upstream. */
+export function isUsable({ text }: ResourceText): boolean {
+  return text.includes('"upstream":')
 }

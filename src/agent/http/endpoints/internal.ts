@@ -31,7 +31,8 @@ import {
   SignRequest,
   SignResponse,
 } from '../../../wire/internal-api.ts'
-import { namesHeader, parseNames } from '../../../wire/name-subscriptions.ts'
+import { NameChange, nameLimits, namesHeader, namesRefusal, parseNames } from '../../../wire/name-subscriptions.ts'
+import { NamesChanged, serverApi } from '../../../wire/server-link.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
 import { proxyKey, reportLimits, TrafficReport } from '../../../wire/traffic-report.ts'
 import { denyAllAuthorizer, eitherOf } from '../../../mesh/acl/authorizer.ts'
@@ -196,6 +197,16 @@ async function snapshot(call: Call): Promise<Reply> {
       else response.once('close', onClose)
     },
   }
+}
+
+async function changeNames(call: Call): Promise<Reply> {
+  const { snapshots, others } = call.agent
+  const change = reportOf(call, NameChange)
+  if (snapshots.changeNames(change)) return json({})
+  // Behind a load balancer, another server may have the stream.
+  const answers = await others?.ask(serverApi.names, NamesChanged, change)
+  if ([...(answers?.values() ?? [])].some(each => each.isAccepted)) return json({})
+  throw new MeshError('conflict', namesRefusal)
 }
 
 function isOnHostOfAgent(call: Call): boolean {
@@ -452,6 +463,19 @@ export const internalRoutes: Route[] = [
     relayed: true,
     directOnly,
     plain: true,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/internal/isthmus/names/:proxy',
+    needs: permission('service', 'write', serviceOfProxy),
+    body: 'bytes',
+    bodyLimit: nameLimits.changeBytes,
+    what: 'a sidecar changes the names that its snapshot stream follows',
+    handler: changeNames,
+    takes: [proxyNode],
+    agentLocal: true,
+    relayed: true,
+    directOnly,
   },
   {
     method: 'PUT',

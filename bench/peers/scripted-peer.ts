@@ -1,12 +1,14 @@
 /** The dialing end of a peering, without a cluster behind it. It has a CA of its own, asks for terms, acknowledges everything and exports nothing. */
-import { randomUUID } from 'node:crypto'
+import { createPublicKey, randomUUID } from 'node:crypto'
+import { leafCertificate, newPrivateKey, privateKeyPem } from '../../src/agent/ca/certificate.ts'
 import { defaultConfig, readSettings } from '../../src/agent/ca/configuration.ts'
-import { newRoot } from '../../src/agent/ca/root.ts'
+import { commonNameOf, newRoot } from '../../src/agent/ca/root.ts'
 import type { Link } from '../../src/agent/peering/driver.ts'
 import { heartbeatMs } from '../../src/agent/peering/session-state.ts'
 import { grpcTransport } from '../../src/agent/peering/transport.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { decodeToken } from '../../src/mesh/peering-token.ts'
+import { serviceId } from '../../src/mesh/spiffe.ts'
 import { markOpen } from '../../src/wire/freshness.ts'
 import { PeeringTrustBundle } from '../../src/wire/gen/peering.ts'
 import type { ReplicationMessage } from '../../src/wire/gen/peerstream.ts'
@@ -18,7 +20,7 @@ export class ScriptedPeer {
   readonly #clusterId = randomUUID()
   #link: Link | undefined
   #heartbeat: NodeJS.Timeout | undefined
-  #root: string | undefined
+  #ca: Awaited<ReturnType<typeof newRoot>> | undefined
   #nonce = 0
   #onStored = () => {}
 
@@ -52,12 +54,26 @@ export class ScriptedPeer {
   /** Sends a new root and the previous one. Resolves when the hub has stored them. */
   async rotateRoot(): Promise<void> {
     const nowMs = Math.floor(Date.now() / 1000) * 1000
-    const { root } = await newRoot({ clusterId: this.#clusterId, serial: ++this.#nonce, settings: readSettings(defaultConfig), nowMs })
-    const RootPEMs = [root.rootCert, ...(this.#root ? [this.#root] : [])]
-    this.#root = root.rootCert
+    const ca = await newRoot({ clusterId: this.#clusterId, serial: ++this.#nonce, settings: readSettings(defaultConfig), nowMs })
+    const RootPEMs = [ca, this.#ca].flatMap(each => each?.root.rootCert ?? [])
+    this.#ca = ca
     const bundle = PeeringTrustBundle.encode(PeeringTrustBundle.fromPartial({ TrustDomain: `${this.#clusterId}.consul`, RootPEMs }))
     this.#send(upsert(typeUrls.bundle, resourceIds.bundle, formatNonce(this.#nonce), bundle.finish()))
     await new Promise<void>(resolve => (this.#onStored = resolve))
+  }
+
+  /** The certificate and the key of one of its services, as PEM. */
+  async leaf(service: string): Promise<[string, string]> {
+    const key = await newPrivateKey({ type: 'ec', bits: 256 })
+    const certificate = leafCertificate({
+      serial: ++this.#nonce,
+      spiffeId: serviceId(`${this.#clusterId}.consul`, this.name, service),
+      dnsNames: [],
+      publicKey: createPublicKey(key),
+      signer: { commonName: commonNameOf(this.#ca!.root), key: this.#ca!.key },
+      validity: { notBeforeMs: Date.now() - 60_000, notAfterMs: Date.now() + 86_400_000 },
+    })
+    return [certificate, privateKeyPem(key)]
   }
 
   close(): void {

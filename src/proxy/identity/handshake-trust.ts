@@ -6,6 +6,7 @@ import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
 import { peerOfSni } from '../../mesh/sni.ts'
 import { peekServerName } from '../gateway/sni-peek.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
+import { readBundle } from './peer-identity.ts'
 import { muxProtocol, tcpMuxProtocol } from './tls.ts'
 
 export interface HandshakeTrust {
@@ -17,6 +18,8 @@ export interface HandshakeTrust {
 /** The other groups are named after a peer. */
 const groups = { local: '', all: '*' } as const
 const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
+/** TLS allows 64 KiB for the names, which is about 1,200 roots. With more, every handshake would fail, so a peer must then use its external name. */
+const maxNamesLength = 63 * 1024
 
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
   const local = new Set<RootsPlan>()
@@ -25,22 +28,30 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
     if (roots.peer === '') local.add(roots)
     else byPeer.set(roots.peer, roots)
   }
+  let widest: string | undefined
+  const widestGroup = () => (widest ??= namesLength([...local, ...byPeer.values()]) > maxNamesLength ? groups.local : groups.all)
   return {
     groupOf(received) {
       if (byPeer.size === 0) return groups.local
       const hello = peekServerName(received)
-      if (hello.state !== 'done') return groups.all
+      if (hello.state !== 'done') return widestGroup()
       // A sidecar refuses a peer that comes with the server name of another.
       const peer = peerOfSni(hello.sni, self.trustDomain)
       if (peer !== undefined) return byPeer.has(peer) ? peer : groups.local
       // An isthmus proxy calls a peer only by an external name. Other clients of a peer may use any name.
-      return ownProtocols.some(each => received.includes(each)) ? groups.local : groups.all
+      return ownProtocols.some(each => received.includes(each)) ? groups.local : widestGroup()
     },
     rootPemsOf(group) {
       const ofPeers = group === groups.all ? byPeer.values() : [byPeer.get(group) ?? []].flat()
       return [...local, ...ofPeers].flatMap(({ pems }) => pems)
     },
   }
+}
+
+/** The bytes that the names take in a handshake, estimated from their text. */
+function namesLength(bundles: readonly RootsPlan[]): number {
+  const subjects = bundles.flatMap(({ pems }) => readBundle(pems)).map(({ subject = '' }) => subject)
+  return subjects.reduce((sum, subject) => sum + Buffer.byteLength(subject) + 12 * subject.split('\n').length, 0)
 }
 
 /** True if a caller whom `before` has authenticated may no longer be trusted. Further realms revoke nothing. */

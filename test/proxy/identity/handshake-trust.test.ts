@@ -57,6 +57,13 @@ await t.test('no cached context outlives a root', async t => {
   t.same(await handshake(sidecar, '-noservername'), { named: ['local', 'east'], isServed: false }, 'that of all callers')
 })
 
+await t.test('more roots than a handshake can name do not lock out local callers', async t => {
+  const pems = Array.from({ length: 3000 }, () => northRoot.certPem)
+  west.tell('api-sidecar-proxy', [['roots', 'north', { ...rootsOfNorth(northRoot), pems }]])
+  await until(async () => !(await handshake(sidecar, '-servername', apiInternalSni)).named.includes('east'))
+  t.same(await handshake(sidecar, '-servername', apiInternalSni), { named: ['local'], isServed: false })
+})
+
 await t.test('a gateway that ends TLS names only the roots of the peer in the server name', async t => {
   west.tell('gateway', [['roots', 'north', rootsOfNorth(northRoot)]])
   endAtGateway(scene)

@@ -50,7 +50,8 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
 
 /** The bytes that the names take in a handshake, estimated from their text. */
 function namesLength(bundles: readonly RootsPlan[]): number {
-  const subjects = bundles.flatMap(({ pems }) => readBundle(pems)).map(({ subject = '' }) => subject)
+  // Node returns undefined for an empty subject.
+  const subjects = bundles.flatMap(({ pems }) => readBundle(pems)).map(({ subject }) => subject || '')
   return subjects.reduce((sum, subject) => sum + Buffer.byteLength(subject) + 12 * subject.split('\n').length, 0)
 }
 

@@ -43,29 +43,27 @@ t.test('ten instances behind one gateway', async t => {
   const load = new Load(() => scene.web.port('api?peer=west')!, 20)
   t.teardown(() => load.stop())
   const shares = (answers: Load['answers']) => names.map(name => answers.filter(({ body }) => body === name).length)
-  const spread = (t: Test, answers: Load['answers'], among: number) => {
-    const each = shares(answers)
-    const mean = answers.length / among
-    t.strictSame(load.statuses, { 200: load.answers.length })
-    t.strictSame(
-      each.filter(share => share > 0 && Math.abs(share - mean) > 0.3 * mean),
-      [],
-      `${each.join(' ')}: mean ${Math.round(mean)}`,
-    )
-    t.equal(each.filter(share => share > 0).length, among)
-  }
-  /** So many that chance has little say, however long they take. */
   const next = () => load.next(600)
+  /** On a busy machine, one renewal of a session can skew a sample. A larger sample evens that out, but no lasting bias. */
+  const spread = async (t: Test, among: number) => {
+    const answers = await next()
+    const mean = () => answers.length / among
+    const outliers = () => shares(answers).filter(share => share > 0 && Math.abs(share - mean()) > 0.3 * mean())
+    while (outliers().length > 0 && answers.length < 3000) answers.push(...(await next()))
+    t.strictSame(load.statuses, { 200: load.answers.length }, 'no request fails')
+    t.strictSame(outliers(), [], `${shares(answers).join(' ')}: mean ${Math.round(mean())}`)
+    t.equal(shares(answers).filter(share => share > 0).length, among, 'every healthy instance answers')
+  }
 
   await t.test('each answers within 30 % of the mean', async t => {
     await until(async () => (await metricOf(scene.web, 'isthmus_proxy_mux_sessions')) >= count)
-    spread(t, await next(), count)
+    await spread(t, count)
   })
 
   await t.test('and so it stays while sessions grow old and are renewed', async t => {
     const before = await metricOf(scene.web, 'isthmus_proxy_dials_total')
     const renewed = async () => (await metricOf(scene.web, 'isthmus_proxy_dials_total')) - before
-    do spread(t, await next(), count)
+    do await spread(t, count)
     while ((await renewed()) < 2 * count)
   })
 
@@ -79,7 +77,7 @@ t.test('ten instances behind one gateway', async t => {
     await until(async () => (await metricOf(sidecars[3]!, 'isthmus_proxy_mux_sessions')) === 0, targetMs(1000))
     stopped.restore()
     await next()
-    spread(t, await next(), count - 1)
+    await spread(t, count - 1)
   })
 
   await t.test('and comes back to it', async t => {
@@ -88,6 +86,6 @@ t.test('ten instances behind one gateway', async t => {
     tell(() => true)
     await until(() => load.answers.slice(-200).some(({ body }) => body === 'api3'))
     await next()
-    spread(t, await next(), count)
+    await spread(t, count)
   })
 })

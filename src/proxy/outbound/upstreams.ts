@@ -5,6 +5,7 @@
 import type { CpuShare } from '../io/cpu-share.ts'
 import { changedKeys } from '../../lib/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
+import { RecentMap } from '../../lib/recent-map.ts'
 import { mayImport } from '../../mesh/imports.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Self } from '../../mesh/plan/snapshot.ts'
@@ -19,9 +20,14 @@ export interface RoutedPlan {
   self: Pick<Self, 'service' | 'imports' | 'outgoingTls' | 'outageToleranceMs'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
+  /** Absent or empty unless the proxy calls by name. */
+  names?: ReadonlyMap<string, unknown>
   /** By realm. */
   roots: ReadonlyMap<string, { pems: readonly string[] }>
 }
+
+/** Of the upstreams that are only called by name, this many keep their connections to gateways warm. Each one costs memory, timers and pings. */
+export const byNameLimits = { warmUpstreams: 32 }
 
 interface Held {
   upstream: Upstream
@@ -43,6 +49,7 @@ export class Upstreams {
   readonly #chains = new Map<string, ChainRouter>()
   /** Upstreams that have left the plan and wait for their requests to end. */
   readonly #draining = new Map<Held, NodeJS.Timeout>()
+  readonly #recentlyUsed = new RecentMap<true>(byNameLimits.warmUpstreams)
   #outageToleranceMs: number | undefined
   #applied: { plan: RoutedPlan; identity: ProxyIdentity } | undefined
 
@@ -107,8 +114,19 @@ export class Upstreams {
       ...parts,
       cpuShare: this.#cpuShare,
       outageToleranceMs: () => this.#outageToleranceMs,
+      staysWarm: wasUsed => this.#staysWarm(name, wasUsed),
     })
     this.#held.set(name, { upstream, router: new SingleRoute(upstream) })
+  }
+
+  #staysWarm(name: string, wasUsed: boolean): boolean {
+    const plan = this.#applied?.plan
+    if (!plan?.names?.size) return true
+    // The name of a target begins with that of its chain.
+    const dialled = plan.chains.get(name.split('/', 1)[0]!) ?? plan.upstreams.get(name)
+    if (dialled?.resource.listen) return true
+    if (wasUsed) this.#recentlyUsed.set(name, true)
+    return this.#recentlyUsed.has(name)
   }
 
   #updateChains(chains: RoutedPlan['chains'], before: RoutedPlan['chains'] | undefined, changedTargets: ReadonlySet<string>): void {

@@ -47,6 +47,8 @@ export interface PoolDialer<Lease, Stream> {
   outageToleranceMs?: () => number | undefined
   /** Undefined unless the endpoints are gateways. */
   gateways?(): PoolGateways | undefined
+  /** False if the connections to gateways are to close when they are idle, like others. `wasUsed`: a request has arrived since the last call. */
+  staysWarm?: ((wasUsed: boolean) => boolean) | undefined
 }
 
 export interface PoolGateways {
@@ -92,9 +94,9 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   readonly #streams = new WeakMap<PooledConnection, Stream>()
   readonly #owner: AddressOwner<Lease>
   readonly #run: StickyRun<Lease>
-  /** A request has arrived since the last check, and until when connections are kept warm. */
+  /** A request has arrived since the last check, and the last check that found one. */
   #wasUsed = false
-  #warmUntilMs = 0
+  #usedAtMs = -Infinity
   #key = ''
   #minConnections = 1
   #isClosed = false
@@ -406,9 +408,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   #warmGateways(gateways: PoolGateways | undefined, nowMs: number): Map<AddressConnections<Lease>, Endpoint> {
-    if (this.#wasUsed) this.#warmUntilMs = nowMs + this.#limits.warmMs
+    if (this.#wasUsed) this.#usedAtMs = nowMs
+    const warmMs = gateways && this.#dialer.staysWarm?.(this.#wasUsed) === false ? this.#limits.idleMultiplexedMs : this.#limits.warmMs
     this.#wasUsed = false
-    const endpoints = this.#isClosed || nowMs >= this.#warmUntilMs ? undefined : gateways?.warm
+    const endpoints = this.#isClosed || nowMs >= this.#usedAtMs + warmMs ? undefined : gateways?.warm
     return new Map(endpoints?.map(endpoint => [this.#addressOf(endpoint), endpoint]))
   }
 

@@ -37,6 +37,7 @@ const noneTried: ReadonlySet<string> = new Set()
 export interface UpstreamParts extends DialerParts {
   http2Limits: Http2Limits
   outageToleranceMs?: () => number | undefined
+  staysWarm?: (wasUsed: boolean) => boolean
 }
 
 interface TunnelEnd {
@@ -73,7 +74,7 @@ export class Upstream {
   #isRetired = false
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
-    const { metrics, logger, http2Limits, outageToleranceMs } = parts
+    const { metrics, logger, http2Limits, outageToleranceMs, staysWarm } = parts
     this.#plan = plan
     const { name } = plan
     this.limits = new UpstreamLimits(plan, metrics, logger)
@@ -90,7 +91,7 @@ export class Upstream {
     this.#showTier()
     const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
     const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
-      new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, connection }, own, timers)
+      new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, own, timers)
     if (isHttp2(plan.resource.protocol)) {
       this.#http2 = poolOf((socket, facts) => new Channel(socket, facts, upstreamChannelLimits, http2Limits))
     } else if (plan.resource.protocol === 'http') {

@@ -2,6 +2,7 @@
  * What the first call to a name costs the agent and the caller's sidecar, with 10 and with 1,000 names in use, and what the idle caller costs afterwards.
  * Each name is a redirect to one service, so it has its own upstream and connection. `--build DIST` adds another build to the same rounds.
  */
+import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import { Agent, createServer } from 'node:http'
@@ -11,6 +12,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { freePorts } from '../test/support/free-ports.ts'
 import { call, cliPath, ClusterProcess } from '../test/support/processes.ts'
+import { startTwoClusters, westName } from '../test/support/two-clusters.ts'
 import { forEachOf } from './agent-under-test.ts'
 import { cpuMicros, residentBytes } from './machine/process.ts'
 import { bootstrap, pairedRatio, type Interval } from './path/statistics.ts'
@@ -18,6 +20,8 @@ import { bootstrap, pairedRatio, type Interval } from './path/statistics.ts'
 const { values } = parseArgs({
   options: {
     rounds: { type: 'string', default: '9' },
+    /** `local`; `client`: the callers have a client agent; `peer`: the service is in a peer. */
+    way: { type: 'string', default: 'local' },
     /** Seconds without calls before each measurement of the idle caller. */
     idle: { type: 'string', default: '10,90' },
     build: { type: 'string', multiple: true, default: [] },
@@ -46,24 +50,40 @@ async function startCaller(cluster: ClusterProcess, name: string, inUse: number)
   return { pid: cluster.pid(name), agent, callNew, callUnknown: () => callName(`unknown-${unknown++}`, 502) }
 }
 
-async function startScene(name: string, program: string) {
-  const cluster = await ClusterProcess.start('dc1', {}, {}, program)
-  await cluster.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
+const http = { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } }
+
+async function startLocalService(program: string) {
+  const encrypt = randomBytes(32).toString('base64')
+  const server = await ClusterProcess.start('dc1', { encrypt }, {}, program)
+  await server.api('PUT', '/v1/config', http)
   const Port = (app.address() as AddressInfo).port
-  await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: {} } })
-  await cluster.proxy('api', 'sidecar', '--for', 'api')
-  await forEachOf(manyNames, i =>
-    cluster.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: `name-${i}`, Redirect: { Service: 'api' } }),
-  )
-  const few = await startCaller(cluster, 'few', 10)
-  const many = await startCaller(cluster, 'many', manyNames - (rounds + 1) * callsInRound)
-  return { name, cluster, agentPid: cluster.agent.child.pid!, few, many }
+  await server.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: {} } })
+  await server.proxy('api', 'sidecar', '--for', 'api')
+  const joining = { encrypt, node_name: 'host', server: false, bind_addr: '127.0.0.2', retry_join: [`127.0.0.1:${server.ports.server}`] }
+  const host = values.way === 'client' ? await ClusterProcess.start('dc1', joining, {}, program) : server
+  return { server, host, Redirect: { Service: 'api' }, stop: () => Promise.all([host.stop(), server.stop()]) }
+}
+
+async function startPeerService(program: string) {
+  const clusters = await startTwoClusters({ program })
+  await clusters.allow('*', 'api')
+  await clusters.east.api('PUT', '/v1/config', http)
+  return { server: clusters.east, host: clusters.east, Redirect: { Service: 'api', Peer: westName }, stop: () => clusters.stop() }
+}
+
+async function startScene(name: string, program: string) {
+  const { server, host, Redirect, stop } = await (values.way === 'peer' ? startPeerService : startLocalService)(program)
+  await forEachOf(manyNames, i => server.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: `name-${i}`, Redirect }))
+  const few = await startCaller(host, 'few', 10)
+  const many = await startCaller(host, 'many', manyNames - (rounds + 1) * callsInRound)
+  return { name, stop, agentPids: [...new Set([server, host])].map(each => each.agent.child.pid!), few, many }
 }
 
 type Scene = Awaited<ReturnType<typeof startScene>>
 const scenes = [await startScene('this build', cliPath)]
 for (const build of values.build) scenes.push(await startScene(build, join(resolve(build), 'bin', 'isthmus.js')))
 
+const sum = (all: number[]) => all.reduce((a, b) => a + b)
 const shown = ({ median, low, high }: Interval, digits = 1) => `${median.toFixed(digits)} (${low.toFixed(digits)}-${high.toFixed(digits)})`
 const row = (title: string, cell: (scene: Scene, at: number) => string) => console.log(`| ${title} | ${scenes.map(cell).join(' | ')} |`)
 row('', ({ name }) => name)
@@ -81,17 +101,17 @@ async function measureFirstCalls(title: string, kind: 'callNew' | 'callUnknown')
   for (let round = -1; round < rounds; round++) {
     for (const [at, scene] of scenes.entries()) {
       for (const size of round % 2 === 0 ? (['few', 'many'] as const) : (['many', 'few'] as const)) {
-        const cost = await cpuMs([scene.agentPid, scene[size].pid], async () => {
+        const cost = await cpuMs([scene[size].pid, ...scene.agentPids], async () => {
           for (let i = 0; i < callsInRound; i++) await scene[size][kind]()
         })
         if (round >= 0) costs[at]![size].push(cost.map(ms => ms / callsInRound))
       }
     }
   }
-  const sums = (at: number, size: 'few' | 'many') => costs[at]![size].map(([agent, caller]) => agent! + caller!)
-  row(`${title}, 10 names: ms of agent and caller`, (_, at) => shown(bootstrap(sums(at, 'few'))))
+  const sums = (at: number, size: 'few' | 'many') => costs[at]![size].map(sum)
+  row(`${title}, 10 names: ms of agents and caller`, (_, at) => shown(bootstrap(sums(at, 'few'))))
   row(`${title}, 1,000 names`, (_, at) => shown(bootstrap(sums(at, 'many'))))
-  row('the agent alone', (_, at) => shown(bootstrap(costs[at]!.many.map(([agent]) => agent!))))
+  row('the agents alone', (_, at) => shown(bootstrap(costs[at]!.many.map(each => sum(each.slice(1))))))
   row('1,000 names as a ratio to 10', (_, at) => shown(pairedRatio(sums(at, 'many'), sums(at, 'few')), 2))
 }
 
@@ -104,15 +124,18 @@ async function measureIdle(seconds: number): Promise<void> {
   row('descriptors', ({ many }) => String(readdirSync(`/proc/${many.pid}/fd`).length))
 }
 
-/** Eight clients call unknown names as fast as they are refused. */
-async function measureFlood({ agentPid, many }: Scene): Promise<string> {
-  const untilMs = performance.now() + floodSeconds * 1000
+/** Eight clients call unknown names as fast as they are refused. The first seconds use up the burst of the rate limit, and do not count. */
+async function measureFlood({ agentPids, many }: Scene): Promise<string> {
+  const untilMs = performance.now() + 2 * floodSeconds * 1000
   let calls = 0
   const client = async () => {
     for (; performance.now() < untilMs; calls++) await many.callUnknown()
   }
-  const [ms] = await cpuMs([agentPid], () => Promise.all(Array.from({ length: 8 }, client)))
-  return `${(ms! / floodSeconds).toFixed(0)} for ${(calls / floodSeconds).toFixed(0)} names/s`
+  const clients = Promise.all(Array.from({ length: 8 }, client))
+  await delay(floodSeconds * 1000)
+  calls = 0
+  const ms = sum(await cpuMs(agentPids, () => clients))
+  return `${(ms / floodSeconds).toFixed(0)} for ${(calls / floodSeconds).toFixed(0)} names/s`
 }
 
 try {
@@ -120,7 +143,7 @@ try {
   await measureFirstCalls('unknown name', 'callUnknown')
   const floods: string[] = []
   for (const scene of scenes) floods.push(await measureFlood(scene))
-  row('a stream of unknown names: ms/s of the agent', (_, at) => floods[at]!)
+  row('a stream of unknown names: ms/s of the agents', (_, at) => floods[at]!)
   for (const { few, many } of scenes) for (const { agent } of [few, many]) agent.destroy()
   const idleSinceMs = performance.now()
   for (const seconds of values.idle.split(',').filter(Boolean).map(Number)) {
@@ -128,5 +151,5 @@ try {
     await measureIdle(seconds)
   }
 } finally {
-  await Promise.all(scenes.map(({ cluster }) => cluster.stop()))
+  await Promise.all(scenes.map(({ stop }) => stop()))
 }

@@ -8,6 +8,7 @@ export const benchmarks = {
   shared: at('shared-sidecar', 'CPU and PSS of 20 new sidecars and of `sidecar --all`, beside nginx and Envoy'),
   neighbour: at('noisy-neighbour', 'latency of a quiet service beside a flooded one; needs wrk and h2load'),
   'by-name': at('by-name', 'calls by name, beside listed upstreams; needs root and wrk'),
+  'first-calls': at('first-calls', 'CPU of a first call to a name with 10 and 1,000 names in use, and of the idle caller'),
   wan: at('wan/main', 'calls between clusters over emulated WAN links, beside plain TCP and Envoy; needs root'),
   micro: at('micro/main', 'nanoseconds per decision of the pure functions'),
   control: at('control/main', 'DNS and health queries per CPU-second, and replication to a peer, beside Consul'),

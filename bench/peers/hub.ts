@@ -1,7 +1,7 @@
 /**
  * What one change costs a hub that shares a service with all its peers: CPU of the agent, of the sidecars of that service and of one with a single
  * peer, and of the mesh gateway, less their idle CPU. Each size is a ratio to the previous one in the same round.
- * `--peers 10,100,1000`, `--rounds`, `--build OTHER/dist`.
+ * `--peers 10,100,1000`, `--rounds`, `--build OTHER/dist`; earlier builds accept at most 512 peers.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
@@ -15,7 +15,7 @@ import { ScriptedPeer } from './scripted-peer.ts'
 
 const { values } = parseArgs({
   options: {
-    peers: { type: 'string', default: '10,100' },
+    peers: { type: 'string', default: '10,100,1000' },
     rounds: { type: 'string', default: '21' },
     build: { type: 'string', multiple: true, default: [] },
   },

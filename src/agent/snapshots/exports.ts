@@ -32,8 +32,10 @@ export function exportableNames(builder: SnapshotBuilder, context: SnapshotConte
   return distinct.filter(each => !isSameName(each, neverExported)).sort()
 }
 
-/** Peers whose callers may reach a service: those to which it is exported under its own name, or under a name whose chain leads to it.
- * The caller checks their peerings. */
+/**
+ * Peers whose callers may reach a service: those to which it is exported under its own name, or under a name whose chain leads to it. The result
+ * includes peers without a live peering, which the caller must leave out.
+ */
 export function callersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
   const peers = new Set(listedConsumers(service, builder, context))
   const { tables, datacenter } = context

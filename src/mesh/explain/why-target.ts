@@ -77,7 +77,7 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
       state: 'failed',
       code: 'no-endpoint',
       text: `no instance of ${service} in the mesh matches this target`,
-      next: `register ${service} with a sidecar (Connect.SidecarService), or check the filter of the subset in service-resolver/${service}`,
+      next: `check the name, or register ${service} with a sidecar (Connect.SidecarService); if it has a service-resolver, check the filter of the subset`,
     }
   }
   const text = `${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'} of ${service}, ${healthy} healthy, by the catalog of this agent`

@@ -33,6 +33,7 @@ import { InboundMeter } from './inbound-meter.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
 import type { OutsideService } from './outside-service.ts'
 import { type DecisionLabel, type ProxyMetrics, type RefusalReason, type RequestTallies, type Tally } from '../telemetry/metrics.ts'
+import { linkLimits } from '../link/link-monitor.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { mayRevokeTrust, sidecarTrust } from '../identity/handshake-trust.ts'
@@ -342,10 +343,12 @@ export class Inbound {
 
   #serveMux(socket: TLSSocket, tlsPeer: PeerIdentity, serve: (stream: MuxStream) => ServedConnection): ServedConnection {
     this.#muxSessions += 1
+    const carriesTcp = socket.alpnProtocol === tcpMuxProtocol
+    const defaultToleranceMs = carriesTcp && this.#peerOf(tlsPeer) === '' ? linkLimits.localTcpToleranceMs : undefined
     return serveMux(socket, {
       serve: stream => (this.#quotas.admit(this.#peerOf(tlsPeer), stream, true) ? serve(stream) : this.#countRefusal('limit')),
-      carriesTcp: socket.alpnProtocol === tcpMuxProtocol,
-      outageToleranceMs: () => this.#binding?.plan.self.outageToleranceMs,
+      carriesTcp,
+      outageToleranceMs: () => this.#binding?.plan.self.outageToleranceMs ?? defaultToleranceMs,
       closed: fault => {
         this.#muxSessions -= 1
         if (fault !== '') this.#options.logger.warn({ fault, caller: tlsPeer.uri }, 'multiplexed connection failed')

@@ -28,6 +28,8 @@ export const linkLimits = {
   congestedForMs: 10_000,
   /** The default for the longest network outage that in-flight requests survive. */
   outageToleranceMs: 30_000,
+  /** The default for TCP connections within a cluster, such as database sessions. They last as long as under TCP keep-alive (lib/dial/keep-alive.ts). */
+  localTcpToleranceMs: 75_000,
   /** The RTT is measured this often while there is little traffic. */
   measureEveryMs: 10_000,
   /** A measurement that competed with more bytes may include the connection's own queue. */

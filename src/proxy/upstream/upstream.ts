@@ -15,6 +15,7 @@ import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Dialed, TlsTarget } from './dial.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import { linkLimits } from '../link/link-monitor.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { Probes } from './probes.ts'
 import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
@@ -74,7 +75,7 @@ export class Upstream {
   #isRetired = false
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
-    const { metrics, logger, http2Limits, outageToleranceMs, staysWarm } = parts
+    const { metrics, logger, http2Limits, staysWarm } = parts
     this.#plan = plan
     const { name } = plan
     this.limits = new UpstreamLimits(plan, metrics, logger)
@@ -90,6 +91,7 @@ export class Upstream {
     this.#gauges = metrics.gauges
     this.#showTier()
     const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
+    const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
     const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
       new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, own, timers)
     if (isHttp2(plan.resource.protocol)) {
@@ -227,15 +229,14 @@ export class Upstream {
     const tried = new Set<string>()
     while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
       const first = dialer.pick(tried, hash)
-      const isDirect = dialer.gateways === undefined
-      const take = () => first && this.#tcp!.takeForTunnel(first, isDirect ? 1 : (this.#plan.instances ?? 1))
+      const take = () => first && this.#tcp!.takeForTunnel(first, this.#isLocalTcp ? 1 : (this.#plan.instances ?? 1))
       let lease = take()
       if (lease === undefined && dialer.cpuShare) {
         await dialer.cpuShare.awaitTurn()
         // A session may have opened meanwhile.
         lease = take()
       }
-      if (lease === undefined || !isDirect) return { first, lease }
+      if (lease === undefined || !this.#isLocalTcp) return { first, lease }
       const outcome = await acceptanceOf(lease.stream, this.#plan.resource.connectTimeoutMs)
       if (outcome === 'accepted') return { lease }
       if (outcome === 'timeout') {
@@ -261,6 +262,10 @@ export class Upstream {
     this.#isRetired = true
     this.#gauges.ejected.delete(this.#plan.name)
     this.#gauges.locality.delete(this.#plan.name)
+  }
+
+  get #isLocalTcp(): boolean {
+    return this.#tcp !== undefined && this.#dialer.gateways === undefined
   }
 
   get #pool(): ConnectionPool<UpstreamStream, Socket> | ConnectionPool<Channel, Socket> | ConnectionPool<TcpLease, Socket> {
@@ -292,7 +297,8 @@ export class Upstream {
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
-      isHealthy: endpoint => this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
+      // A host that is cut off fails its checks, but its database sessions may still resume.
+      isHealthy: endpoint => this.#isLocalTcp || this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
       gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp() ? this.#dialer.gateways : undefined),
     }
   }

@@ -6,6 +6,7 @@ import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Self, UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
 import { internalSni } from '../../../src/mesh/sni.ts'
+import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import {
   converse,
   dbId,
@@ -20,6 +21,7 @@ import {
   westDomain,
   westResources,
 } from '../../support/proxy-scene.ts'
+import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 
@@ -78,7 +80,7 @@ async function startCaller(t: Test, ports: number[], more: Partial<UpstreamResou
     while (heard.length < count) heard.push(await echo())
     return heard.sort().join('')
   }
-  return { sidecar, port, hold, leadTo, echo, echoes }
+  return { tell, port, hold, leadTo, echo, echoes }
 }
 
 t.test('short connections need no handshake, and take turns among the instances', async t => {
@@ -109,6 +111,21 @@ t.test('a connection to a host that has vanished goes to another instance', asyn
   a.way.server.close()
   t.strictSame([await caller.echo('1'), await caller.echo('2')], ['b1', 'b2'], 'both connections succeed')
   t.strictSame(a.received, ['!'], 'the app of the silent instance gets none of their bytes')
+})
+
+t.test('an open connection outlasts an outage that would end requests, also while its instance is critical', async t => {
+  const a = await startInstance(t, 'a')
+  const caller = await startCaller(t, [a.way.port])
+  const open = await caller.hold()
+  setLimits(t, linkLimits, { outageToleranceMs: 0, stalledAfterMs: 0 })
+  const restore = a.way.blackOut()
+  const refused = caller.echo()
+  caller.tell([['endpoints', 'db-endpoints', { endpoints: [endpointAt(a.way.port, false)] }]])
+  t.equal(await refused, '', 'a new connection fails meanwhile')
+  restore()
+  open.write('still here')
+  await until(() => open.destroyed || a.received.includes('still here'))
+  t.notOk(open.destroyed, 'the open one continues')
 })
 
 t.test('a connection whose session breaks before it is accepted is repeated', async t => {

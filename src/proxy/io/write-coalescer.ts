@@ -44,20 +44,22 @@ class BlockWrites {
 export class WriteCoalescer {
   private readonly stream: Written
   private readonly coalesces: boolean
+  private readonly minBytes: number
   private block: BlockWrites | undefined
   private corked = false
 
-  /** `coalesces`: pieces wait for others of the same turn. */
-  constructor(stream: Written, coalesces = true) {
+  /** `coalesces`: pieces of at least `minBytes` wait for others of the same turn. */
+  constructor(stream: Written, coalesces = true, minBytes = 0) {
     this.stream = stream
     this.coalesces = coalesces
+    this.minBytes = minBytes
   }
 
   /** Returning false means to wait for `drain`. */
   write(bytes: Buffer): boolean {
     const { stream } = this
     if (stream.coalesces === true) return stream.write(bytes)
-    if (this.coalesces && !this.corked && bytes.length < blockBytes) {
+    if (this.coalesces && !this.corked && bytes.length >= this.minBytes && bytes.length < blockBytes) {
       this.corked = true
       stream.cork()
       setImmediate(this.flush)

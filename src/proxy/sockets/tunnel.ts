@@ -11,12 +11,15 @@ import type { SharedBufferReader } from '../../lib/node-internals/read-buffer.ts
 import { resetStream } from '../io/reset-stream.ts'
 import { WriteCoalescer } from '../io/write-coalescer.ts'
 import { readAfterFailedWrite } from '../io/write-failure.ts'
+import { MuxStream } from '../mux/stream.ts'
 
 /**
  * A reset discards what the system has not sent yet. A tunnel that lingers sends it once nothing was written for `quietMs`, at the latest
  * `limitMs` after a side broke.
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
+/** A shorter piece of a multiplexed TCP connection is most likely a whole message, so it does not wait for others. */
+const transferPieceBytes = 4096
 const noBytes = Buffer.alloc(0)
 
 export interface Tunnel {
@@ -76,8 +79,9 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     const reader: ByteStream & SharedBufferReader = side
     reader.acceptsSharedBuffer = true
     resetOnCrash(side)
-    // Only TLS sockets deliver several pieces in one turn of the event loop.
-    const writer = new WriteCoalescer(other, side instanceof TLSSocket)
+    // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
+    const isStream = side instanceof MuxStream && side.lingers
+    const writer = new WriteCoalescer(other, isStream || side instanceof TLSSocket, isStream ? transferPieceBytes : 0)
     let pacing: NodeJS.Timeout | undefined
     const paced = () => {
       pacing = undefined

@@ -4,6 +4,7 @@
  * in another trust domain, two owners of one SNI) are refused and listed in `problems`; the rest of the plan works.
  */
 import { changedKeys, patched } from '../../lib/map-versions.ts'
+import { isSameJson } from '../../lib/same-json.ts'
 import { compileIntentions, type Authorizer } from '../authorize.ts'
 import {
   defaultBalance,
@@ -485,7 +486,7 @@ function compileUpstream(
   if (hasSameEndpoints && before.version === version) return before
   const endpoints = source?.endpoints ?? []
   const balance = value.balance ?? defaultBalance
-  const keepsPicker = hasSameEndpoints && JSON.stringify(before.resource.balance) === JSON.stringify(value.balance)
+  const keepsPicker = hasSameEndpoints && isSameJson(before.resource.balance, value.balance)
   return {
     name,
     resource: value,

@@ -171,7 +171,7 @@ export class SnapshotBuilder extends ReadSet {
     return { resources: [...amended, ...resources], topics: added.flatMap(part => part.topics) }
   }
 
-  /** Of several parts with the same resource, the first counts. */
+  /** Whether the snapshot has this part's copy of a resource. If several parts build the same resource, it has the copy of the first. */
   #isInUse(resource: Resource): boolean {
     return this.#resources.get(resourceKey(resource)) === resource
   }

@@ -167,7 +167,7 @@ export class SnapshotStream {
     return lines
   }
 
-  /** The same for a complete set, with deletions. */
+  /** Returns the unsent resources of a complete snapshot, and deletions for those that it no longer has. */
   #difference(resources: readonly Resource[]): Resource[] {
     const lines = this.#unsent(resources)
     if (this.#sent.size === resources.length) return lines

@@ -77,7 +77,7 @@ export class Terminator {
   #plan: GatewayPlan | undefined
   #identity: ProxyIdentity | undefined
 
-  /** It is given only connections with a server name of `peer`. */
+  /** A terminator trusts only the roots of `peer`, so the caller must pass it only connections with a server name of that peer. */
   constructor(peer: string, options: TerminatorOptions) {
     this.#peer = peer
     this.#options = options

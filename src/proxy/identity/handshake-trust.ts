@@ -15,10 +15,10 @@ export interface HandshakeTrust {
   rootPemsOf(group: string): readonly string[]
 }
 
-/** The other groups are named after a peer. */
+/** Groups of callers that share a TLS context. Each peer also has a group, with the peer's name. */
 const groups = { local: '', all: '*' } as const
 const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
-/** TLS allows 64 KiB for the names, which is about 1,200 roots. With more, every handshake would fail, so a peer must then use its external name. */
+/** TLS allows 64 KiB for the names of accepted roots, which is about 1,200 roots. With more, every handshake would fail, so a peer must then use its external name. */
 const maxNamesLength = 63 * 1024
 
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {

@@ -26,7 +26,7 @@ export interface RoutedPlan {
   roots: ReadonlyMap<string, { pems: readonly string[] }>
 }
 
-/** Of the upstreams that are only called by name, this many keep their connections to gateways warm. Each one costs memory, timers and pings. */
+/** Limits how many upstreams without a listener keep idle connections to gateways open, because each costs memory, timers and pings. */
 export const byNameLimits = { warmUpstreams: 32 }
 
 interface Held {

@@ -75,7 +75,7 @@ export class UpstreamDialer {
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   #plan!: UpstreamPlan
   #plainTcpUntilMs = 0
-  /** The same for each endpoint that is no gateway. */
+  /** For each endpoint that is not a gateway, the time until which its TCP connections are not multiplexed. */
   readonly #plainEndpoints = new WeakMap<Endpoint, number>()
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined

@@ -46,7 +46,7 @@ interface TunnelEnd {
   readonly endpoint: Endpoint
 }
 
-/** Sessions that may fail to accept a TCP connection before it gets a new connection. */
+/** Endpoints whose open sessions are tried for one TCP connection, before the proxy dials a new mTLS connection. */
 const maxStreamAttempts = 3
 /** The second time is for connections that were being opened at the first. */
 const leaveAfterMs = [500, 3000]

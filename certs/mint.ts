@@ -11,8 +11,8 @@ import { leafCertificate, newPrivateKey, privateKeyPem, type Signer } from '../s
 import { defaultConfig, readSettings } from '../src/agent/ca/configuration.ts'
 import { commonNameOf, newRoot } from '../src/agent/ca/root.ts'
 import { messageOf } from '../src/lib/errors.ts'
-import { peeringServerName } from '../src/mesh/sni.ts'
-import { serverId, serviceId } from '../src/mesh/spiffe.ts'
+import { peeringServerName } from '../src/mesh/names/sni.ts'
+import { serverId, serviceId } from '../src/mesh/names/spiffe.ts'
 
 interface Wish {
   directory: string

@@ -41,7 +41,7 @@ async function errors() {
 
 /** `cells` returns undefined for a reason that is not in this table. */
 async function reasons(head, cells) {
-  const { failureReasons } = await load('mesh/failure-reasons.js')
+  const { failureReasons } = await load('mesh/records/failure-reasons.js')
   return table(
     head,
     [...failureReasons].flatMap(([name, row]) => (cells(row) ? [[code(name), ...cells(row)]] : [])),
@@ -116,7 +116,7 @@ async function metrics(which) {
   const { dnsMetrics } = await load('agent/dns/metrics.js')
   const { nameMetrics } = await load('agent/client/dns/names.js')
   const { memberMetrics } = await load('agent/members/roster.js')
-  const { serverMetrics } = await load('agent/http/endpoints/server-metrics.js')
+  const { serverMetrics } = await load('agent/http/endpoints/agent/server-metrics.js')
   const { joinMetrics } = await load('agent/members/admission.js')
   const { expiryGauge } = await load('agent/tls/certificate-expiry.js')
   const { meshMetrics } = await load('agent/traffic/metrics.js')

@@ -1,4 +1,4 @@
-// After each change of a source file, runs the given unit tests and then checks the types: `npm run watch -- test/lib/hcl.test.ts`. Without a test, it builds.
+// After each change of a source file, runs the given unit tests and then checks the types: `npm run watch -- test/lib/text/hcl.test.ts`. Without a test, it builds.
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { watch } from 'node:fs'

@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
-import { whyCodes } from '../src/mesh/failure-reasons.ts'
+import { whyCodes } from '../src/mesh/records/failure-reasons.ts'
 import { cliPath } from './support/processes.ts'
 
 const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclude-standard'], { encoding: 'utf8' })

@@ -22,6 +22,7 @@ const table: Row[] = [
     packages: ['node:*', 'pino', 'prom-client', 'zod', 'node-forge', 're2js', 'yaml'],
     why: 'the floor: knows nothing of meshes',
   },
+  { at: 'src/agent/lib', src: ['src/lib'], packages: ['node:*'], why: 'like lib, but only the agent needs it; all its folders may' },
   { at: 'src/mesh', src: ['src/lib'], packages: ['zod', 're2js'], why: 'nouns and decisions: pure, no sockets, no timers, no node:' },
   {
     at: 'src/wire',
@@ -335,7 +336,7 @@ t.test('each folder imports only what its row in the table allows', t => {
     }
     for (const name of importsOf(path)) {
       const allowed = name.startsWith('src/')
-        ? within(name, row.at) || row.src.some(folder => within(name, folder))
+        ? [row.at, ...row.src, ...(within(path, 'src/agent') ? ['src/agent/lib'] : [])].some(folder => within(name, folder))
         : row.packages.includes(name.startsWith('node:') ? 'node:*' : packageOf(name)) || row.packages.includes(name)
       if (!allowed) t.fail(`${path} imports ${name}, which ${row.at} (${row.why}) must not`)
     }
@@ -343,6 +344,34 @@ t.test('each folder imports only what its row in the table allows', t => {
   t.pass(`${table.length} rows`)
   t.end()
 })
+
+/** The subfolders of a folder, lowest first: each imports only those before it. `.` stands for the files beside them. */
+const layers = {
+  'src/mesh':
+    'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain',
+  'src/proxy':
+    'link keys io mux sockets http1 telemetry http2 identity upstream control quotas outbound inbound terminating gateway edge by-name capture . shared',
+}
+
+for (const [folder, list] of Object.entries(layers)) {
+  t.test(`imports within ${folder} point one way`, t => {
+    const order = list.split(' ')
+    const layerOf = (path: string) => order.indexOf(dirname(path).split('/')[2] ?? '.')
+    const files = sources.filter(path => within(path, folder))
+    t.same(
+      files.filter(path => layerOf(path) < 0),
+      [],
+      'each file is in a layer',
+    )
+    const upward = files.flatMap(path =>
+      importsOf(path)
+        .filter(name => within(name, folder) && layerOf(name) > layerOf(path))
+        .map(name => `${path} imports ${name}`),
+    )
+    t.same(upward, [], 'no file imports a higher layer')
+    t.end()
+  })
+}
 
 t.test('the web UI takes only types from src/mesh, and makes no markup of text', t => {
   const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/|innerHTML|insertAdjacentHTML/im

@@ -12,9 +12,9 @@ import { NameAwaited } from '../../src/agent/dns/names.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { Registry } from '../../src/lib/metrics.ts'
-import { HealthCheck } from '../../src/mesh/check.ts'
-import { Node } from '../../src/mesh/node.ts'
-import { NodeService } from '../../src/mesh/service.ts'
+import { HealthCheck } from '../../src/mesh/catalog/check.ts'
+import { Node } from '../../src/mesh/catalog/node.ts'
+import { NodeService } from '../../src/mesh/catalog/service.ts'
 import { internalApi, proxyNode } from '../../src/wire/internal-api.ts'
 
 export interface Task {

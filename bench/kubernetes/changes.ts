@@ -9,7 +9,7 @@ import { coalesceMs } from '../../src/agent/snapshots/snapshots.ts'
 import type { TokenView } from '../../src/agent/snapshots/token-tables.ts'
 import { Closing } from '../../src/lib/closing.ts'
 import { compile, resourceKey, type Plan } from '../../src/mesh/plan/plan.ts'
-import type { Resource, SnapshotLine } from '../../src/mesh/plan/snapshot.ts'
+import type { Resource, SnapshotLine } from '../../src/mesh/snapshot/snapshot.ts'
 import { startScene } from '../../test/kubernetes/scene.ts'
 import { eventually } from '../../test/support/until.ts'
 

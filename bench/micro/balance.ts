@@ -1,10 +1,10 @@
 /** Endpoint selection: a pick of each policy among 100 and 1,000 endpoints, and the cost of creating a picker after a change. */
-import { balancePolicies, defaultBalance, defaultOutlierLimits, HashPolicy, type Balance } from '../../src/mesh/balance/config.ts'
+import { balancePolicies, defaultBalance, defaultOutlierLimits, HashPolicy, type Balance } from '../../src/mesh/routing/balance-settings.ts'
 import { mix } from '../../src/mesh/balance/hash.ts'
 import { Outlier } from '../../src/mesh/balance/outlier.ts'
 import { pickerOf } from '../../src/mesh/balance/policy.ts'
 import { RequestHash, type Affinity } from '../../src/mesh/balance/request-hash.ts'
-import type { Endpoint } from '../../src/mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Case } from './measure.ts'
 
 const sizes = [100, 1000] as const

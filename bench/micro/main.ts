@@ -1,6 +1,6 @@
 /**
  * Measures pure functions in nanoseconds. `node dist/bench/micro/main.js [FILE]` prints a table, and writes it as JSON if a file is given. Times depend on the
- * machine. test/mesh/cost.test.ts checks that a decision costs the same with ten thousand intentions as with ten.
+ * machine. test/mesh/plan/cost.test.ts checks that a decision costs the same with ten thousand intentions as with ten.
  */
 import { existsSync, writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'

@@ -1,7 +1,8 @@
 /** Authorization and routing decisions of a sidecar, with few and many intentions. */
-import type { Decision, HttpFacts } from '../../src/mesh/authorize.ts'
+import type { Decision } from '../../src/mesh/authorization/authorize.ts'
+import type { HttpFacts } from '../../src/mesh/match/http-facts.ts'
 import type { SidecarPlan } from '../../src/mesh/plan/plan.ts'
-import { names } from '../../src/mesh/plan/snapshot.ts'
+import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Case } from './measure.ts'
 import { callerOf, crowded, crowdedCaller, planOf, planWith } from './plans.ts'
 

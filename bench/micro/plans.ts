@@ -1,9 +1,9 @@
 /** Creates plans with a given number of intentions and upstreams. */
-import type { Principal } from '../../src/mesh/authorize.ts'
+import type { Principal } from '../../src/mesh/authorization/authorize.ts'
 import { compile, resourceKey, type Resources, type SidecarPlan } from '../../src/mesh/plan/plan.ts'
-import { externalSni } from '../../src/mesh/sni.ts'
-import { names, type Resource } from '../../src/mesh/plan/snapshot.ts'
-import { parseSpiffeId, serviceId } from '../../src/mesh/spiffe.ts'
+import { externalSni } from '../../src/mesh/names/sni.ts'
+import { names, type Resource } from '../../src/mesh/snapshot/snapshot.ts'
+import { parseSpiffeId, serviceId } from '../../src/mesh/names/spiffe.ts'
 
 const own = 'aaaaaaaa-0000-0000-0000-000000000001.consul'
 const east = 'bbbbbbbb-0000-0000-0000-000000000002.consul'

@@ -1,10 +1,10 @@
 /** Routing decisions: finding the route among few and many, and all decisions for one request: authorization, route, split and endpoint. */
-import { authorizerLimits } from '../../src/mesh/authorize.ts'
+import { authorizerLimits } from '../../src/mesh/authorization/authorize.ts'
 import { configEntryKinds } from '../../src/mesh/config/config-entry.ts'
 import { compileChain } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import { chooseSplit, compileRouting, route, type RoutingPlan } from '../../src/mesh/routing/routing.ts'
-import type { RouteFacts } from '../../src/mesh/routing/route-table.ts'
-import { names } from '../../src/mesh/plan/snapshot.ts'
+import type { RouteFacts } from '../../src/mesh/match/http-facts.ts'
+import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Case } from './measure.ts'
 import { callerOf, planOf } from './plans.ts'
 

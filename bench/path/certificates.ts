@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { leafCertificate, newPrivateKey, privateKeyPem } from '../../src/agent/ca/certificate.ts'
 import { defaultConfig, readSettings } from '../../src/agent/ca/configuration.ts'
 import { commonNameOf, newRoot } from '../../src/agent/ca/root.ts'
-import { serviceId } from '../../src/mesh/spiffe.ts'
+import { serviceId } from '../../src/mesh/names/spiffe.ts'
 
 export interface Identity {
   spiffeId: string

@@ -1,5 +1,5 @@
 /** Starts an agent: loads its configuration, has server-agent.ts or client-agent.ts wire its parts, and starts its listeners. Each role loads only its own file. */
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Clock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'

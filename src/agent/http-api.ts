@@ -1,6 +1,6 @@
 /** Starts the HTTP API of an agent: over HTTP, over HTTPS, or both, on every address that the configuration names. */
 import { hostname } from 'node:os'
-import { hostPort } from '../lib/address.ts'
+import { hostPort } from '../lib/net/address.ts'
 import type { Clock } from '../lib/clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import type { Logger } from '../lib/log.ts'

@@ -2,10 +2,10 @@
  * Keeps a server with a wrong datacenter from beginning a cluster of its own beside the one that it is to join: in the store that servers share, each
  * datacenter has a place of its own, which is empty then. Servers that the configuration names say which datacenter they are in.
  */
-import { abortAfter } from '../lib/abort.ts'
-import { hostPort } from '../lib/address.ts'
+import { abortAfter } from '../lib/time/abort.ts'
+import { hostPort } from '../lib/net/address.ts'
 import { MeshError } from '../lib/errors.ts'
-import { parseSpiffeId } from '../mesh/spiffe.ts'
+import { parseSpiffeId } from '../mesh/names/spiffe.ts'
 import { dial, type ServerAddress } from './client/link/dial.ts'
 
 /** Servers that start together do not answer each other yet, so nobody waits long for them. */

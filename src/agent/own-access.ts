@@ -1,18 +1,18 @@
 /**
  * Access of the agent's own user. With `secure = true` the agent has a management token, kept beside its data, and leaves what programs of the
- * same user need in their home directory (lib/own-agents.ts).
+ * same user need in their home directory (lib/host/own-agents.ts).
  */
 import { randomUUID } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import { OwnAgentFolder } from '../lib/own-agents.ts'
-import { createFiles, replaceFile } from '../lib/replace-file.ts'
-import { shellWord } from '../lib/shell-word.ts'
+import { OwnAgentFolder } from '../lib/host/own-agents.ts'
+import { createFiles, replaceFile } from '../lib/host/replace-file.ts'
+import { shellWord } from '../lib/text/shell-word.ts'
 import type { AclSettings } from '../mesh/acl/settings.ts'
 import type { AclTables } from './acl/acl-tables.ts'
 import type { ListenerAuthority } from './client/link/node-authority.ts'

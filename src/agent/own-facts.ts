@@ -1,9 +1,9 @@
 /** What an agent says of itself: to clients of its API, and in the catalog. */
-import { hostPort, isLoopbackHost } from '../lib/address.ts'
+import { hostPort, isLoopbackHost } from '../lib/net/address.ts'
 import type { Clock } from '../lib/clock.ts'
 import { version } from '../lib/version.ts'
-import type { Node } from '../mesh/node.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import type { Node } from '../mesh/catalog/node.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentConfig } from './config/load.ts'
 import { consulVersion, type AgentFacts } from './http/parts.ts'
 

@@ -1,7 +1,7 @@
 /** Resolves recursors that are configured by name. Runs when the agent starts and when it reloads. */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { hostPort } from '../lib/address.ts'
+import { hostPort } from '../lib/net/address.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 

@@ -4,8 +4,8 @@
  */
 import { setMaxListeners } from 'node:events'
 import { request as sendRequest, type IncomingMessage } from 'node:http'
-import { hostPort } from '../lib/address.ts'
-import { ChangeSignal } from '../lib/change-signal.ts'
+import { hostPort } from '../lib/net/address.ts'
+import { ChangeSignal } from './lib/change-signal.ts'
 import type { Clock } from '../lib/clock.ts'
 import { messageOf, MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'

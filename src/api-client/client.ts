@@ -3,12 +3,12 @@
  * text and the next step, and never contain a token.
  */
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { messageOf } from '../lib/errors.ts'
-import { readLimited } from '../lib/read-limited.ts'
+import { readLimited } from '../lib/net/read-limited.ts'
 import { UserError } from '../lib/user-error.ts'
-import type { UserStreams } from '../lib/user-input.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import type { UserStreams } from '../lib/host/user-input.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
 import { requestAgent } from './request.ts'

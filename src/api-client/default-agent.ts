@@ -4,7 +4,7 @@
  */
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
-import { findOwnAgent, ownAgents } from '../lib/own-agents.ts'
+import { findOwnAgent, ownAgents } from '../lib/host/own-agents.ts'
 import { UserError } from '../lib/user-error.ts'
 import { fromEnvironment, type HttpFlags, type Environment } from './settings.ts'
 

@@ -5,7 +5,7 @@
 import type { Agent as HttpConnections, ClientRequest, IncomingMessage } from 'node:http'
 import { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
 import { appSettingsHeader, exposesChecksHeader, proxyNode } from '../wire/internal-api.ts'

@@ -1,10 +1,10 @@
 /** Starts a request to an agent. Commands and proxies get its address, TLS settings and credentials from here. */
 import type { ClientRequest, OutgoingHttpHeaders, RequestOptions } from 'node:http'
-import { hostOfUrl } from '../lib/address.ts'
-import type { AgentAddress } from '../lib/agent-address.ts'
-import { tlsConnectionOptions } from '../lib/client-tls.ts'
+import { hostOfUrl } from '../lib/net/address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
+import { tlsConnectionOptions } from '../lib/tls/client-tls.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
-import { unrefInApp } from '../lib/unref-sockets.ts'
+import { unrefInApp } from '../lib/net/unref-sockets.ts'
 import { currentToken } from './token.ts'
 
 /** Throws if a TLS file cannot be used. */

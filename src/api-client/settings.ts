@@ -1,9 +1,9 @@
 /** Resolves the agent's address, TLS settings, token and partition from flags and the environment, in Consul's order. */
-import type { AgentAddress } from '../lib/agent-address.ts'
-import type { ClientTls } from '../lib/client-tls.ts'
-import { findOwnAgent, withCaOfUser } from '../lib/own-agents.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
+import type { ClientTls } from '../lib/tls/client-tls.ts'
+import { findOwnAgent, withCaOfUser } from '../lib/host/own-agents.ts'
 import { UserError } from '../lib/user-error.ts'
-import { partitionNameProblem } from '../mesh/partition-name.ts'
+import { partitionNameProblem } from '../mesh/names/partition-name.ts'
 import type { Dialled } from './errors.ts'
 import { checkToken } from './token.ts'
 

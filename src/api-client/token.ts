@@ -1,9 +1,9 @@
 /** Reads the token of a client. A token file may be replaced while a proxy runs, so it is read for each request. */
 import { statSync } from 'node:fs'
-import type { AgentAddress } from '../lib/agent-address.ts'
-import { decodeText } from '../lib/text-file.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
+import { decodeText } from '../lib/text/text-file.ts'
 import { UserError } from '../lib/user-error.ts'
-import { readFile } from '../lib/user-input.ts'
+import { readFile } from '../lib/host/user-input.ts'
 
 /** The last token of each file, by path. */
 const lastTokens = new Map<string, string>()

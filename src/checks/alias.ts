@@ -1,5 +1,5 @@
 /** An alias check: as healthy as the checks of another service, including those of its node. */
-import type { CheckStatus, HealthCheck } from '../mesh/check.ts'
+import type { CheckStatus, HealthCheck } from '../mesh/catalog/check.ts'
 import type { CheckRunner, Outcome, Report } from './poll.ts'
 
 /** The service that an alias follows: its checks, whether it exists, and notification of changes. */

@@ -1,9 +1,9 @@
 /** Keeps a check that another host registered from connecting to anything but that host. Every probe asks here before each connection. */
 import { once } from 'node:events'
 import { systemResolver } from '../lib/dial/resolver.ts'
-import { isOwnAddress, isSameAddress } from '../lib/own-addresses.ts'
-import { shortageOf } from '../lib/resource-shortage.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
+import { isOwnAddress, isSameAddress } from '../lib/net/own-addresses.ts'
+import { shortageOf } from './resource-shortage.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
 
 /** Returns the host to connect to. For a confined check that is an IP address, so that a second lookup cannot lead elsewhere. */
 export async function permittedHost({ confinedTo }: CheckDefinition, host: string, over: AbortSignal): Promise<string> {

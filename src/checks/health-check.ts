@@ -1,6 +1,6 @@
 /** Builds the catalog's record of a check from its definition. */
 import { formatDuration } from '../lib/duration.ts'
-import type { CheckDefinition, HealthCheck } from '../mesh/check.ts'
+import type { CheckDefinition, HealthCheck } from '../mesh/catalog/check.ts'
 import { typeOf } from './probes.ts'
 
 /** Builds the check of a definition. For checks within a service, absent members are not printed. */

@@ -1,7 +1,7 @@
 /** Checks over HTTP/2: H2PING passes when a ping is answered; gRPC uses the standard health service. */
 import http2, { type ClientHttp2Session } from 'node:http2'
 import { messageOf } from '../lib/errors.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { dial, tlsOptions, withDeadline } from './connect.ts'
 import { failure, type Outcome } from './poll.ts'
 

@@ -2,8 +2,8 @@
 import type { Clock, Timer } from '../lib/clock.ts'
 import { timerDelay } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
-import { shortageOf } from '../lib/resource-shortage.ts'
-import type { CheckDefinition, CheckStatus } from '../mesh/check.ts'
+import { shortageOf } from './resource-shortage.ts'
+import type { CheckDefinition, CheckStatus } from '../mesh/catalog/check.ts'
 
 export interface Outcome {
   status: CheckStatus

@@ -1,8 +1,8 @@
 /** Selects the probe of a check by the members of its definition. */
 import { noteOnRefusal } from '../lib/dial/listeners.ts'
 import type { Loopback } from '../lib/dial/loopback.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
-import { isAliasCheck } from '../mesh/registration.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
+import { isAliasCheck } from '../mesh/catalog/registration.ts'
 import { parseAddress } from './connect.ts'
 import { checkHttp } from './http.ts'
 import { checkGrpc, checkH2Ping } from './http2.ts'

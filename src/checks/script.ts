@@ -6,7 +6,7 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import type { Readable } from 'node:stream'
 import { formatDuration, timerDelay } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { withDeadline } from './connect.ts'
 import { defaultOutputSize, failure, type Outcome } from './poll.ts'
 

@@ -1,8 +1,8 @@
 /** A TCP check: passes when a connection succeeds within the timeout, with TCPUseTLS including the TLS handshake. Nothing is sent. */
-import { hostPort } from '../lib/address.ts'
+import { hostPort } from '../lib/net/address.ts'
 import { appCheckName, ipv4Loopback, type Loopback } from '../lib/dial/loopback.ts'
 import { messageOf } from '../lib/errors.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { dial, parseAddress, tlsOptions, withDeadline } from './connect.ts'
 import { failure, type Outcome } from './poll.ts'
 

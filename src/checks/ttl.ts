@@ -1,7 +1,7 @@
 /** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical, unless this process had no descriptor to accept one. */
 import type { Clock, Timer } from '../lib/clock.ts'
-import { afterRunningFor } from '../lib/process-pause.ts'
-import { descriptorWatch } from '../lib/resource-shortage.ts'
+import { afterRunningFor } from '../lib/time/process-pause.ts'
+import { descriptorWatch } from './resource-shortage.ts'
 import type { CheckRunner, Report } from './poll.ts'
 
 export class Ttl implements CheckRunner {

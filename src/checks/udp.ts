@@ -4,7 +4,7 @@
  */
 import dgram from 'node:dgram'
 import { messageOf } from '../lib/errors.ts'
-import type { CheckDefinition } from '../mesh/check.ts'
+import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { permittedHost } from './confinement.ts'
 import { parseAddress, withDeadline } from './connect.ts'
 import { failure, type Outcome } from './poll.ts'

@@ -2,7 +2,7 @@
 import { InvalidArgumentError } from 'commander'
 import { createServer } from 'node:net'
 import { UserError } from '../lib/user-error.ts'
-import { hostPort, isLoopbackHost, type HostPort } from '../lib/address.ts'
+import { hostPort, isLoopbackHost, type HostPort } from '../lib/net/address.ts'
 
 /** Parses a flag for commander. */
 export function parseHostPort(text: string): HostPort {

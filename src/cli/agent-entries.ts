@@ -1,7 +1,7 @@
 /** Reads the config entries of an agent, and the other data that decisions about calls depend on. */
 import { doing } from '../api-client/errors.ts'
 import { UserError } from '../lib/user-error.ts'
-import { EntrySet, readEntry } from '../mesh/explain/entry-set.ts'
+import { EntrySet, readEntry } from '../mesh/validation/entry-set.ts'
 import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.ts'
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'

@@ -5,7 +5,7 @@ import { parseKeys, readKeyFile, type ClusterKey } from '../agent/store/cluster-
 import { messageOf } from '../lib/errors.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { UserError } from '../lib/user-error.ts'
-import { readFile } from '../lib/user-input.ts'
+import { readFile } from '../lib/host/user-input.ts'
 
 export interface FoundKeys {
   file: string

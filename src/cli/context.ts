@@ -1,7 +1,7 @@
 /** The environment and standard streams of a command. Tests pass their own. */
 import { StringDecoder } from 'node:string_decoder'
 import type { WriteStream } from 'node:tty'
-import { visibleLines } from '../lib/escaped-text.ts'
+import { visibleLines } from '../lib/text/escaped-text.ts'
 import { inheritedDescriptors } from './process/inherited-descriptors.ts'
 
 export interface CliContext {

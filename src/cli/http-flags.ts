@@ -1,7 +1,7 @@
 /** The flags by which a command names its agent. */
 import type { Command } from 'commander'
 import type { HttpFlags } from '../api-client/settings.ts'
-import { shellWord } from '../lib/shell-word.ts'
+import { shellWord } from '../lib/text/shell-word.ts'
 import { partitionOption } from './partition-flag.ts'
 
 /**

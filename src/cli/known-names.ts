@@ -2,10 +2,10 @@
  * Notes on names that the cluster does not know. A rule may name a service or a peering that comes later, so a mistyped name is no error.
  * Says nothing about lists that the token may not read whole.
  */
-import { nearName } from '../lib/near-name.ts'
-import { shellWord } from '../lib/shell-word.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
-import { isSameName } from '../mesh/service-name.ts'
+import { nearName } from '../lib/text/near-name.ts'
+import { shellWord } from '../lib/text/shell-word.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
+import { isSameName } from '../mesh/names/service-name.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import type { CliContext } from './context.ts'
 

@@ -1,10 +1,10 @@
 /** The flags with which the app of a sidecar calls services that its registration does not list. */
 import { InvalidArgumentError, type Command } from 'commander'
-import type { HostPort } from '../lib/address.ts'
+import type { HostPort } from '../lib/net/address.ts'
 import { parseServiceName } from '../mesh/explain/why-report.ts'
-import { parseMeshName } from '../mesh/mesh-names.ts'
-import { names } from '../mesh/plan/snapshot.ts'
-import { nameKey } from '../mesh/service-name.ts'
+import { parseMeshName } from '../mesh/plan/mesh-names.ts'
+import { names } from '../mesh/snapshot/snapshot.ts'
+import { nameKey } from '../mesh/names/service-name.ts'
 import { parseLoopback } from './address.ts'
 
 export interface NameFlags {

@@ -1,5 +1,5 @@
 /** The partition in which an agent runs the requests of a command, for commands that have to write its name. */
-import { defaultPartition } from '../mesh/partition-name.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentClient } from '../api-client/client.ts'
 
 /** Follows the agent's order: the partition that the command names, that of its token, that of the agent. */

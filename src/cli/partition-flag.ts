@@ -1,7 +1,7 @@
 /** `--partition`. Every command of the API has it; those of the whole cluster or of one agent take only `default`, and ignore the environment. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { partitionProblem } from '../api-client/settings.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 
 /** By the first words of commands: why they have no partition. */
 const withoutPartition: readonly [words: RegExp, reason: string][] = [

@@ -8,8 +8,8 @@ import type { ServiceSource } from '../registration/service-file.ts'
 import { parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
-import { memberMeta } from '../mesh/service-name.ts'
-import { isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/config/source-address.ts'
+import { memberMeta } from '../mesh/names/service-name.ts'
+import { isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
 
 export interface ServiceFlags {
   service?: string

@@ -1,5 +1,5 @@
 /** Warns when nothing listens at the address of the service, as after a wrong `port` in its file. */
-import { hostPort } from '../lib/address.ts'
+import { hostPort } from '../lib/net/address.ts'
 import type { Logger } from '../lib/log.ts'
 import { AppAddress } from '../proxy/inbound/app-address.ts'
 import type { App } from '../proxy/inbound/app-dialer.ts'

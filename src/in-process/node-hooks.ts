@@ -5,7 +5,7 @@
 import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
 import { Server, Socket } from 'node:net'
-import type { UpstreamName } from '../mesh/plan/snapshot.ts'
+import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 import { memoryEndOf } from './memory-socket.ts'
 import { nameOfStandIn, standInFor } from './stand-ins.ts'
 import { meshNameIn, takeConnection, unknownName, type Destination, type UpstreamPorts } from './upstream-ports.ts'

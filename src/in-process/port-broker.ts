@@ -5,7 +5,7 @@
 import { randomUUID, timingSafeEqual } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type AddressInfo, type Socket } from 'node:net'
-import { LineReader } from '../lib/line-reader.ts'
+import { LineReader } from '../lib/text/line-reader.ts'
 import type { NameResolver } from '../proxy/by-name/name-resolver.ts'
 import { brokerVariable, hostsKey, rowOf } from './inherited-ports.ts'
 

@@ -1,7 +1,7 @@
 /** `node --import isthmus/register app.js`: runs the mesh inside an unchanged app, which starts when its upstreams can be called. */
 import { writeSync } from 'node:fs'
 import { messageOf } from '../lib/errors.ts'
-import { visibleLines } from '../lib/escaped-text.ts'
+import { visibleLines } from '../lib/text/escaped-text.ts'
 import { drainAtExit } from './app-exit.ts'
 import { inheritedPorts } from './inherited-ports.ts'
 import { hookConnections, hookLookups, hookServers } from './node-hooks.ts'

@@ -3,7 +3,7 @@
  * that `isthmus/register` has loaded.
  */
 import type { Socket } from 'node:net'
-import type { Place } from '../mesh/mesh-names.ts'
+import type { Place } from '../mesh/plan/mesh-names.ts'
 import type { Destination, Taken } from './upstream-ports.ts'
 
 /** A service that has proved its identity by mTLS. */

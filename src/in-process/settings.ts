@@ -1,11 +1,11 @@
 /** The settings of the mesh inside an app. An option of `mesh.start` wins over its variable in the environment. */
 import { isIP } from 'node:net'
-import { isLoopbackHost, splitHostPort } from '../lib/address.ts'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import { isLoopbackHost, splitHostPort } from '../lib/net/address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { readDuration } from '../lib/duration.ts'
 import { MeshError } from '../lib/errors.ts'
 import { logLevel, type Logger } from '../lib/log.ts'
-import { partitionNameProblem, partitionOf } from '../mesh/partition-name.ts'
+import { partitionNameProblem, partitionOf } from '../mesh/names/partition-name.ts'
 
 export interface MeshOptions {
   /** The id of a registered service, or a file that defines one (ISTHMUS_SERVICE). */

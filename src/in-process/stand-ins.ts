@@ -1,6 +1,6 @@
 /** Addresses that stand for mesh names within this process. */
-import { hostOf } from '../mesh/mesh-names.ts'
-import type { UpstreamName } from '../mesh/plan/snapshot.ts'
+import { hostOf } from '../mesh/plan/mesh-names.ts'
+import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 
 /** In the reserved range 240.0.0.0/4, which no network routes, and far from the virtual addresses of the catalog. */
 const standInPrefix = '250.'

@@ -1,5 +1,5 @@
 /** Names that the chart, the injector, the server and the proxies of pods agree on. Running pods contain them, so they must not change. */
-import { podStatusPort } from '../mesh/kubernetes.ts'
+import { podStatusPort } from '../mesh/catalog/kubernetes.ts'
 
 export const apiGroup = 'isthmus.mesh'
 export const apiVersion = 'v1alpha1'

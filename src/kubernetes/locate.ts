@@ -3,10 +3,10 @@
  * resolve names, and say why a port is not.
  */
 import { isIP } from 'node:net'
-import { hostPort } from '../lib/address.ts'
+import { hostPort } from '../lib/net/address.ts'
 import type { Located, PodCall } from '../mesh/explain/why-kubernetes.ts'
 import type { WhyStep } from '../mesh/explain/why-report.ts'
-import { targetAt, type PodTarget } from '../mesh/kubernetes.ts'
+import { targetAt, type PodTarget } from '../mesh/catalog/kubernetes.ts'
 import { keyOf, type Service } from './api/objects.ts'
 import type { Scope } from './controllers/work-queue.ts'
 import { apiGroup, labels } from './conventions.ts'

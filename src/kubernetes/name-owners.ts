@@ -5,7 +5,7 @@
 import type { Tables } from '../agent/catalog/tables.ts'
 import { MeshError } from '../lib/errors.ts'
 import { KeyedMutex } from '../lib/keyed-mutex.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { hasStatus, type KubeClient } from './api/client.ts'
 import { corePath, type ConfigMap } from './api/objects.ts'
 import { isUsedElsewhere } from './name-uses.ts'

@@ -1,12 +1,12 @@
 /** Finds what the catalog and the config entries already use a service name for, before a namespace gets it. */
 import type { Tables } from '../agent/catalog/tables.ts'
 import { isObject } from '../lib/shape.ts'
-import { configEntryName } from '../mesh/config/config-entry-check.ts'
-import { isOfCommand, resourcesOfItem } from '../mesh/config/claims.ts'
+import { configEntryName } from '../mesh/validation/config-entry-check.ts'
+import { isOfCommand, resourcesOfItem } from '../mesh/sharing/claims.ts'
 import type { ConfigEntry } from '../mesh/config/config-entry.ts'
-import { entryOfItems, hasItems, itemsOf, type Item } from '../mesh/config/entry-items.ts'
-import { podMeta } from '../mesh/kubernetes.ts'
-import { isSameName } from '../mesh/service-name.ts'
+import { entryOfItems, hasItems, itemsOf, type Item } from '../mesh/sharing/entry-items.ts'
+import { podMeta } from '../mesh/catalog/kubernetes.ts'
+import { isSameName } from '../mesh/names/service-name.ts'
 import { sourceMeta } from './resources/status.ts'
 
 /** True for a service on a host of this cluster, a gateway, an external service behind one, and an alias of other services. */

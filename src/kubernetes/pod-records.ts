@@ -1,5 +1,5 @@
-/** Derives the record of a pod (mesh/kubernetes.ts) from the label of its namespace and from the Services that select it. Only its own namespace counts. */
-import type { PodMode, PodRecord } from '../mesh/kubernetes.ts'
+/** Derives the record of a pod (mesh/catalog/kubernetes.ts) from the label of its namespace and from the Services that select it. Only its own namespace counts. */
+import type { PodMode, PodRecord } from '../mesh/catalog/kubernetes.ts'
 import { keyOf, type Service } from './api/objects.ts'
 import type { Cluster } from './cluster.ts'
 import { Annotations } from './inject/annotations.ts'

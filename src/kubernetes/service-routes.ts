@@ -1,6 +1,6 @@
-/** Derives from the EndpointSlices of a Service where one of its ports leads (mesh/kubernetes.ts). */
+/** Derives from the EndpointSlices of a Service where one of its ports leads (mesh/catalog/kubernetes.ts). */
 import { snapshotLimits } from '../agent/snapshots/snapshot-builder.ts'
-import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/kubernetes.ts'
+import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/catalog/kubernetes.ts'
 import { selects } from './adoption/pod-facts.ts'
 import { keyOf, type Service } from './api/objects.ts'
 import type { Cluster } from './cluster.ts'

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 
 export const Settings = z.object({
   /** Of the servers. Its custom resources may configure the whole mesh. */

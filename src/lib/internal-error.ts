@@ -1,7 +1,7 @@
 /** Logs errors that are faults of isthmus itself, with their stack. Each request may hit the same fault, so repetitions are counted instead. */
 import { messageOf } from './errors.ts'
 import type { Logger } from './log.ts'
-import { TokenBucket } from './token-bucket.ts'
+import { TokenBucket } from './time/token-bucket.ts'
 
 const limits = new WeakMap<object, Map<string, { rate: TokenBucket; suppressed: number }>>()
 

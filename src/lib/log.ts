@@ -3,8 +3,8 @@
  * here are always redacted.
  */
 import { pino, type DestinationStream, type Logger } from 'pino'
-import { visible, visibleLines } from './escaped-text.ts'
-import { LogOutput } from './log-output.ts'
+import { visible, visibleLines } from './text/escaped-text.ts'
+import { LogOutput } from './output/log-output.ts'
 
 export type { Logger }
 

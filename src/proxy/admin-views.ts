@@ -1,7 +1,7 @@
 /** The JSON documents of the admin server: the plan and the certificates of a proxy, without private keys. */
 import { X509Certificate } from 'node:crypto'
 import type { GatewayRoute } from '../mesh/plan/plan.ts'
-import { defaultPartition } from '../mesh/partition-name.ts'
+import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { Control } from './control/control.ts'
 
 const unlessDefault = (partition: string) => (partition === defaultPartition ? undefined : { partition })

@@ -7,7 +7,7 @@ import { isIP, type AddressInfo } from 'node:net'
 import { pipeline } from 'node:stream/promises'
 import { MeshError } from '../lib/errors.ts'
 import { addUp, metricsType, type MetricsJson } from '../lib/metrics.ts'
-import { isLoopbackHost } from '../lib/address.ts'
+import { isLoopbackHost } from '../lib/net/address.ts'
 import { takeReport, type TakeReport } from './check-reports.ts'
 import { adminSocket, type ListeningSockets } from './sockets/listening-sockets.ts'
 

@@ -1,8 +1,8 @@
 /** Takes reports of an app about its TTL checks at the admin address of its proxy, at the paths and in the forms of an agent. */
 import type { IncomingMessage } from 'node:http'
 import { MeshError } from '../lib/errors.ts'
-import { readLimited } from '../lib/read-limited.ts'
-import type { CheckStatus } from '../mesh/check.ts'
+import { readLimited } from '../lib/net/read-limited.ts'
+import type { CheckStatus } from '../mesh/catalog/check.ts'
 
 export type TakeReport = (checkId: string, status: CheckStatus, output: string) => void
 

@@ -3,7 +3,7 @@
  * The port of its registration only answers health checks, unless a listener has it.
  */
 import type { Socket } from 'node:net'
-import type { edgeKinds, EdgeListener } from '../mesh/edge/listener.ts'
+import type { edgeKinds, EdgeListener } from '../mesh/snapshot/edge-listener.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
 import { JwtVerifier } from '../wire/jwt-verifier.ts'
 import { sidecarView } from './admin-views.ts'
@@ -72,7 +72,7 @@ class EdgeGateway extends ProxyBase {
     const http2 = { ...defaultHttp2Limits, ...options.limits }
     const onChange = () => {
       for (const port of this.#ports.values()) port.updateCertificates()
-      if (!this.#applied && sockets.succeeds) void this.#open()
+      if (!this.#applied && sockets.isSuccessor) void this.#open()
     }
     this.#keys = new ProviderKeys({
       logger,
@@ -164,7 +164,7 @@ class EdgeGateway extends ProxyBase {
 
   /** A successor takes no connections from its predecessor before it has all keys: that one may still have a pair that is gone. */
   get #awaited(): string[] {
-    if (!this.sockets.succeeds || this.#applied) return []
+    if (!this.sockets.isSuccessor || this.#applied) return []
     return [...this.#owner.certificates.missing.map(name => `the certificate ${name}`), ...this.#keys.missing]
   }
 

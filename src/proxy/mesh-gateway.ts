@@ -3,7 +3,7 @@
  * for reverse sessions.
  */
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
-import type { Self } from '../mesh/plan/snapshot.ts'
+import type { Self } from '../mesh/snapshot/snapshot.ts'
 import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
@@ -44,7 +44,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       logger,
       sockets,
       connections: this.connections,
-      ledger: this.ledger,
+      quotaCounters: this.quotaCounters,
       earliestMs: () => this.control.earliestMs(),
       reportWay,
       firstWorker: options.sockets?.firstWorker,
@@ -67,7 +67,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     return this.#gateway.hasCertificate ? [] : ['no leaf certificate from the agent yet']
   }
 
-  /** Connections that are only forwarded are drained by the proxies at their ends (mesh/gateway-restarts.ts). */
+  /** Connections that are only forwarded are drained by the proxies at their ends (mesh/catalog/gateway-restarts.ts). */
   protected startDrain(): void {
     this.#gateway.drain({ hasStopped: this.sockets.stopped })
   }

@@ -8,14 +8,14 @@ import type { Logger } from '../lib/log.ts'
 import type { Plan } from '../mesh/plan/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { whileAlive } from '../lib/while-alive.ts'
 import { drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
 import { ConnectionRegistry, type Door } from './io/connection-set.ts'
-import { Ledger } from './quotas/ledger.ts'
-import { connectionLimit, withInboundLimit } from './shared/connection-limit.ts'
+import { QuotaCounters } from './quotas/quota-counters.ts'
+import { connectionLimit, withInboundLimit } from './connection-limit.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
 import { ProxyMetrics } from './telemetry/metrics.ts'
 import { MetricsOutlets } from './telemetry/metrics-outlets.ts'
@@ -108,7 +108,7 @@ export abstract class ProxyBase implements RunningProxy {
   protected readonly control: Control
   protected readonly sockets: ListeningSockets
   protected readonly connections: ConnectionRegistry
-  protected readonly ledger: Ledger
+  protected readonly quotaCounters: QuotaCounters
   protected closed = false
   readonly #admin: ProxyOptions['admin']
   readonly #report: TakeReport | undefined
@@ -132,7 +132,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.connections = new ConnectionRegistry(this.metrics.gauges.open)
     this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
-    this.ledger = new Ledger(options.sockets?.siblings)
+    this.quotaCounters = new QuotaCounters(options.sockets?.siblings)
     this.#source = options.sockets
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
     this.#admin = options.admin
@@ -227,7 +227,7 @@ export abstract class ProxyBase implements RunningProxy {
 
   async start(): Promise<void> {
     // A successor opens its admin server only when it is ready. Until then, the predecessor answers at that address.
-    if (!this.sockets.succeeds) await this.#openAdmin()
+    if (!this.sockets.isSuccessor) await this.#openAdmin()
     this.control.start()
   }
 
@@ -325,7 +325,7 @@ export abstract class ProxyBase implements RunningProxy {
   async #becomeReady(): Promise<void> {
     await this.control.announceReady()
     this.#announced = true
-    if (this.sockets.succeeds) await this.#openAdmin()
+    if (this.sockets.isSuccessor) await this.#openAdmin()
     this.sockets.settled()
     this.#readiness.done()
   }
@@ -349,7 +349,7 @@ export abstract class ProxyBase implements RunningProxy {
     const { leafProblem } = this.control
     // A port that cannot be bound delays only the first start. It does not revoke readiness, and does not stop a successor, because its
     // predecessor lacked the port as well.
-    const unbound = this.#announced || this.sockets.succeeds ? [] : this.sockets.failures
+    const unbound = this.#announced || this.sockets.isSuccessor ? [] : this.sockets.failures
     if (unbound.length > 0) return unbound.map(({ error }) => error.message)
     return leafProblem === undefined ? this.missing() : [`the leaf certificate ${leafProblem}; requesting a new one from the agent`]
   }

@@ -2,12 +2,12 @@
  * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
  * certificate or key set makes a new binding, which replaces the current one as a whole.
  */
-import { CpuShare } from './io/cpu-share.ts'
+import { CpuBudget } from './io/cpu-budget.ts'
 import type { Socket } from 'node:net'
 import { messageOf } from '../lib/errors.ts'
-import { clientOnlyService } from '../mesh/client-only.ts'
+import { clientOnlyService } from '../mesh/catalog/client-only.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
-import { names } from '../mesh/plan/snapshot.ts'
+import { names } from '../mesh/snapshot/snapshot.ts'
 import { NameListeners, type ByNameParts, type NameListenerOptions } from './by-name/name-listeners.ts'
 import { NameResolver } from './by-name/name-resolver.ts'
 import { RevocableSockets } from './by-name/revocable-sockets.ts'
@@ -101,7 +101,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     const { metrics, recorder, logger, sockets, connections } = this
     const limits = options.limits ? { limits: options.limits } : {}
     // One for each kind of connection, so that a session's pings do not wait behind thousands of clients.
-    const newShare = () => options.shared && new CpuShare()
+    const newShare = () => options.shared && new CpuBudget()
     this.#inbound = new Inbound({
       binding: () => this.#binding,
       metrics,
@@ -109,7 +109,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       logger,
       ...limits,
       connections: connections.group('inbound'),
-      ledger: this.ledger,
+      quotaCounters: this.quotaCounters,
       earliestMs: () => this.control.earliestMs(),
       refusesCallers: options.refusesCallers,
       isInPod: options.isInPod,
@@ -129,16 +129,23 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
-      cpuShare: newShare(),
+      cpuBudget: newShare(),
     })
     this.resolver = new NameResolver(this.control, this.#outbound, logger, this.recorder)
-    const cpuShare = newShare()
-    this.#byName = { resolver: this.resolver, outbound: this.#outbound, outside: new RevocableSockets(cpuShare), cpuShare, logger, sockets }
+    const cpuBudget = newShare()
+    this.#byName = {
+      resolver: this.resolver,
+      outbound: this.#outbound,
+      outside: new RevocableSockets(cpuBudget),
+      cpuBudget,
+      logger,
+      sockets,
+    }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
     this.#observer = options.observer
     this.#isClientOnly = clientOnlyService(options.proxyId) !== undefined
-    this.#expose = new Expose(logger, sockets, {}, cpuShare, connections, this.#appAddress)
+    this.#expose = new Expose(logger, sockets, {}, cpuBudget, connections, this.#appAddress)
     const onChange = () => {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()
@@ -282,7 +289,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   /** A successor waits until it has all keys: its predecessor may still have those of a source that is away. */
   async #listenWithKeys(): Promise<void> {
-    if (!this.#awaitsKeys || (this.sockets.succeeds && this.#keys.missing.length > 0)) return
+    if (!this.#awaitsKeys || (this.sockets.isSuccessor && this.#keys.missing.length > 0)) return
     this.#awaitsKeys = false
     await this.#listen(this.#binding!.plan)
   }

@@ -61,7 +61,7 @@ class TerminatingGateway extends ProxyBase {
       metrics,
       recorder,
       logger,
-      ledger: this.ledger,
+      quotaCounters: this.quotaCounters,
       earliestMs: () => this.control.earliestMs(),
       onProgress,
     }
@@ -99,7 +99,7 @@ class TerminatingGateway extends ProxyBase {
   #lacking(): string[] {
     if (this.#hasServed) return []
     return [...this.#services].flatMap(([service, { missing, notFetched }]) => {
-      const lack = missing ?? (this.sockets.succeeds ? notFetched : undefined)
+      const lack = missing ?? (this.sockets.isSuccessor ? notFetched : undefined)
       return lack === undefined ? [] : [`${service}: ${lack}`]
     })
   }
@@ -130,7 +130,7 @@ class TerminatingGateway extends ProxyBase {
 
   /** A successor takes no connections from its predecessor before it can serve them. */
   #listen({ self: { listen } }: SidecarPlan): Promise<void> {
-    if (this.sockets.succeeds && this.#listener.current === undefined && this.#lacking().length > 0) return Promise.resolve()
+    if (this.sockets.isSuccessor && this.#listener.current === undefined && this.#lacking().length > 0) return Promise.resolve()
     return this.#listener.moveTo(listen)
   }
 

@@ -1,17 +1,17 @@
 /** Decides where `--service FILE` is registered: with the agent of this host, or on a node of its own at the server that was named. */
-import { hostOfUrl, isLoopbackHost } from '../lib/address.ts'
+import { hostOfUrl, isLoopbackHost } from '../lib/net/address.ts'
 import { UserError } from '../lib/user-error.ts'
-import type { UserStreams } from '../lib/user-input.ts'
+import type { UserStreams } from '../lib/host/user-input.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { AgentClient } from '../api-client/client.ts'
-import { registrationNotes } from '../mesh/config/registration-notes.ts'
-import { definedChecks } from '../mesh/registration.ts'
-import { isTypical, type ServiceDefinition } from '../mesh/service.ts'
-import type { Self } from '../mesh/plan/snapshot.ts'
+import { registrationNotes } from '../mesh/validation/registration-notes.ts'
+import { definedChecks } from '../mesh/catalog/registration.ts'
+import { isTypical, type ServiceDefinition } from '../mesh/catalog/service.ts'
+import type { Self } from '../mesh/snapshot/snapshot.ts'
 import { refuseRunning, registrationOf } from './agent-registration.ts'
 import type { Registration, PlaceFlags } from './registration.ts'
 import { proxyIdOf, readService, sourceName, type ServiceSource } from './service-file.ts'
-import { defaultPartition, otherPartition } from '../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../mesh/names/partition-name.ts'
 
 export type ProxyKind = Self['kind']
 

@@ -1,8 +1,8 @@
-/** Stands in for the registration of a client-only sidecar, which has none (mesh/client-only.ts). */
+/** Stands in for the registration of a client-only sidecar, which has none (mesh/catalog/client-only.ts). */
 import type { AgentClient } from '../api-client/client.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
-import { clientOnlyId, clientOnlyService } from '../mesh/client-only.ts'
+import { clientOnlyId, clientOnlyService } from '../mesh/catalog/client-only.ts'
 import type { Registration } from './registration.ts'
 
 export function clientOnly(service: string, client: AgentClient): Registration {

@@ -5,9 +5,9 @@ import type { Outcome } from '../checks/poll.ts'
 import { systemClock, type Timer } from '../lib/clock.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import type { CheckDefinition, CheckStatus, HealthCheck } from '../mesh/check.ts'
-import { isScriptCheck, serviceCheckId } from '../mesh/registration.ts'
-import type { NodeService } from '../mesh/service.ts'
+import type { CheckDefinition, CheckStatus, HealthCheck } from '../mesh/catalog/check.ts'
+import { isScriptCheck, serviceCheckId } from '../mesh/catalog/registration.ts'
+import type { NodeService } from '../mesh/catalog/service.ts'
 
 const updateIntervalMs = 300_000
 

@@ -2,8 +2,8 @@
  * Reports a node without an agent to the server: at once after a change, and every few seconds, so that the server knows that the proxy runs. While
  * no server answers, it keeps trying; the first report after that registers everything again.
  */
-import type { AgentAddress } from '../lib/agent-address.ts'
-import { Backoff } from '../lib/backoff.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
+import { Backoff } from '../lib/time/backoff.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { encode } from '../lib/shape.ts'

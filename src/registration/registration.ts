@@ -3,10 +3,10 @@
  * turn, the first registers and the last deregisters.
  */
 import type { HttpFlags } from '../api-client/settings.ts'
-import type { HostPort } from '../lib/address.ts'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import type { HostPort } from '../lib/net/address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Logger } from '../lib/log.ts'
-import type { CheckStatus } from '../mesh/check.ts'
+import type { CheckStatus } from '../mesh/catalog/check.ts'
 
 export interface Registration {
   /** Where it is registered, for messages. */

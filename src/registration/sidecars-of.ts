@@ -1,5 +1,5 @@
 /** Finds the sidecars of a service among the services of an agent, as `consul connect envoy -sidecar-for` does. */
-import { isSameName } from '../mesh/service-name.ts'
+import { isSameName } from '../mesh/names/service-name.ts'
 
 /** A member of the answer of `GET /v1/agent/services`. */
 export interface ServiceView {

@@ -3,11 +3,11 @@ import { createSocket } from 'node:dgram'
 import { lookup } from 'node:dns/promises'
 import { once } from 'node:events'
 import { connect } from 'node:net'
-import { hostOfUrl } from '../lib/address.ts'
-import type { AgentAddress } from '../lib/agent-address.ts'
+import { hostOfUrl } from '../lib/net/address.ts'
+import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { dialer } from '../lib/dial/dialer.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
-import { unrefInApp } from '../lib/unref-sockets.ts'
+import { unrefInApp } from '../lib/net/unref-sockets.ts'
 
 const connectTimeoutMs = 3000
 

@@ -4,8 +4,8 @@
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import * as z from 'zod'
-import { splitHostPort } from '../lib/address.ts'
-import { maxReverseGateways, peerWays, type GatewayOffer } from '../mesh/peer-way.ts'
+import { splitHostPort } from '../lib/net/address.ts'
+import { maxReverseGateways, peerWays, type GatewayOffer } from '../mesh/peering/peer-way.ts'
 import type { PeeringServerAddresses } from './gen/peering.ts'
 
 /** Far from Consul's field numbers. Its content is JSON. */

@@ -5,7 +5,7 @@
 import { setMaxListeners } from 'node:events'
 import type { Socket } from 'node:net'
 import { Client, experimental, type ChannelCredentials, type ClientOptions } from '@grpc/grpc-js'
-import { abortAfter } from '../lib/abort.ts'
+import { abortAfter } from '../lib/time/abort.ts'
 import { dialer } from '../lib/dial/dialer.ts'
 
 const scheme = 'isthmus-dialer'

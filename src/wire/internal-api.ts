@@ -4,7 +4,7 @@
  * query names.
  */
 import * as z from 'zod'
-import { peerWays } from '../mesh/peer-way.ts'
+import { peerWays } from '../mesh/peering/peer-way.ts'
 
 /** Query parameter with the node of the proxy. */
 export const proxyNode = 'proxy-node'

@@ -5,10 +5,10 @@
  */
 import { X509Certificate } from 'node:crypto'
 import * as z from 'zod'
-import { isLoopbackHost, splitHostPort } from '../lib/address.ts'
+import { isLoopbackHost, splitHostPort } from '../lib/net/address.ts'
 import { MeshError } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
-import { partitionNameProblem } from '../mesh/partition-name.ts'
+import { partitionNameProblem } from '../mesh/names/partition-name.ts'
 
 export interface JoinToken {
   /** The id of the token, a dot, and its secret. */

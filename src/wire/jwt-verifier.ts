@@ -15,7 +15,8 @@ import {
 } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { isObject } from '../lib/shape.ts'
-import { isEditable, type EditableHead } from '../mesh/match/header-edit.ts'
+import type { EditableHead } from '../mesh/match/header-edit.ts'
+import { isEditable } from '../mesh/config/header-names.ts'
 import {
   claimsProblem,
   endOf,
@@ -27,8 +28,8 @@ import {
   type TokenExplainer,
   type TokenFacts,
   type TokenReader,
-} from '../mesh/jwt.ts'
-import type { JwtProviderResource } from '../mesh/plan/snapshot.ts'
+} from '../mesh/authorization/jwt.ts'
+import type { JwtProviderResource } from '../mesh/snapshot/snapshot.ts'
 
 export const verifierLimits = { keys: 64, remembered: 1024, tokensPerRequest: 4 } as const
 

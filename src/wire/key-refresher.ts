@@ -2,7 +2,7 @@
  * Reads the key set of a jwt-provider or an auth method periodically, one attempt at a time. A failed attempt reports no keys, so the previous ones stay
  * valid. Its timers do not keep the process alive.
  */
-import { Backoff } from '../lib/backoff.ts'
+import { Backoff } from '../lib/time/backoff.ts'
 import type { Clock, Timer } from '../lib/clock.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'

@@ -5,9 +5,9 @@
  */
 import { hash } from 'node:crypto'
 import * as z from 'zod'
-import { HealthCheck } from '../mesh/check.ts'
-import { Node } from '../mesh/node.ts'
-import { NodeService } from '../mesh/service.ts'
+import { HealthCheck } from '../mesh/catalog/check.ts'
+import { Node } from '../mesh/catalog/node.ts'
+import { NodeService } from '../mesh/catalog/service.ts'
 
 /** ALPN protocols of the node port. A later, incompatible protocol gets another number. */
 export const nodeProtocol = 'isthmus-node/1'

@@ -3,7 +3,7 @@
  * The list is acknowledged and covered by digests, so the terms are, too. The input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
-import { Terms, termsLimits } from '../mesh/terms.ts'
+import { Terms, termsLimits } from '../mesh/sharing/terms.ts'
 import type { ExportedServiceList } from './gen/peerstream.ts'
 
 /** Far from Consul's field numbers. Its content is JSON. */

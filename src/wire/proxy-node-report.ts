@@ -1,8 +1,8 @@
 /** What a proxy without an agent reports. It is apart from internal-api.ts, so that other proxies do not load the schemas of services and checks. */
 import * as z from 'zod'
-import { HealthCheck } from '../mesh/check.ts'
-import { Locality } from '../mesh/node.ts'
-import { NodeService } from '../mesh/service.ts'
+import { HealthCheck } from '../mesh/catalog/check.ts'
+import { Locality } from '../mesh/catalog/node.ts'
+import { NodeService } from '../mesh/catalog/service.ts'
 
 /** Everything on the node of a proxy without an agent. */
 export const ProxyNodeReport = z.object({

@@ -1,4 +1,4 @@
-/** The bodies of /v1/isthmus/shares (mesh/config/shares.ts). Requests have these members in upper camel case. */
+/** The bodies of /v1/isthmus/shares (mesh/sharing/shares.ts). Requests have these members in upper camel case. */
 import * as z from 'zod'
 import { duration } from '../lib/shape.ts'
 import { Quota } from '../mesh/config/quotas.ts'
@@ -27,7 +27,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   replaceRequests: z.boolean().optional(),
   members: names,
   hostHeader: z.string().optional(),
-  /** Peers whose suspension is lifted (mesh/config/suspension.ts). Such a request has no services or callers. */
+  /** Peers whose suspension is lifted (mesh/sharing/suspension.ts). Such a request has no services or callers. */
   resume: names,
 })
 

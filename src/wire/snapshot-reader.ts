@@ -3,9 +3,9 @@
  * do not survive a reconnect. A map that was passed to `onSync` is never modified.
  */
 import * as z from 'zod'
-import { LineReader } from '../lib/line-reader.ts'
+import { LineReader } from '../lib/text/line-reader.ts'
 import { resourceKey } from '../mesh/plan/plan.ts'
-import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../mesh/plan/snapshot.ts'
+import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../mesh/snapshot/snapshot.ts'
 
 export const snapshotLineLimits = { length: 4 * 1024 * 1024, nameLength: 1024 } as const
 const limits = { maxResources: 100_000, maxSize: 64 * 1024 * 1024 } as const

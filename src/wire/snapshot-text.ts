@@ -6,7 +6,7 @@ import { maxTimerMs } from '../lib/duration.ts'
 import { byteString } from '../mesh/match/path.ts'
 import { literalPattern, pathText } from '../mesh/match/text.ts'
 import type { ChainNode } from '../mesh/routing/discovery-chain.ts'
-import type { SnapshotLine } from '../mesh/plan/snapshot.ts'
+import type { SnapshotLine } from '../mesh/snapshot/snapshot.ts'
 import { refusedPeerSuffix, snapshotLineLimits } from './snapshot-reader.ts'
 
 type Route = NonNullable<ChainNode['routes']>[number]

@@ -3,11 +3,11 @@
  * only types. Config entries, tokens and policies have the form of the public API, because the UI writes them back there.
  */
 import type { AclMode } from '../mesh/acl/settings.ts'
-import type { AggregateStatus } from '../mesh/check.ts'
+import type { AggregateStatus } from '../mesh/catalog/check.ts'
 import type { ServiceName, Verdict, WhyReport } from '../mesh/explain/why-report.ts'
-import type { Peering } from '../mesh/peering.ts'
+import type { Peering } from '../mesh/peering/peering.ts'
 import type { CompiledChain } from '../mesh/routing/discovery-chain-compiler.ts'
-import type { CallerTraffic, History, Problem, TrafficSummary } from '../mesh/traffic-summary.ts'
+import type { CallerTraffic, History, Problem, TrafficSummary } from '../mesh/records/traffic-summary.ts'
 import type { AuditRecord } from './audit.ts'
 
 export const viewsPath = '/v1/internal/isthmus/views'

@@ -1,8 +1,8 @@
 // The record of callers is durable and bounded, and yields config entries on a cluster of hosts.
 import t from 'tap'
 import { observedLimits, type Observation } from '../../src/agent/observed/observations.ts'
-import { ProxyConfig } from '../../src/mesh/service.ts'
-import { serviceId } from '../../src/mesh/spiffe.ts'
+import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
+import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { internalApi } from '../../src/wire/internal-api.ts'
 import { against } from '../cli/harness.ts'
 import { agentParts, agentWithHttp } from '../support/agent-parts.ts'

@@ -7,7 +7,7 @@ import { promisify } from 'node:util'
 import t from 'tap'
 import { Server, ServerCredentials } from '@grpc/grpc-js'
 import { probeOf, typeOf } from '../../src/checks/probes.ts'
-import type { CheckDefinition } from '../../src/mesh/check.ts'
+import type { CheckDefinition } from '../../src/mesh/catalog/check.ts'
 import { eventually } from '../support/until.ts'
 
 const never = new AbortController().signal

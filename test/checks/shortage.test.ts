@@ -6,7 +6,7 @@ import { Agent, createServer } from 'node:http'
 import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { shortageOf } from '../../src/lib/resource-shortage.ts'
+import { shortageOf } from '../../src/checks/resource-shortage.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
 const skip = spawnSync('prlimit', ['--version']).status !== 0 && 'needs prlimit'

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { join } from '../../src/agent/client/link/joining.ts'
 import { systemClock } from '../../src/lib/clock.ts'
-import { createKey } from '../../src/lib/signing-request.ts'
+import { createKey } from '../../src/lib/tls/signing-request.ts'
 import { decodeJoinToken } from '../../src/wire/join-token.ts'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { against } from './harness.ts'

@@ -1,7 +1,7 @@
 // What the token of a client-only sidecar permits, and what it learns by asking for names.
 import t from 'tap'
 import { createLogger } from '../../src/lib/log.ts'
-import { clientOnlyId } from '../../src/mesh/client-only.ts'
+import { clientOnlyId } from '../../src/mesh/catalog/client-only.ts'
 import { Sidecar } from '../../src/proxy/sidecar.ts'
 import { internalApi } from '../../src/wire/internal-api.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'

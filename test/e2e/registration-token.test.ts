@@ -1,7 +1,7 @@
 // A proxy gets what the token of its registration permits, once its own token has service:write on it.
 import { randomBytes } from 'node:crypto'
 import t from 'tap'
-import { Backoff } from '../../src/lib/backoff.ts'
+import { Backoff } from '../../src/lib/time/backoff.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { InternalClient } from '../../src/api-client/internal-client.ts'
 import { SnapshotClient } from '../../src/proxy/control/snapshot-client.ts'

@@ -1,6 +1,6 @@
 // A terminating gateway gets the rules and the identity of a service only if its entry links that service and its token may write it.
 import t from 'tap'
-import { createCsr, createKey } from '../../src/lib/signing-request.ts'
+import { createCsr, createKey } from '../../src/lib/tls/signing-request.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 

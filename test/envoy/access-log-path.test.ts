@@ -3,7 +3,7 @@ import { mkdirSync, symlinkSync } from 'node:fs'
 import t from 'tap'
 import { RefusedSettings } from '../../src/agent/xds/refused-settings.ts'
 import { createLogger } from '../../src/lib/log.ts'
-import type { Self } from '../../src/mesh/plan/snapshot.ts'
+import type { Self } from '../../src/mesh/snapshot/snapshot.ts'
 
 function scene(env: NodeJS.ProcessEnv) {
   const lines: string[] = []

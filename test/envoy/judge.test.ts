@@ -2,7 +2,7 @@
 import t from 'tap'
 import { encoded, surroundings } from '../../src/agent/xds/envoy-plan.ts'
 import { translate } from '../../src/mesh/envoy/translate.ts'
-import { names } from '../../src/mesh/plan/snapshot.ts'
+import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import { Maker, tlsPeers, written, xfccNaming, type Question } from '../interop/judge-cases.ts'
 import { EnvoyJudge, hostOf, Identities, OwnJudge } from '../interop/judges.ts'
 import { envoyBin, skip } from './envoy.ts'

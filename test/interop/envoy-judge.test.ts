@@ -6,7 +6,7 @@ import t from 'tap'
 import { findEnvoy } from '../../bench/machine/programs.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
 import { judgePath } from '../../src/mesh/match/path.ts'
-import { withAndWithoutSlash } from '../../src/mesh/permission.ts'
+import { withAndWithoutSlash } from '../../src/mesh/authorization/permission.ts'
 import { Maker, peers, tlsPeers, xfccNaming, written, type Question } from './judge-cases.ts'
 import { EnvoyJudge, filtersOfConsul, Identities, OwnJudge, type Judged } from './judges.ts'
 

@@ -6,7 +6,7 @@ import { Agent } from 'node:http'
 import { connect } from 'node:net'
 import t, { type Test } from 'tap'
 import { findEnvoy } from '../../bench/machine/programs.ts'
-import { serviceId } from '../../src/mesh/spiffe.ts'
+import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { freePorts } from '../support/free-ports.ts'
 import {
   apiId,

@@ -4,7 +4,7 @@
  */
 import { parseConfigEntry } from '../../src/mesh/config/config-entry.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
-import { checkConfigEntry, normaliseConfigEntry } from '../../src/mesh/config/config-entry-check.ts'
+import { checkConfigEntry, normaliseConfigEntry } from '../../src/mesh/validation/config-entry-check.ts'
 import { seeded } from '../mesh/balance/endpoints.ts'
 import type { Action } from './intention-rbac.ts'
 

@@ -6,7 +6,7 @@ import { actingAs } from '../../src/agent/audit/actor.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { definitionsTemplate } from '../../src/kubernetes/resources/definitions.ts'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'
-import { renewalAdvice } from '../../src/mesh/config/shares.ts'
+import { renewalAdvice } from '../../src/mesh/sharing/shares.ts'
 import { eventually } from '../support/until.ts'
 import { customPath, namesPath, startScene } from './scene.ts'
 

@@ -8,7 +8,7 @@ import { gateReads, readGateLimits } from '../../src/lib/node-internals/read-gat
 import { readDirectly, useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
 import { resetSocket } from '../../src/lib/node-internals/socket-reset.ts'
 import { streamBinding } from '../../src/lib/node-internals/stream-binding.ts'
-import { TimeShare, timeShareLimits } from '../../src/lib/time-share.ts'
+import { FairScheduler, timeShareLimits } from '../../src/lib/time/fair-scheduler.ts'
 import { seeded } from '../support/seeded.ts'
 import { tcpPair, tlsPair } from '../support/socket-pair.ts'
 import { eventually } from '../support/until.ts'
@@ -17,7 +17,7 @@ const options = { skip: !streamBinding && 'needs raw sockets' }
 const body = randomBytes(1 << 20)
 let nowMs = 0
 
-async function open(t: Test, kind: string, share = new TimeShare(() => nowMs)) {
+async function open(t: Test, kind: string, share = new FairScheduler(() => nowMs)) {
   const { near, far } = await (kind.includes('TLS') ? tlsPair(t) : tcpPair(t))
   for (const each of [near, far]) each.on('error', () => {})
   if (kind !== 'unshared buffer') useSharedBuffer(far)
@@ -39,7 +39,7 @@ async function longestTurnMs(isDone: () => boolean): Promise<number> {
 
 for (const kind of ['raw', 'plain', 'unshared buffer', 'TLS', 'direct TLS']) {
   t.test(`${kind}: 100 connections take turns, and none starves`, options, async t => {
-    const share = new TimeShare(() => nowMs)
+    const share = new FairScheduler(() => nowMs)
     const all = await Promise.all(Array.from({ length: 100 }, () => open(t, kind, share)))
     for (const { near, reader, onData } of all) {
       onData(() => {

@@ -1,38 +1,42 @@
-// The accounts that workers share, and the limits of a mesh gateway.
+// The quota counters that workers share, and the limits of a mesh gateway.
 import { EventEmitter } from 'node:events'
 import { PassThrough } from 'node:stream'
 import { mock } from 'node:test'
 import t from 'tap'
 import type { GatewayPlan, GatewayRoute } from '../../src/mesh/plan/plan.ts'
 import { GatewayQuotas } from '../../src/proxy/quotas/gateway-quotas.ts'
-import { accountOf, Ledger, type Siblings } from '../../src/proxy/quotas/ledger.ts'
+import { quotaKeyOf, QuotaCounters } from '../../src/proxy/quotas/quota-counters.ts'
+import type { Siblings } from '../../src/proxy/sockets/siblings.ts'
 import { until } from '../support/until.ts'
 
 t.test('a worker is charged what another one uses, until that one is gone', async t => {
   const toSecond: Siblings = { send: report => toFirst.onReport!(report) }
   const toFirst: Siblings = { send: () => {} }
-  const [first, second] = [new Ledger(toSecond), new Ledger(toFirst)]
-  const account = accountOf('web', 0.001, 10)
-  first.spend(account, 10, performance.now())
-  first.addActive(account, 1)
-  await until('reported', async () => second.isFull(account, 1))
-  t.ok(second.waitMs(account, performance.now()) > 0)
+  const [first, second] = [new QuotaCounters(toSecond), new QuotaCounters(toFirst)]
+  const quotaKey = quotaKeyOf('web', 0.001, 10)
+  first.spend(quotaKey, 10, performance.now())
+  first.addActive(quotaKey, 1)
+  await until('reported', async () => second.isFull(quotaKey, 1))
+  t.ok(second.waitMs(quotaKey, performance.now()) > 0)
   toSecond.send = () => {}
-  await until('expired', async () => !second.isFull(account, 1))
+  await until('expired', async () => !second.isFull(quotaKey, 1))
 })
 
-t.test('settled accounts are dropped, and an idle ledger sends nothing', async t => {
+t.test('unused counters are dropped, and idle counters send no report', async t => {
   mock.timers.enable({ apis: ['setTimeout'] })
   t.teardown(() => mock.timers.reset())
   const reported: number[] = []
-  const ledger = new Ledger({ send: ({ accounts }) => reported.push(accounts.length) })
-  const [indebted, active] = [accountOf('web', 0.001, 1), accountOf('web')]
-  ledger.spend(indebted, 1, performance.now())
-  ledger.addActive(active, 1)
-  for (let rate = 1; rate <= 1000; rate += 1) ledger.spend(accountOf('former', rate, 1), 1, performance.now() - 2000)
-  t.strictSame([ledger.size <= 64, ledger.waitMs(indebted, performance.now()) > 0, ledger.isFull(active, 1)], [true, true, true])
+  const quotaCounters = new QuotaCounters({ send: ({ accounts }) => reported.push(accounts.length) })
+  const [indebted, active] = [quotaKeyOf('web', 0.001, 1), quotaKeyOf('web')]
+  quotaCounters.spend(indebted, 1, performance.now())
+  quotaCounters.addActive(active, 1)
+  for (let rate = 1; rate <= 1000; rate += 1) quotaCounters.spend(quotaKeyOf('former', rate, 1), 1, performance.now() - 2000)
+  t.strictSame(
+    [quotaCounters.size <= 64, quotaCounters.waitMs(indebted, performance.now()) > 0, quotaCounters.isFull(active, 1)],
+    [true, true, true],
+  )
   for (let second = 0; second < 9; second += 1) {
-    if (second === 2) ledger.addActive(active, -1)
+    if (second === 2) quotaCounters.addActive(active, -1)
     mock.timers.tick(1000)
   }
   t.strictSame(reported, [1002, 1, 0])
@@ -40,7 +44,7 @@ t.test('settled accounts are dropped, and an idle ledger sends nothing', async t
 
 t.test('a connection counts from its handshake until the server closes it', async t => {
   const east = { scope: 'exported', peer: 'east' } as GatewayRoute
-  const quotas = new GatewayQuotas(new Ledger(), 60)
+  const quotas = new GatewayQuotas(new QuotaCounters(), 60)
   quotas.update({ self: { peerLimits: [{ peer: 'east', maxConnections: 1 }] }, wan: new Map([['', east]]) } as unknown as GatewayPlan)
   const refused: number[] = []
   const servers = [0, 1, 2].map(i => {
@@ -58,7 +62,7 @@ t.test('a connection counts from its handshake until the server closes it', asyn
 
 t.test('a gateway reserves connections for each peer, and paces each direction', async t => {
   const [east, north] = ['east', 'north'].map(peer => ({ scope: 'exported', peer })) as [GatewayRoute, GatewayRoute]
-  const quotas = new GatewayQuotas(new Ledger(), 60)
+  const quotas = new GatewayQuotas(new QuotaCounters(), 60)
   const update = (peerLimits: object[]) =>
     quotas.update({ self: { peerLimits }, wan: new Map(Object.entries({ east, north })) } as unknown as GatewayPlan)
   const fill = (route: GatewayRoute) =>

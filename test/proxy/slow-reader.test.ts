@@ -5,7 +5,7 @@
 import { createServer, request as requestHttp, type IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { names } from '../../src/mesh/plan/snapshot.ts'
+import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import { AgentStandIn } from '../support/agent-stand-in.ts'
 import { Mint } from '../support/mint.ts'
 import {

@@ -4,7 +4,7 @@
  */
 import { createServer, type Server, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import type { Resource, ResourceKind, ResourceValue } from '../../src/mesh/plan/snapshot.ts'
+import type { Resource, ResourceKind, ResourceValue } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Mint, Minted } from './mint.ts'
 
 interface ProxyState {

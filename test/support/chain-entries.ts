@@ -1,6 +1,6 @@
 /** Compiles config entries, as written in a test, to a discovery chain. */
 import { parseConfigEntry, type ConfigEntry, type ConfigEntryKind } from '../../src/mesh/config/config-entry.ts'
-import { configEntryName, normaliseConfigEntry } from '../../src/mesh/config/config-entry-check.ts'
+import { configEntryName, normaliseConfigEntry } from '../../src/mesh/validation/config-entry-check.ts'
 import { compileChain, type ChainEntries } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../../src/mesh/routing/discovery-chain.ts'
 

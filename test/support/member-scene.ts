@@ -8,9 +8,9 @@ import { Member, MemberTable, putMember } from '../../src/agent/members/members.
 import { NodeRecords } from '../../src/agent/members/node-records.ts'
 import type { Store } from '../../src/agent/store/store.ts'
 import { systemClock, type Clock } from '../../src/lib/clock.ts'
-import { HealthCheck } from '../../src/mesh/check.ts'
-import { Node } from '../../src/mesh/node.ts'
-import { NodeService } from '../../src/mesh/service.ts'
+import { HealthCheck } from '../../src/mesh/catalog/check.ts'
+import { Node } from '../../src/mesh/catalog/node.ts'
+import { NodeService } from '../../src/mesh/catalog/service.ts'
 import { NodeSet } from '../../src/wire/node-link.ts'
 import { catalogScene } from './catalog-scene.ts'
 

@@ -8,7 +8,7 @@ import { createRequire } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type forge from 'node-forge'
-import { addressBytes } from '../../src/lib/address-bytes.ts'
+import { addressBytes } from '../../src/lib/net/address-bytes.ts'
 
 const asn1 = createRequire(import.meta.url)('node-forge/lib/asn1.js') as typeof forge.asn1
 

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { captureAddress, capturePorts } from '../../src/mesh/transparent.ts'
+import { captureAddress, capturePorts } from '../../src/mesh/plan/transparent.ts'
 import { start, until } from '../support/processes.ts'
 import { startTwoClusters } from '../support/two-clusters.ts'
 import { asUser, enterNetwork, makePod, run } from './network.ts'

@@ -1,6 +1,6 @@
 // The offer of reverse sessions comes from a peer.
 import t from 'tap'
-import type { GatewayOffer } from '../../src/mesh/peer-way.ts'
+import type { GatewayOffer } from '../../src/mesh/peering/peer-way.ts'
 import { offerOf, withOffer } from '../../src/wire/gateway-offer.ts'
 import { PeeringServerAddresses } from '../../src/wire/gen/peering.ts'
 

@@ -2,10 +2,10 @@
 import t from 'tap'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'
 import { ServiceRouter } from '../../src/mesh/config/routing-entry.ts'
-import { EntrySet } from '../../src/mesh/explain/entry-set.ts'
+import { EntrySet } from '../../src/mesh/validation/entry-set.ts'
 import { compileChain } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import { compileRouting, route } from '../../src/mesh/routing/routing.ts'
-import { ChainResource } from '../../src/mesh/plan/snapshot.ts'
+import { ChainResource } from '../../src/mesh/snapshot/snapshot.ts'
 import { snapshotText } from '../../src/wire/snapshot-text.ts'
 
 t.test('it takes the same route or fails the request, and never takes a later route', async t => {

@@ -3,8 +3,8 @@
  * with one request at a time on each connection, like most proxies, and from an isthmus pair, whose requests share a few connections.
  */
 import { join } from 'node:path'
-import type { PeerWay } from '../../../src/mesh/peer-way.ts'
-import { externalSni } from '../../../src/mesh/sni.ts'
+import type { PeerWay } from '../../../src/mesh/peering/peer-way.ts'
+import { externalSni } from '../../../src/mesh/names/sni.ts'
 import { freePorts } from '../../../test/support/free-ports.ts'
 import { call, until } from '../../../test/support/processes.ts'
 import type { Core } from '../../machine/programs.ts'

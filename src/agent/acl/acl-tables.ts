@@ -11,7 +11,7 @@ import { RecordTable } from '../catalog/record-table.ts'
 import type { Change } from '../catalog/records.ts'
 import type { PrivateTable } from '../catalog/tables.ts'
 import type { Topics } from '../catalog/topics.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
 /** The digest in the key of a secret's record, which ensures that no two tokens have the same secret. */
 export function storedDigest(secretId: string): string {

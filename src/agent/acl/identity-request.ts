@@ -1,9 +1,9 @@
 /** Requests that verify a login: for the keys of an identity provider, or a token review by Kubernetes. Time and size are limited. */
 import type { IncomingMessage } from 'node:http'
-import { abortAfter } from '../../lib/abort.ts'
+import { abortAfter } from '../../lib/time/abort.ts'
 import { egressRequest, type EgressOptions } from '../../lib/dial/egress-request.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { readLimited } from '../../lib/read-limited.ts'
+import { readLimited } from '../../lib/net/read-limited.ts'
 
 const timeoutMs = 10_000
 const maxBytes = 1024 * 1024

@@ -4,11 +4,11 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
-import { parsePublicKey } from '../../lib/public-key.ts'
+import { parsePublicKey } from '../lib/public-key.ts'
 import { decode, duration, isObject } from '../../lib/shape.ts'
 import type { Identity } from '../../mesh/acl/binding.ts'
 import type { AuthMethod } from '../../mesh/acl/records.ts'
-import { claimsProblem, parseToken, tokenLimits, type Claims, type Token } from '../../mesh/jwt.ts'
+import { claimsProblem, parseToken, tokenLimits, type Claims, type Token } from '../../mesh/authorization/jwt.ts'
 import { isSignedBy, parseKeySet, type Key } from '../../wire/jwt-verifier.ts'
 import { invalid } from './grants.ts'
 import { askIdentity, type IdentityRequest } from './identity-request.ts'

@@ -5,7 +5,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { decode } from '../../lib/shape.ts'
 import type { Identity } from '../../mesh/acl/binding.ts'
 import type { AuthMethod } from '../../mesh/acl/records.ts'
-import { parseToken, tokenLimits } from '../../mesh/jwt.ts'
+import { parseToken, tokenLimits } from '../../mesh/authorization/jwt.ts'
 import { invalid } from './grants.ts'
 import { askIdentity } from './identity-request.ts'
 

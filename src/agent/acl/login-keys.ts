@@ -3,7 +3,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { remoteKeysOf } from '../../mesh/config/key-source.ts'
-import type { Token } from '../../mesh/jwt.ts'
+import type { Token } from '../../mesh/authorization/jwt.ts'
 import { KeyRefresher } from '../../wire/key-refresher.ts'
 import { isSignedBy, type Key } from '../../wire/jwt-verifier.ts'
 

@@ -1,14 +1,14 @@
 /**
- * Creates, changes and deletes tokens. An expired token is rejected at once. The expiry is recorded right after that (lib/expiry.ts), which
+ * Creates, changes and deletes tokens. An expired token is rejected at once. The expiry is recorded right after that (lib/time/expiry.ts), which
  * ends the blocking queries and streams that use the token. Errors name the accessor and never the secret.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
-import { expiryPollMs, isEarly } from '../../lib/expiry.ts'
+import { expiryPollMs, isEarly } from '../../lib/time/expiry.ts'
 import type { Logger } from '../../lib/log.ts'
-import { whenDue } from '../../lib/validity.ts'
+import { whenDue } from '../../lib/time/validity.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'

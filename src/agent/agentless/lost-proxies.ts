@@ -3,7 +3,7 @@
  * certificate expires. Revocations name it until then, or until it returns or the operator dismisses it.
  */
 import * as z from 'zod'
-import type { HealthCheck } from '../../mesh/check.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Op, Store } from '../store/store.ts'

@@ -2,7 +2,7 @@
  * The records that a restore leaves to the nodes which joined this cluster. Their certificates are of its CA, what was removed or used up since must
  * not come back, and they report themselves what they run.
  */
-import type { Node } from '../../mesh/node.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
 import { keys } from '../catalog/keys.ts'
 import { isProxyNode } from '../catalog/liveness-check.ts'
 import { keyInPartition, placeOf } from '../store/partition-store.ts'

@@ -4,8 +4,8 @@
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { replaceSecretFile } from '../../lib/replace-file.ts'
-import { mapInSlices } from '../../lib/slices.ts'
+import { replaceSecretFile } from '../../lib/host/replace-file.ts'
+import { mapInSlices } from '../../lib/time/slices.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
 
 export interface PendingRequest {

@@ -2,10 +2,10 @@
  * Decides what a restore takes from an archive. The CA is replaced only by a caller with the cluster key or a management token, because any local user can send
  * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
  */
-import { filterInSlices } from '../../lib/slices.ts'
+import { filterInSlices } from '../../lib/time/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
-import type { StoredPeering } from '../../mesh/peering.ts'
+import type { StoredPeering } from '../../mesh/peering/peering.ts'
 import { floorPrefix, type Entry } from '../store/store.ts'
 import { belongsToStore } from './continued-indexes.ts'
 import { generationIn } from '../catalog/generation.ts'

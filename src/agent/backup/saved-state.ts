@@ -1,6 +1,6 @@
 /** The state in an archive: a line that names the format, then a line for each entry of the store, with its value in base64. */
 import { MeshError } from '../../lib/errors.ts'
-import { forEachInSlices } from '../../lib/slices.ts'
+import { forEachInSlices } from '../../lib/time/slices.ts'
 import { storeLimits, type Entry } from '../store/store.ts'
 import { keys } from '../catalog/keys.ts'
 

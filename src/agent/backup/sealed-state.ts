@@ -1,5 +1,5 @@
 /** Secrets in the state of an archive: sealed as they are in the store, or opened for a complete archive. */
-import { mapInSlices } from '../../lib/slices.ts'
+import { mapInSlices } from '../../lib/time/slices.ts'
 import type { Seal } from '../store/seal.ts'
 import { openRecord, type SecretsOf } from '../store/sealed-records.ts'
 import type { Entry } from '../store/store.ts'

@@ -3,10 +3,10 @@
  * and they carry DNS names and addresses. The keys are returned to the caller only.
  */
 import { createPrivateKey, randomInt, X509Certificate, type KeyObject } from 'node:crypto'
-import { addressBytes } from '../../lib/address-bytes.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { certificate, extension, keyIdentifiers, type Signer, type Validity, writtenName } from './certificate.ts'
-import { bits, boolean, explicit, oid, oids, sequence, tagged } from '../../lib/der.ts'
+import { bits, boolean, explicit, oid, oids, sequence, tagged } from '../../lib/tls/der.ts'
 import { kindOfKey } from './imported-root.ts'
 
 /** node-forge writes 32-bit integers. */

@@ -14,9 +14,9 @@ import {
 } from 'node:crypto'
 import { isIP } from 'node:net'
 import { promisify } from 'node:util'
-import { addressBytes } from '../../lib/address-bytes.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { signingId } from '../../mesh/spiffe.ts'
+import { signingId } from '../../mesh/names/spiffe.ts'
 import {
   bits,
   boolean,
@@ -39,7 +39,7 @@ import {
   tagged,
   time,
   type Node,
-} from '../../lib/der.ts'
+} from '../../lib/tls/der.ts'
 
 export interface KeyKind {
   type: 'ec' | 'rsa'

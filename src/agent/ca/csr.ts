@@ -4,8 +4,8 @@
  */
 import { createPublicKey, verify, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
-import { bytesOf, decode, encode, kindOf, membersOf, oidOf, oids, type Node } from '../../lib/der.ts'
-import { parsePublicKey } from '../../lib/public-key.ts'
+import { bytesOf, decode, encode, kindOf, membersOf, oidOf, oids, type Node } from '../../lib/tls/der.ts'
+import { parsePublicKey } from '../lib/public-key.ts'
 
 export interface SigningRequest {
   /** The single URI SAN, as written. */

@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { outOfDate, renewalTime, untilRenewal, whenDue } from '../../lib/validity.ts'
+import { outOfDate, renewalTime, untilRenewal, whenDue } from '../../lib/time/validity.ts'
 import type { CertificateAuthority, OwnLeaf } from './authority.ts'
 
 export type ServerCertificate = Pick<OwnLeaf, 'certPem' | 'privateKeyPem' | 'validAfterMs' | 'validBeforeMs'>

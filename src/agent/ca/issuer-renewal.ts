@@ -2,7 +2,7 @@
  * Keeps the issuer of a company's CA fresh, on the leading server. What is due follows from the stored issuer alone, so a leader election renews
  * nothing. A failure leaves the current issuer in place, and is reported until the source works again.
  */
-import { Backoff } from '../../lib/backoff.ts'
+import { Backoff } from '../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'

@@ -4,7 +4,7 @@
  * size is limited, because any name can be requested.
  */
 import type { Clock } from '../../lib/clock.ts'
-import { lookEveryMs, renewalTime, untilRenewal } from '../../lib/validity.ts'
+import { lookEveryMs, renewalTime, untilRenewal } from '../../lib/time/validity.ts'
 import type { OwnLeaf } from './authority.ts'
 
 interface Held {

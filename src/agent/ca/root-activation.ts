@@ -1,5 +1,5 @@
 /** Activates a staged root once nobody is awaited. It runs on the leading server, which has the streams of the peers. */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'

@@ -1,6 +1,6 @@
 /** Creates roots, cross-signs them, and selects the certificates that are sent with a leaf. */
 import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
-import { backdateMs } from '../../lib/validity.ts'
+import { backdateMs } from '../../lib/time/validity.ts'
 import type { CaRoot } from '../catalog/tables.ts'
 import {
   caCertificate,

@@ -1,12 +1,12 @@
 /** Writes the config entries of the agent's configuration that are missing. Existing ones are kept, because the API may have changed them. */
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
+import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { parseConfigEntry } from '../../mesh/config/config-entry.ts'
 import { actingAs } from '../audit/actor.ts'
 import type { ConfigEntries } from './config-entries.ts'
 import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
-import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 
 export async function bootstrapEntries(
   inputs: readonly Record<string, unknown>[],

@@ -3,11 +3,11 @@
  * writes nothing. Each method resolves when the write is durable and visible in this process's tables.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { HealthCheck } from '../../mesh/check.ts'
-import type { Locality, Node } from '../../mesh/node.ts'
-import { checkNodeService, isAnyAddress } from '../../mesh/registration.ts'
-import { nameKey } from '../../mesh/service-name.ts'
-import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
+import type { Locality, Node } from '../../mesh/catalog/node.ts'
+import { checkNodeService, isAnyAddress } from '../../mesh/catalog/registration.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import { batches } from '../store/batches.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'

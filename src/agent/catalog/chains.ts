@@ -3,10 +3,10 @@
  * chains stay valid when an entry is written or deleted.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
-import { NameIndex } from '../../mesh/name-index.ts'
+import { NameIndex } from '../../mesh/names/name-index.ts'
 import { compileChain, type ChainEntries, type ChainRequest, type CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
 import type { ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { isSameName, nameKey } from '../../mesh/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { readTogether } from './read-set.ts'
 import type { Tables } from './tables.ts'
 import type { Reading } from './topics.ts'

@@ -1,9 +1,9 @@
 /** The entries from which a change of shares or imports is computed. Reading one adds the condition that it is unchanged at the commit. */
-import { claimsOf, sourceMeta, withClaims } from '../../mesh/config/claims.ts'
+import { claimsOf, sourceMeta, withClaims } from '../../mesh/sharing/claims.ts'
 import type { EntryOf } from '../../mesh/config/config-entry.ts'
-import type { ItemEntry, ItemKind } from '../../mesh/config/entry-items.ts'
-import type { ShareEntries } from '../../mesh/config/shares.ts'
-import type { Suspension } from '../../mesh/config/suspension.ts'
+import type { ItemEntry, ItemKind } from '../../mesh/sharing/entry-items.ts'
+import type { ShareEntries } from '../../mesh/sharing/shares.ts'
+import type { Suspension } from '../../mesh/sharing/suspension.ts'
 import type { Compare } from '../store/store.ts'
 import { unchanged } from './commit.ts'
 import { keys } from './keys.ts'

@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { withinLimit } from './conditions.ts'
 import type { Tables } from './tables.ts'

@@ -2,7 +2,7 @@
  * Keeps the conditions of a large write within the limit of the store. Neighbouring keys become one range that no write has touched since the tables
  * were read, with the floors that deletions in it raise. So such a write is also refused for a change between its keys, and is tried again.
  */
-import { compareUtf8 } from '../../lib/order.ts'
+import { compareUtf8 } from '../../lib/collections/order.ts'
 import { earlyFloor, floorPrefix, storeLimits, type Compare, type CompareRange } from '../store/store.ts'
 import { baseFloor } from './floors.ts'
 

@@ -9,7 +9,7 @@ import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { protocolProblem, tlsOf, tlsSettingsOf } from '../../mesh/edge/ingress.ts'
 import { lossNotes, type GatewayState } from '../../mesh/edge/losses.ts'
 import type { EdgeSources } from '../../mesh/edge/sources.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
 

@@ -1,9 +1,9 @@
-/** Refuses a config entry whose write would leave a restriction unenforced (mesh/config/unenforced.ts). */
+/** Refuses a config entry whose write would leave a restriction unenforced (mesh/validation/unenforced.ts). */
 import { MeshError } from '../../lib/errors.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { ApiGateway } from '../../mesh/config/gateway-entry.ts'
-import { refusalText } from '../../mesh/config/unenforced-extension.ts'
-import { unboundGuard, unenforcedSetting } from '../../mesh/config/unenforced.ts'
+import { refusalText } from '../../mesh/catalog/unenforced-extension.ts'
+import { unboundGuard, unenforcedSetting } from '../../mesh/validation/unenforced.ts'
 import { isParent } from '../../mesh/edge/binding.ts'
 import type { Tables } from './tables.ts'
 

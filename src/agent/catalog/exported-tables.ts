@@ -3,7 +3,7 @@
  * of other services there: its upstreams, the settings of its proxy, and the requests of its checks.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { ForeignTables } from './foreign-tables.ts'
 import type { Reading, Tables } from './tables.ts'
 import { mayReadImported, VisibleTables, type Viewer } from './visible-tables.ts'

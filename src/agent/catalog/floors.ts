@@ -3,8 +3,8 @@
  * after a deletion, or when a record has moved to another topic. Floors of names that are gone are merged into that of their class, so that
  * there are at most as many as there are names, and `maxDead` more.
  */
-import { nameKey } from '../../mesh/service-name.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { baseFloor, floorPrefix, floorValue, type Compare, type FloorRule, type Op, type ValueChange } from '../store/store.ts'
 import { meshTarget } from './instances-table.ts'
 import { keys } from './keys.ts'

@@ -4,7 +4,7 @@
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { Tables } from './tables.ts'
 import { foreignTopic, type Reading } from './topics.ts'
 

@@ -3,8 +3,8 @@
  * does not depend on the order of its instances. Instances that are the same objects as before are not hashed again.
  */
 import { hash } from 'node:crypto'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { virtualAddressTag } from './virtual-ips.ts'
 
 export interface ImportRow {

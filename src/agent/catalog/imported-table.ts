@@ -3,11 +3,11 @@
  * generation; chunks alone change nothing that readers see. Changed chunks of the current generation become visible with the set's record.
  * Unchanged instances stay the same objects. They are shared between readers, so do not modify them.
  */
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import type { Change, ImportedService } from './records.ts'
 import type { Reading, Topics } from './topics.ts'
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 
 interface ImportedSet {
   record: ImportedService

@@ -1,7 +1,7 @@
 /** Finds the ingress gateways that expose a service: by its name, or by `*` if it is in the mesh and has the protocol of the listener. */
 import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
-import { isSameName } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { readTogether, type ReadSet } from './read-set.ts'
 import type { Reading } from './topics.ts'
 

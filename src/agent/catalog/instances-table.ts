@@ -4,13 +4,13 @@
  * service only. Returned objects are shared between readers, so do not modify them.
  */
 import { isDeepStrictEqual } from 'node:util'
-import type { HealthCheck } from '../../mesh/check.ts'
-import type { Node } from '../../mesh/node.ts'
-import { nameKey } from '../../mesh/service-name.ts'
-import { isTypical, type CheckServiceNode, type NodeService } from '../../mesh/service.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import { isTypical, type CheckServiceNode, type NodeService } from '../../mesh/catalog/service.ts'
 import type { Change } from './records.ts'
 import type { Reading, Topics } from './topics.ts'
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 
 /** One service of one node. All indexes share the same object. */
 interface InstanceEntry {

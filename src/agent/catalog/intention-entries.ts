@@ -1,6 +1,6 @@
 /** Finds the service-intentions entries that concern one service, without reading those of all others. */
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
-import { NameIndex } from '../../mesh/name-index.ts'
+import { NameIndex } from '../../mesh/names/name-index.ts'
 import { readTogether } from './read-set.ts'
 import type { Reading, Tables } from './tables.ts'
 

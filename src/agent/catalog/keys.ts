@@ -5,7 +5,7 @@
  * These are the keys of the admin partition `default`. Other partitions have the same ones under a prefix (store/partition-store.ts).
  */
 import { hash } from 'node:crypto'
-import { nameKey } from '../../mesh/service-name.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { everyPartition, keyInPartition } from '../store/partition-store.ts'
 
 /** A lone surrogate, which cannot be encoded, becomes the replacement character instead of an exception. */

@@ -2,7 +2,7 @@
  * Keys and values, in byte order of the keys. A deleted key leaves a floor behind, and a deleted prefix one for all its keys, so that the
  * index of a prefix never decreases. When there are `maxDeletions` of them, they are merged into one, which counts for every prefix.
  */
-import { SortedKeys } from '../../lib/sorted-keys.ts'
+import { SortedKeys } from '../lib/sorted-keys.ts'
 import { floorPrefix, floorValue, type Compare, type Op } from '../store/store.ts'
 import type { Change, KvRecord } from './records.ts'
 import type { Reading, Topics } from './topics.ts'

@@ -1,7 +1,7 @@
 /** The check that says whether a server hears of a node. Only servers write it; its texts are those that tools for Consul know. */
-import { aggregateStatus, type HealthCheck } from '../../mesh/check.ts'
-import type { Node } from '../../mesh/node.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 
 export const livenessId = 'serfHealth'
 

@@ -2,9 +2,9 @@
  * Resolves services whose names differ only in case. Callers cannot tell them apart, so only the one registered first has the name in the
  * mesh. The next one gets it when that is gone.
  */
-import { compareText } from '../../lib/order.ts'
-import { nameKey } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { meshTarget } from './instances-table.ts'
 
 export interface NameOwner {

@@ -1,6 +1,6 @@
-/** The services whose pods are in the mode `observe` (mesh/kubernetes.ts). Whatever answers "may this caller call?" must know them, or it reports open access as closed. */
-import type { Observed } from '../../mesh/kubernetes.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+/** The services whose pods are in the mode `observe` (mesh/catalog/kubernetes.ts). Whatever answers "may this caller call?" must know them, or it reports open access as closed. */
+import type { Observed } from '../../mesh/catalog/kubernetes.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
 

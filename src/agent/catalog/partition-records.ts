@@ -1,8 +1,8 @@
 /** Creates, changes and deletes admin partitions. A deletion is marked first, and the leading server then removes all that is in it in one transaction. */
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { defaultPartition, partitionNameProblem } from '../../mesh/partition-name.ts'
-import type { Partition } from '../../mesh/partition.ts'
+import { defaultPartition, partitionNameProblem } from '../../mesh/names/partition-name.ts'
+import type { Partition } from '../../mesh/names/partition.ts'
 import { deletionOf, existenceKey, storedKey } from '../store/partition-store.ts'
 import { baseFloor, floorPrefix, floorValue, type Op, type Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'

@@ -2,7 +2,7 @@
  * Topics for one peer's part of the exports and of the intentions. One entry may name a thousand peers, and a change for one of them must not wake the
  * readers for all others. Their index is that of the entries.
  */
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
 

@@ -2,7 +2,7 @@
 import { indexed } from './instances-table.ts'
 import type { Change } from './records.ts'
 import type { Reading, Topics } from './topics.ts'
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 
 export class RecordTable<T> {
   readonly #topics: Topics

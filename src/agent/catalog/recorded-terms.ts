@@ -2,8 +2,8 @@
 import * as z from 'zod'
 import { decode } from '../../lib/shape.ts'
 import { IntentionSource, type ServiceIntentions } from '../../mesh/config/intention-entry.ts'
-import { deniedIfExpired, hasLostTerms, isCaller, withStoredTerms } from '../../mesh/config/shares.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { deniedIfExpired, hasLostTerms, isCaller, withStoredTerms } from '../../mesh/sharing/shares.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 
 export interface RecordedChange {
   Name: string

@@ -1,6 +1,6 @@
 /** Sessions by id and by node, so that a change of one node does not read the sessions of the others. */
-import { nameKey } from '../../mesh/service-name.ts'
-import type { Session } from '../../mesh/session.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import type { Session } from '../../mesh/catalog/session.ts'
 import { RecordTable } from './record-table.ts'
 import type { Change } from './records.ts'
 import type { Topics } from './topics.ts'

@@ -3,18 +3,18 @@
  * and the last revision that touched them, so that a blocking query wakes only for relevant changes.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
-import { protocolOf } from '../../mesh/protocol.ts'
-import type { HealthCheck } from '../../mesh/check.ts'
-import type { Suspension } from '../../mesh/config/suspension.ts'
-import type { ClusterIp, ExternalName, PodRanges, PodRecord, ServiceRoute, SharePeriod } from '../../mesh/kubernetes.ts'
-import { restartsOf } from '../../mesh/gateway-restarts.ts'
-import type { Node } from '../../mesh/node.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import type { Partition } from '../../mesh/partition.ts'
-import type { StoredPeering, TrustBundle } from '../../mesh/peering.ts'
-import type { PreparedQuery } from '../../mesh/prepared-query.ts'
-import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
-import type { Session } from '../../mesh/session.ts'
+import { protocolOf } from '../../mesh/config/protocol.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
+import type { Suspension } from '../../mesh/sharing/suspension.ts'
+import type { ClusterIp, ExternalName, PodRanges, PodRecord, ServiceRoute, SharePeriod } from '../../mesh/catalog/kubernetes.ts'
+import { restartsOf } from '../../mesh/catalog/gateway-restarts.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import type { Partition } from '../../mesh/names/partition.ts'
+import type { StoredPeering, TrustBundle } from '../../mesh/peering/peering.ts'
+import type { PreparedQuery } from '../../mesh/catalog/prepared-query.ts'
+import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
+import type { Session } from '../../mesh/catalog/session.ts'
 import { existenceKey } from '../store/partition-store.ts'
 import { floorPrefix, type Compare, type Op, type WatchEvent } from '../store/store.ts'
 import { ForeignTables } from './foreign-tables.ts'
@@ -281,7 +281,7 @@ export class Tables {
     return this.#catalog.gateways()
   }
 
-  /** See mesh/gateway-restarts.ts. */
+  /** See mesh/catalog/gateway-restarts.ts. */
   gatewayRestarts(): Reading<string[]> {
     const reading = this.gateways()
     return { ...reading, value: restartsOf(reading.value) }

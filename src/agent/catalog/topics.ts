@@ -8,7 +8,7 @@ import { setImmediate } from 'node:timers'
 import { timerDelay } from '../../lib/duration.ts'
 import { earlyFloor, type Compare, type Op } from '../store/store.ts'
 import { baseFloor, classOf, isNamed, mergeFloors, subjectOf } from './floors.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
 /** The result of a read. `index` is the X-Consul-Index; `topics` are what to wait on. */
 export interface Reading<T> {

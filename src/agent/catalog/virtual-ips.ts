@@ -3,7 +3,7 @@
  * processes cannot assign it twice. Released addresses are reused last.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { Compare, Op } from '../store/store.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'

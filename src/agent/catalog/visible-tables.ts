@@ -5,12 +5,12 @@
 import { allowsImported, managementAuthorizer, type Authorizer, type Resource } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { missingPermissions, type Permission } from '../../mesh/acl/permission.ts'
-import type { HealthCheck } from '../../mesh/check.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
-import type { Node } from '../../mesh/node.ts'
-import type { StoredPeering } from '../../mesh/peering.ts'
-import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
-import type { Session } from '../../mesh/session.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import type { StoredPeering } from '../../mesh/peering/peering.ts'
+import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
+import type { Session } from '../../mesh/catalog/session.ts'
 import type { ImportedService, KvRecord, Reading, Tables } from './tables.ts'
 
 /** The readings that the APIs use. The unfiltered tables have the same type, for callers that may see everything. */

@@ -1,11 +1,11 @@
 /** Stores a client agent's estimate of the cluster's time, so that a restart during an outage revives no token or share, even if the clock was set back. */
 import { readFileSync } from 'node:fs'
-import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
+import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
-import { negligibleSkewMs, SavedClock, type ClusterClock } from '../../lib/cluster-clock.ts'
+import { negligibleSkewMs, SavedClock, type ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
 import type { ServerLink } from './link/server-link.ts'
 
 const writeEveryMs = 10_000

@@ -5,11 +5,11 @@
 import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
-import { verifiedText, withChecksum } from '../../lib/checked-json.ts'
+import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { makeDirectory } from '../../lib/make-directory.ts'
-import { replaceSecretFile } from '../../lib/replace-file.ts'
+import { makeDirectory } from '../lib/make-directory.ts'
+import { replaceSecretFile } from '../../lib/host/replace-file.ts'
 import type { PortHistory } from '../local/sidecar-ports.ts'
 
 const Saved = z.array(z.tuple([z.string(), z.number()]))

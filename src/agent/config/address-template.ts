@@ -4,7 +4,7 @@
  */
 import { BlockList } from 'node:net'
 import { MeshError } from '../../lib/errors.ts'
-import { parseNetwork } from '../../lib/network.ts'
+import { parseNetwork } from '../../lib/net/network.ts'
 import { isObject } from '../../lib/shape.ts'
 import type { HostAddress } from './host-addresses.ts'
 

@@ -1,5 +1,5 @@
 /** Settings of the agent in the environment: ISTHMUS_AGENT_<KEY> sets a scalar, nested keys joined by one underscore. */
-import { parseYaml } from '../../lib/yaml-on-demand.ts'
+import { parseYaml } from '../../lib/text/yaml-on-demand.ts'
 
 const environmentPrefix = 'ISTHMUS_AGENT_'
 /** Lists of addresses, which are written between commas. */

@@ -2,13 +2,13 @@
 import { readFileSync, readdirSync, statSync } from 'node:fs'
 import { extname, join } from 'node:path'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { parseHcl } from '../../lib/hcl.ts'
-import { duplicateKeys } from '../../lib/json-keys.ts'
+import { parseHcl } from '../../lib/text/hcl.ts'
+import { duplicateKeys } from '../../lib/text/json-keys.ts'
 import { isObject } from '../../lib/shape.ts'
-import { decodeText } from '../../lib/text-file.ts'
-import { parseYaml } from '../../lib/yaml-on-demand.ts'
+import { decodeText } from '../../lib/text/text-file.ts'
+import { parseYaml } from '../../lib/text/yaml-on-demand.ts'
 import { isForeign } from './foreign-files.ts'
-import { formatOf, type ConfigFormat } from '../../lib/document-format.ts'
+import { formatOf, type ConfigFormat } from '../../lib/text/document-format.ts'
 
 export interface ConfigFile {
   path: string

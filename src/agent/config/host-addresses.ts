@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { BlockList } from 'node:net'
 import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
-import { parseNetwork } from '../../lib/network.ts'
+import { parseNetwork } from '../../lib/net/network.ts'
 
 export interface HostAddress {
   /** Name of its interface. */

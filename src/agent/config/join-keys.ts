@@ -1,7 +1,7 @@
 /** The keys by which an agent is a server or a client of other servers, and by which a client joins them. */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
-import { partitionNameProblem } from '../../mesh/partition-name.ts'
+import { partitionNameProblem } from '../../mesh/names/partition-name.ts'
 import { ofClients, ofServers } from './noted.ts'
 
 const onServer = 'servers discover each other through etcd'

@@ -1,6 +1,6 @@
 /** For an unknown key of a configuration file: the known key that was probably meant. */
 import * as z from 'zod'
-import { nearName } from '../../lib/near-name.ts'
+import { nearName } from '../../lib/text/near-name.ts'
 import { fileKeys, memberOf } from './split-unsupported.ts'
 
 /** `path` as in the file, such as `ports.htp`. The text is appended to the error; empty if no known key is within two edits. */

@@ -1,9 +1,9 @@
 /** Turns the settings of the files into those that the agent runs with: defaults that depend on the host, addresses, and rules across keys. */
-import { isLoopbackHost } from '../../lib/address.ts'
+import { isLoopbackHost } from '../../lib/net/address.ts'
 import { hostname } from 'node:os'
 import { MeshError } from '../../lib/errors.ts'
 import type { AclSettings } from '../../mesh/acl/settings.ts'
-import { checkMeta, isAnyAddress } from '../../mesh/registration.ts'
+import { checkMeta, isAnyAddress } from '../../mesh/catalog/registration.ts'
 import { defaultNodePort } from '../../wire/node-link.ts'
 import { aclSettings } from './acl-settings.ts'
 import { checkDefinitions } from './definitions.ts'

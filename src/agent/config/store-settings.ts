@@ -1,7 +1,7 @@
 /** The block `store`: where a server keeps the data of its cluster. Without it they lie in its data_dir, and the cluster has this one server. */
 import { resolve } from 'node:path'
 import * as z from 'zod'
-import { hostOfUrl, isLoopbackHost } from '../../lib/address.ts'
+import { hostOfUrl, isLoopbackHost } from '../../lib/net/address.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { ofServers } from './noted.ts'
 

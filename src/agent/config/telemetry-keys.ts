@@ -1,6 +1,6 @@
 /** The keys of `telemetry` that have an effect. The others are in unserved.ts. */
 import * as z from 'zod'
-import { splitHostPort } from '../../lib/address.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
 
 export const Telemetry = z.object({
   statsdAddress: z.string().optional(),

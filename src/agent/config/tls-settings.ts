@@ -5,7 +5,7 @@
 import { isAbsolute, resolve } from 'node:path'
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
-import { cipherSuites, defaultTlsRules, type CipherSuite, type TlsRules } from '../../lib/tls-suites.ts'
+import { cipherSuites, defaultTlsRules, type CipherSuite, type TlsRules } from '../lib/tls-suites.ts'
 import { block, noted, ofServers } from './noted.ts'
 
 const text = z.string()

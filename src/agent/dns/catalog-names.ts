@@ -3,10 +3,10 @@
  * Instances of a peer are only found under the name of that peer.
  */
 import { LRUCache } from 'lru-cache'
-import { aggregateStatus } from '../../mesh/check.ts'
-import type { Freshness } from '../../mesh/freshness.ts'
-import type { Node } from '../../mesh/node.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import type { Freshness } from '../../mesh/peering/freshness.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { InstanceKind, NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Tables } from '../catalog/tables.ts'

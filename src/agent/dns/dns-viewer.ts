@@ -3,7 +3,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { AclMode } from '../../mesh/acl/settings.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { unrestricted, type Resolved, type Resolver } from '../acl/resolver.ts'
 import { mayReadInstance, missingFor, needsOfInstance, type Viewer } from '../catalog/visible-tables.ts'
 

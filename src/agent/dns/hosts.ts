@@ -1,8 +1,8 @@
 /** The address or name to dial for an instance, and the pool of addresses that A and AAAA replies pick from. */
 import { isIP, isIPv4 } from 'node:net'
 import { rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
-import { addressBytes } from '../../lib/address-bytes.ts'
-import { selectNodeAddress, selectServiceAddress, type AddressChoice } from '../../mesh/tagged-addresses.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
+import { selectNodeAddress, selectServiceAddress, type AddressChoice } from '../../mesh/catalog/tagged-addresses.ts'
 import type { NamedInstance } from '../../wire/dns/remote-names.ts'
 
 /** Addresses that a reply picks from. `all` holds their bytes, `width` each; `instances` has the index of each instance's address in `all`. */

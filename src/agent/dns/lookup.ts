@@ -1,6 +1,6 @@
 /** Finds what a parsed name asks for: names of other datacenters do not exist here, tags select instances, and their order is random. */
-import type { Freshness } from '../../mesh/freshness.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import type { Freshness } from '../../mesh/peering/freshness.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Found, Names } from './names.ts'
 import type { Form } from './question.ts'

@@ -2,7 +2,7 @@
  * Tells agents on other hosts what names stand for, for their DNS servers, as far as the default token of each may see it. A name that was asked for
  * is watched from then on, and the agent is told when its answer is another one.
  */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { NamesCall, namesCallLimits, parseNameKey, volatileKinds, type NameSubject } from '../../wire/dns/remote-names.ts'

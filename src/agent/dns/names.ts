@@ -1,5 +1,5 @@
 /** Where the DNS server finds out what a name stands for: in the catalog on a server (`catalog-names.ts`), from a server on other hosts. */
-import { unknownFreshness, type Freshness } from '../../mesh/freshness.ts'
+import { unknownFreshness, type Freshness } from '../../mesh/peering/freshness.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
 /** `topics` is what the value depends on; undefined if topics cannot express it, so that the value must not be cached. */

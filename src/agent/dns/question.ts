@@ -3,11 +3,11 @@
  * without regard to case. The zone keeps the spelling of the question, because answers repeat it.
  */
 import { isIP } from 'node:net'
-import { defaultPartition, partitionNameProblem } from '../../mesh/partition-name.ts'
+import { defaultPartition, partitionNameProblem } from '../../mesh/names/partition-name.ts'
 import { rrTypes } from '../../wire/dns/records.ts'
-import { addressText } from '../../lib/address-bytes.ts'
+import { addressText } from '../../lib/net/address-bytes.ts'
 import { textOf } from '../../mesh/match/text.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 
 /** Where to look a name up. An empty `datacenter` is our own; at most one of it and `peer` is set. */
 export interface Locality {

@@ -3,7 +3,7 @@
  * then ask another server, and remember nothing. Only prepared queries with a token of their own are answered.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { Freshness } from '../../mesh/freshness.ts'
+import type { Freshness } from '../../mesh/peering/freshness.ts'
 import type { NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Names } from './names.ts'

@@ -3,7 +3,7 @@
  * of it; for other agents it is made as they may see it.
  */
 import { hash } from 'node:crypto'
-import { selectedTags } from '../../mesh/tagged-addresses.ts'
+import { selectedTags } from '../../mesh/catalog/tagged-addresses.ts'
 import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'

@@ -3,8 +3,8 @@
  * shared by all viewers, so whoever reads them has to check what the viewer may see.
  */
 import { isIP } from 'node:net'
-import { addressBytes, addressText } from '../../lib/address-bytes.ts'
-import type { Node } from '../../mesh/node.ts'
+import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
 import type { Tables } from '../catalog/tables.ts'
 
 /** A node or a service with that address. */

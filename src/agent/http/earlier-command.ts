@@ -3,7 +3,7 @@
  * Relays change the headers, so the first one passes on what it saw.
  */
 import type { IncomingMessage } from 'node:http'
-import type { Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/net/origin.ts'
 
 const marker = 'X-Isthmus-Earlier-Command'
 const direct = /^connection (?:x-consul-token )?(?:authorization )?Host$/

@@ -4,11 +4,11 @@
  */
 import * as z from 'zod'
 import { encode } from '../../lib/shape.ts'
-import { Locality, Node } from '../../mesh/node.ts'
-import { CheckServiceNode, NodeService, PeerMeta, ProxyConfig, ServiceAddress, Weights } from '../../mesh/service.ts'
+import { Locality, Node } from '../../mesh/catalog/node.ts'
+import { CheckServiceNode, NodeService, PeerMeta, ProxyConfig, ServiceAddress, Weights } from '../../mesh/catalog/service.ts'
 import type { KvRecord } from '../catalog/tables.ts'
 import { EncodedJson, LazyList, uint64 } from './json-text.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { withPartition } from './partition-members.ts'
 
 /** The flat form of /v1/catalog/service and /v1/catalog/connect. Their filters select by its members. */

@@ -1,7 +1,7 @@
 /** The `?filter=` parameter of lists. An invalid filter is an error even if the list is empty. */
 import type * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
-import { filterInSlices } from '../../lib/slices.ts'
+import { filterInSlices } from '../../lib/time/slices.ts'
 import { compileFilter as compile } from '../../mesh/filter/filter.ts'
 import type { Query } from './request.ts'
 

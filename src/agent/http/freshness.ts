@@ -3,7 +3,7 @@
  * server is cut off from the store, such reads fail, and those that wait for a change end.
  */
 import { MeshError } from '../../lib/errors.ts'
-import { isPause } from '../../lib/process-pause.ts'
+import { isPause } from '../../lib/time/process-pause.ts'
 import { cutOffMs } from '../catalog/table-feed.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Servers } from '../servers/servers.ts'

@@ -5,7 +5,7 @@
  */
 import type { IncomingMessage } from 'node:http'
 import { isIP, type Socket } from 'node:net'
-import type { Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/net/origin.ts'
 import type { Route } from './route.ts'
 
 export interface Refusal {

@@ -6,8 +6,8 @@ import type { RequestListener, ServerOptions } from 'node:http'
 import { createServer, type Server } from 'node:https'
 import type { Socket } from 'node:net'
 import type { SecureContextOptions, TLSSocket } from 'node:tls'
-import { trustIntermediates } from '../../lib/tls-trust.ts'
-import { peerLeaf } from '../../lib/peer-leaf.ts'
+import { trustIntermediates } from '../../lib/tls/tls-trust.ts'
+import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
 
 /** The certificate and the rules for client certificates. Changes apply to new connections. */
 export interface ListenerSecurity {

@@ -1,5 +1,5 @@
 /** GET /v1/isthmus/openapi.json: an OpenAPI 3.1 document, generated from the route table. */
-import { wireSchema } from '../../lib/wire-schema.ts'
+import { wireSchema } from '../../lib/text/wire-schema.ts'
 import { parameters, type ParameterName } from './parameters.ts'
 import { consulVersion } from './parts.ts'
 import { json } from './reply.ts'

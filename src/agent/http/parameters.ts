@@ -1,5 +1,5 @@
 /** All query parameters of the API by name, with their descriptions for the OpenAPI document. Each route lists those it takes. */
-import type { JsonSchema } from '../../lib/wire-schema.ts'
+import type { JsonSchema } from '../../lib/text/wire-schema.ts'
 
 interface Parameter {
   what: string

@@ -1,8 +1,8 @@
 /** Where a registration comes from, and whether its token has authority over the node. Without it, a registration may speak only for its own host. */
 import type { IncomingMessage } from 'node:http'
-import type { Origin } from '../../lib/origin.ts'
-import { isOwnAddress, isSameAddress } from '../../lib/own-addresses.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { Origin } from '../../lib/net/origin.ts'
+import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { forwardingHeaders, isForwarded } from './guard.ts'
 import type { Call } from './route.ts'
 

@@ -3,7 +3,7 @@
  * requests need is made when it is first asked for.
  */
 import type { IncomingMessage } from 'node:http'
-import type { Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/net/origin.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Query, ReadOptions } from './request.ts'

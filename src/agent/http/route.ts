@@ -1,6 +1,6 @@
 /** A row of the route table, and the request that its handler gets. The documentation and tests are made from the table too. */
 import type * as z from 'zod'
-import type { Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/net/origin.ts'
 import type { ReadTables } from '../catalog/visible-tables.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Caller } from './caller.ts'

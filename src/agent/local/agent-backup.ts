@@ -1,7 +1,7 @@
 /** Reads from a backup what the saved agent ran. Checked like a request, because an archive may come from anywhere. */
 import { messageOf, MeshError } from '../../lib/errors.ts'
-import { CheckDefinition, HealthCheck } from '../../mesh/check.ts'
-import { NodeService } from '../../mesh/service.ts'
+import { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
+import { NodeService } from '../../mesh/catalog/service.ts'
 import { keys } from '../catalog/keys.ts'
 import { readLocalNode } from './local-node.ts'
 import { readLocal, type StoredLocal } from './local-records.ts'

@@ -3,15 +3,15 @@
  * a check is made, so the closest check is used instead, and a log line says so.
  */
 import { parseDuration } from '../../lib/duration.ts'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { CheckDefinition, HealthCheck } from '../../mesh/check.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { virtualAddressTag } from '../catalog/virtual-ips.ts'
 import type { StoredCheck, StoredLocal } from './local-records.ts'
-import { dialAddress } from '../../mesh/sidecar-service.ts'
+import { dialAddress } from '../../mesh/catalog/sidecar-service.ts'
 
 /** Longer than usual TTLs, so that a running app has reported by then. */
 const unknownTtlMs = 5 * 60_000

@@ -1,9 +1,9 @@
 /** Keeps the catalog's records of this node equal to the services and checks that its agent has. */
 import { setImmediate } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
-import type { HealthCheck } from '../../mesh/check.ts'
-import type { Node } from '../../mesh/node.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { HealthCheck } from '../../mesh/catalog/check.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import { livenessCheck, livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'

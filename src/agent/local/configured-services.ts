@@ -2,10 +2,10 @@
  * Registers services and checks from configuration files, at start and on reload, and removes what the files no longer name, even if the
  * agent was not running when that changed. For that, the store records what came from files.
  */
-import type { CheckDefinition } from '../../mesh/check.ts'
-import { definedChecks, serviceCheckId } from '../../mesh/registration.ts'
-import type { ServiceDefinition } from '../../mesh/service.ts'
-import { sidecarId } from '../../mesh/service-name.ts'
+import type { CheckDefinition } from '../../mesh/catalog/check.ts'
+import { definedChecks, serviceCheckId } from '../../mesh/catalog/registration.ts'
+import type { ServiceDefinition } from '../../mesh/catalog/service.ts'
+import { sidecarId } from '../../mesh/names/service-name.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'

@@ -6,8 +6,8 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
-import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/check.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
+import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
 import type { LocalAgent } from './local-agent.ts'
 
 interface ConsulCheck {

@@ -2,13 +2,13 @@
  * `Expose.Checks`: HTTP and gRPC checks reach their app through its sidecar. Each gets a port, which the catalog passes on to the sidecar's snapshot
  * together with the check's target. The setting may come from a config entry, so it is learned from the snapshot that the sidecar follows.
  */
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import type { CheckDefinition, HealthCheck } from '../../mesh/check.ts'
-import { exposedAddress, exposableUrl } from '../../mesh/exposed-check.ts'
-import { isSameName } from '../../mesh/service-name.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
+import { exposedAddress, exposableUrl } from '../../mesh/catalog/exposed-check.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { LocalChecks } from './local-checks.ts'
 
 export interface ExposedChecksOptions {

@@ -7,8 +7,14 @@ import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
-import { nodeMaintenanceId, serviceMaintenancePrefix, type CheckDefinition, type CheckStatus, type HealthCheck } from '../../mesh/check.ts'
-import type { Node } from '../../mesh/node.ts'
+import {
+  nodeMaintenanceId,
+  serviceMaintenancePrefix,
+  type CheckDefinition,
+  type CheckStatus,
+  type HealthCheck,
+} from '../../mesh/catalog/check.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
 import {
   checkCheck,
   checkNodeService,
@@ -18,9 +24,9 @@ import {
   nodeServiceOf,
   serviceCheckId,
   type ScriptSource,
-} from '../../mesh/registration.ts'
-import { isSameName, sidecarId, sidecarSuffix } from '../../mesh/service-name.ts'
-import type { NodeService, ServiceDefinition } from '../../mesh/service.ts'
+} from '../../mesh/catalog/registration.ts'
+import { isSameName, sidecarId, sidecarSuffix } from '../../mesh/names/service-name.ts'
+import type { NodeService, ServiceDefinition } from '../../mesh/catalog/service.ts'
 import type { Store } from '../store/store.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import { keys } from '../catalog/keys.ts'
@@ -33,7 +39,7 @@ import { LocalRecords, type StoredCheck, type StoredLocal } from './local-record
 import { readBackup, type AgentBackup } from './agent-backup.ts'
 import type { ApiPrograms } from './script-proofs.ts'
 import { SidecarPorts, type PortHistory } from './sidecar-ports.ts'
-import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from '../../mesh/sidecar-service.ts'
+import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from '../../mesh/catalog/sidecar-service.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { RegistrationTokens } from './registration-tokens.ts'

@@ -1,20 +1,20 @@
 /** The checks that this agent runs (checks/check-set.ts): their registration, their stored records and their sync to the catalog. */
 import { isDeepStrictEqual } from 'node:util'
-import { inTime } from '../../lib/abort.ts'
+import { inTime } from '../../lib/time/abort.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Timer } from '../../lib/clock.ts'
-import type { CheckDefinition, CheckStatus, HealthCheck } from '../../mesh/check.ts'
-import { isAliasCheck, isScriptCheck } from '../../mesh/registration.ts'
+import type { CheckDefinition, CheckStatus, HealthCheck } from '../../mesh/catalog/check.ts'
+import { isAliasCheck, isScriptCheck } from '../../mesh/catalog/registration.ts'
 import { aliasOutcome, type AliasTarget } from '../../checks/alias.ts'
 import { CheckSet, type CheckEntry, type CheckSetOptions } from '../../checks/check-set.ts'
 import { probeOf } from '../../checks/probes.ts'
 import type { Catalog } from '../catalog/catalog.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { keys } from '../catalog/keys.ts'
 import type { LocalRecords, StoredCheck } from './local-records.ts'
 import type { ScriptProofs } from './script-proofs.ts'
 import type { Tables } from '../catalog/tables.ts'
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 
 const retryMs = 5000
 /** With `keepsReports`, a report is answered when the catalog has it, or after this time. */

@@ -3,7 +3,7 @@
  * A server that is alone in its cluster is the only agent with a node there, so any other one is this node before a rename or restore.
  */
 import { randomUUID } from 'node:crypto'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { keys } from '../catalog/keys.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'

@@ -2,8 +2,8 @@
  * Stores what this agent runs, so that it survives restarts. Unchanged records are not written again. They belong to the agent of this data
  * directory: records under a former node name are moved to the present one when loaded.
  */
-import type { CheckDefinition, HealthCheck } from '../../mesh/check.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { keys } from '../catalog/keys.ts'
 import { batches } from '../store/batches.ts'
 import type { Op, Store } from '../store/store.ts'

@@ -2,7 +2,7 @@
  * Stores, sealed, the token that registered each service of this host. A server accepts the service of a client agent only with it, and a proxy is
  * configured with its permissions in addition to those of the proxy's own token.
  */
-import type { NodeService } from '../../mesh/service.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Op, Store } from '../store/store.ts'
 

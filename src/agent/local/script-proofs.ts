@@ -6,7 +6,7 @@ import { createHmac, randomBytes, timingSafeEqual } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
 import type { StoredCheck } from './local-records.ts'
 
 const keyBytes = 32

@@ -3,7 +3,7 @@
  * uses. With a history, a sidecar gets its former port, and that of another one only if there is no other.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 
 export interface PortHistory {
   /** By the id of the sidecar; the one chosen longest ago is first. */

@@ -6,9 +6,9 @@
 import type { Logger } from '../../lib/log.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import { checkPermissions, servicePermissions } from '../../mesh/acl/service-permissions.ts'
-import type { CheckDefinition } from '../../mesh/check.ts'
-import type { NodeService, ServiceDefinition } from '../../mesh/service.ts'
-import { sidecarId } from '../../mesh/service-name.ts'
+import type { CheckDefinition } from '../../mesh/catalog/check.ts'
+import type { NodeService, ServiceDefinition } from '../../mesh/catalog/service.ts'
+import { sidecarId } from '../../mesh/names/service-name.ts'
 import type { Catalog, CatalogChange, RegisterRequest } from '../catalog/catalog.ts'
 import type { Tables } from '../catalog/tables.ts'
 

@@ -1,10 +1,10 @@
 /** Limits attempts by the address or node that makes them: a few at once, then one after each interval. */
 import { isIPv6 } from 'node:net'
-import { addressBytes } from '../../lib/address-bytes.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { plainAddress } from '../../lib/origin.ts'
-import { TokenBucket } from '../../lib/token-bucket.ts'
+import { plainAddress } from '../../lib/net/origin.ts'
+import { TokenBucket } from '../../lib/time/token-bucket.ts'
 
 export interface AttemptRules {
   burst: number

@@ -6,7 +6,7 @@ import type { ServerHttp2Session } from 'node:http2'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { afterRunningFor } from '../../lib/process-pause.ts'
+import { afterRunningFor } from '../../lib/time/process-pause.ts'
 import type { JoinedNode } from './joined-node.ts'
 import type { ConnectedNode } from './node-callers.ts'
 

@@ -7,9 +7,9 @@ import * as z from 'zod'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { expiryPollMs } from '../../lib/expiry.ts'
-import { whenDue } from '../../lib/validity.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { expiryPollMs } from '../../lib/time/expiry.ts'
+import { whenDue } from '../../lib/time/validity.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { encodeJoinToken } from '../../wire/join-token.ts'
 import { actingAs } from '../audit/actor.ts'
 import { putRecord } from '../catalog/commit.ts'
@@ -29,7 +29,7 @@ export const JoinToken = z.object({
   /** Wall-clock ms. */
   createdAt: z.number(),
   expiresAt: z.number(),
-  /** See lib/expiry.ts. */
+  /** See lib/time/expiry.ts. */
   hasExpired: z.boolean().optional(),
 })
 export type JoinToken = z.infer<typeof JoinToken>

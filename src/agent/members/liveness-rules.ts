@@ -2,7 +2,7 @@
  * Decides which nodes count as lost, and which are forgotten. Pure: the caller says how much time has passed. Only time counts in which this process
  * was able to hear of nodes, so that a host that slept or an event loop that stood still declares no node lost.
  */
-import { isPause, isStall, reconnectGraceMs } from '../../lib/process-pause.ts'
+import { isPause, isStall, reconnectGraceMs } from '../../lib/time/process-pause.ts'
 import type { Member } from './members.ts'
 import { aloneView, type ServerView } from './server-view.ts'
 

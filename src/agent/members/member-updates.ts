@@ -2,7 +2,7 @@
  * Writes changes that concern only the records of members. Those of many nodes share a transaction: when a server ends, all of its nodes connect to
  * the others within seconds, and each has to be written once.
  */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { isSameRecord, unchanged } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'

@@ -3,7 +3,7 @@
  * it, and this record what the cluster needs beyond that: the key that it joined with, its last report, and whether it is connected.
  */
 import * as z from 'zod'
-import { nameKey } from '../../mesh/service-name.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { isSameRecord, putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { RecordTable } from '../catalog/record-table.ts'

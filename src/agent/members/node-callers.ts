@@ -2,10 +2,10 @@
 import type { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { plainAddress } from '../../lib/origin.ts'
-import { peerLeaf } from '../../lib/peer-leaf.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import { parseSpiffeId } from '../../mesh/spiffe.ts'
+import { plainAddress } from '../../lib/net/origin.ts'
+import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
 import type { JoinedNode, NodeCall } from './joined-node.ts'
 
 /** What serves the nodes of one partition. */

@@ -4,7 +4,7 @@
  */
 import type { Duplex } from 'node:stream'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import type { Origin } from '../../lib/origin.ts'
+import type { Origin } from '../../lib/net/origin.ts'
 import { readGeneration } from '../catalog/generation.ts'
 import { actingAs } from '../audit/actor.ts'
 import { Admission, type PartitionMembers } from './admission.ts'

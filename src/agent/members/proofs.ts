@@ -5,7 +5,7 @@
 import { hash, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { refusalOf } from '../../mesh/acl/permission.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { isMacOf, isSignatureOf, macOf, proofLabels } from '../../wire/join-proofs.ts'
 import { nodeLinkVersion, type JoinRequest, type ServerProof } from '../../wire/node-link.ts'
 import type { Resolver } from '../acl/resolver.ts'

@@ -1,5 +1,5 @@
 /** Announces changes of the CA's roots to the agents of other hosts, and records which roots each has. A staged root waits for these records. */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { KnownRoots, rootsDigest, rootsWaitMs } from '../../wire/node-link.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'

@@ -2,7 +2,7 @@
  * The nodes of the servers that share a store. Each server keeps its own one a member that is alive; the leading one marks the node of a server that has
  * ended as lost, so that nobody looks for the service `consul` there. A server that is alone has no record of a member.
  */
-import { inTime } from '../../lib/abort.ts'
+import { inTime } from '../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'

@@ -2,7 +2,7 @@
  * How this server stands to the others that share the store: which of them judges whether a node is alive. A server judges the nodes that are connected
  * to it, or were last; the leading one also judges those of servers that have ended.
  */
-import { nameKey } from '../../mesh/service-name.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { Store } from '../store/store.ts'
 import type { Member } from './members.ts'

@@ -1,8 +1,8 @@
 /** Decides which observed callers need an intention. A caller that any intention matches gets none, so that a suggestion never overrides a denial. */
-import { compareText } from '../../lib/order.ts'
-import { shellWord } from '../../lib/shell-word.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import type { Suggestions } from '../../wire/observed.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ObservedService } from './observations.ts'

@@ -6,7 +6,7 @@ import { Metadata, status, type ServerDuplexStream, type ServerUnaryCall, type s
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { hasEnded, type Peering } from '../../mesh/peering.ts'
+import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
 import {
   type ExchangeSecretRequest,
   type ExchangeSecretResponse,
@@ -16,7 +16,7 @@ import {
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
 import { isMarked, termOf, wantsTerms } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
-import type { SessionMonitor } from '../../lib/session-monitor.ts'
+import type { SessionMonitor } from '../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../audit/actor.ts'
 import { addressOfCall, monitorOfCall } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'

@@ -1,10 +1,10 @@
 /** Addresses of this cluster's peering servers, and the gateways through which it dials other clusters. */
-import { lanAddress, wanAddress, type CheckServiceNode, type ServiceAddress } from '../../mesh/service.ts'
+import { lanAddress, wanAddress, type CheckServiceNode, type ServiceAddress } from '../../mesh/catalog/service.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import type { ServerRecord } from '../servers/server-table.ts'
 import type { Servers } from '../servers/servers.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
 /** The most that isthmus accepts as a dialer. */
 const maxServers = 64

@@ -3,7 +3,7 @@
  * failed, the wait grows with each failure; a stream that received something resets it. When the peer stops listing the address in use, the dialer opens a stream to a listed one while the old
  * stream still works.
  */
-import { Backoff } from '../../lib/backoff.ts'
+import { Backoff } from '../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Term } from '../store/leader-election.ts'

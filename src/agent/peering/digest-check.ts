@@ -1,10 +1,10 @@
 /**
- * Checks the peer's digests and tracks when each imported service was last confirmed, and by which evidence (mesh/freshness.ts). A digest
+ * Checks the peer's digests and tracks when each imported service was last confirmed, and by which evidence (mesh/peering/freshness.ts). A digest
  * covers what was received before it on the same stream, so it is compared at once. It counts for a service once that service is stored,
  * from the time the digest was requested, so that network delay never makes data look fresher. Where a bucket differs it is requested
  * again; resources that then arrive changed count as repairs.
  */
-import { freshnessLimits, type Confirmed, type Evidence } from '../../mesh/freshness.ts'
+import { freshnessLimits, type Confirmed, type Evidence } from '../../mesh/peering/freshness.ts'
 import { buckets } from '../../wire/freshness.ts'
 import { typeUrls } from '../../wire/peer-stream.ts'
 import type { Item } from './import-queue.ts'

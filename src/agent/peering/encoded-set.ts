@@ -2,7 +2,7 @@
  * The encoded instances of one service, with the offset at which each ends. When few instances changed, the unchanged bytes before and
  * after them are copied as two blocks.
  */
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 
 export interface EncodedSet {
   instances: readonly CheckServiceNode[]

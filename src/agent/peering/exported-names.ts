@@ -2,8 +2,8 @@
  * The services that a peer may see: names given by exported-services, and for `*` every ordinary service and every name with a discovery
  * chain.
  */
-import { isSameName, sidecarSuffix } from '../../mesh/service-name.ts'
-import { isTypical, type CheckServiceNode } from '../../mesh/service.ts'
+import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
+import { isTypical, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { chainNames } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'

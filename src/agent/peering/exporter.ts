@@ -3,14 +3,14 @@
  * resources are reused until a revision touches their inputs. So a health flip costs reading one service and encoding one instance, however
  * many are exported.
  */
-import { selfIssued } from '../../lib/self-issued.ts'
+import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
 import { isOwnTarget } from '../../mesh/routing/exported.ts'
-import { isSameName, sidecarSuffix } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { externalSni } from '../../mesh/sni.ts'
-import { meshGatewayId, serviceId } from '../../mesh/spiffe.ts'
-import { termsFor } from '../../mesh/terms.ts'
+import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { externalSni } from '../../mesh/names/sni.ts'
+import { meshGatewayId, serviceId } from '../../mesh/names/spiffe.ts'
+import { termsFor } from '../../mesh/sharing/terms.ts'
 import { withTerms } from '../../wire/peer-terms.ts'
 import { withOffer } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
@@ -25,7 +25,7 @@ import { noInstances, type ExportedResources, type ExportedResource } from './ou
 import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.ts'
 import { SharedNodeIds } from './shared-node-ids.ts'
 import { gatewayOffer } from './ways.ts'
-import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 
 export interface ExporterOptions {
   tables: Tables

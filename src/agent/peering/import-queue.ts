@@ -3,11 +3,11 @@
  * acknowledged. A newer state of a resource replaces the queued one, so the queue is never longer than the number of resources. A list
  * waits for everything before it, because it deletes what it does not name.
  */
-import type { Evidence } from '../../mesh/freshness.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { Evidence } from '../../mesh/peering/freshness.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { Operation, ExportedServiceList, type ReplicationMessage_Response } from '../../wire/gen/peerstream.ts'
-import type { GatewayOffer } from '../../mesh/peer-way.ts'
-import type { Terms } from '../../mesh/terms.ts'
+import type { GatewayOffer } from '../../mesh/peering/peer-way.ts'
+import type { Terms } from '../../mesh/sharing/terms.ts'
 import { termsOf } from '../../wire/peer-terms.ts'
 import { offerOf } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'

@@ -4,8 +4,8 @@
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { isHostPort } from '../../mesh/peering-token.ts'
-import { rememberTerms } from '../../mesh/terms.ts'
+import { isHostPort } from '../../mesh/peering/peering-token.ts'
+import { rememberTerms } from '../../mesh/sharing/terms.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { clip, type Change } from './import-queue.ts'
@@ -13,7 +13,7 @@ import { foldId, keptBy } from './resource-digest.ts'
 import type { PeeringRecords } from './records.ts'
 import { maxNameLength } from './instance-codec.ts'
 import { readRootCertificate } from './root-certificates.ts'
-import { partitionNameProblem, partitionOf } from '../../mesh/partition-name.ts'
+import { partitionNameProblem, partitionOf } from '../../mesh/names/partition-name.ts'
 
 /** The most that one peer may store here. */
 export interface ImportLimits {

@@ -2,8 +2,8 @@
  * Converts a service instance between the catalog's form and the peering protocol. Exports contain only fields that Consul has. Imports are
  * untrusted: what would crash Consul or be useless to a proxy is an error, and peer and partition are set here, whatever was sent.
  */
-import { aggregateStatus, type HealthCheck } from '../../mesh/check.ts'
-import { isTypical, type CheckServiceNode, type ServiceAddress } from '../../mesh/service.ts'
+import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
+import { isTypical, type CheckServiceNode, type ServiceAddress } from '../../mesh/catalog/service.ts'
 import * as wire from '../../wire/gen/service.ts'
 import { exportedOutput } from '../catalog/liveness-check.ts'
 

@@ -2,7 +2,7 @@
  * Tells a server that does not lead when to send a dialer to the others. During an election, none of them would take its stream, and it would also try the
  * leader that has just ended. Consul's dialer then waits up to 64 s. So a dialer is kept waiting until a leader is there.
  */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { PeerTransport } from './transport.ts'

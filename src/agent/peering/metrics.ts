@@ -3,8 +3,8 @@
  * services are therefore reported as a count and by the oldest age.
  */
 import { Counter, Gauge, type Registry } from '../../lib/metrics.ts'
-import { freshnessStates } from '../../mesh/freshness.ts'
-import { peeringStates, type Peering, type PeeringFreshness, type PeeringState } from '../../mesh/peering.ts'
+import { freshnessStates } from '../../mesh/peering/freshness.ts'
+import { peeringStates, type Peering, type PeeringFreshness, type PeeringState } from '../../mesh/peering/peering.ts'
 import type { ImportedAges } from './peering-freshness.ts'
 import type { SessionStatus } from './session-state.ts'
 

@@ -2,7 +2,7 @@
  * What is sent to a peer on one stream: its subscriptions, what it was sent and what is due. There is no queue of messages: a resource that
  * changes while the stream is full is sent once, in its latest state. Identical content is not sent twice on a stream.
  */
-import { sidecarSuffix } from '../../mesh/service-name.ts'
+import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { formatNonce, isTypeUrl, messageLimits, resourceIds, typeUrls, upsert, type TypeUrl } from '../../wire/peer-stream.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { serviceBuckets, buckets } from '../../wire/freshness.ts'

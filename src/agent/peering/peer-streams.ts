@@ -5,8 +5,8 @@
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Locality } from '../../mesh/node.ts'
-import { dialledServers, type Peering, type StoredPeering } from '../../mesh/peering.ts'
+import type { Locality } from '../../mesh/catalog/node.ts'
+import { dialledServers, type Peering, type StoredPeering } from '../../mesh/peering/peering.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { Catalog } from '../catalog/catalog.ts'
 import type { Term } from '../store/leader-election.ts'
@@ -19,7 +19,7 @@ import { PeeringRecords } from './records.ts'
 import type { DialerSecrets } from './secrets.ts'
 import type { Identity } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
-import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {
   term: Term

@@ -7,9 +7,9 @@ import {
   type Freshness,
   type FreshnessFacts,
   type FreshnessState,
-} from '../../mesh/freshness.ts'
-import type { ImportedFreshness, PeeringFreshness } from '../../mesh/peering.ts'
-import { sidecarSuffix } from '../../mesh/service-name.ts'
+} from '../../mesh/peering/freshness.ts'
+import type { ImportedFreshness, PeeringFreshness } from '../../mesh/peering/peering.ts'
+import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { confirmedOf, contradictedMsOf } from './digest-check.ts'
 import { foldId } from './resource-digest.ts'
 import type { SessionStatus } from './session-state.ts'

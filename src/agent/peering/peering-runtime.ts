@@ -4,8 +4,8 @@
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
-import { freshnessLimits } from '../../mesh/freshness.ts'
-import { hasEnded, type Peering, type PeeringState, type StreamStatus } from '../../mesh/peering.ts'
+import { freshnessLimits } from '../../mesh/peering/freshness.ts'
+import { hasEnded, type Peering, type PeeringState, type StreamStatus } from '../../mesh/peering/peering.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Term } from '../store/leader-election.ts'
 import { Dialer } from './dialer.ts'

@@ -1,8 +1,8 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
-import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/freshness.ts'
-import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus } from '../../mesh/peering.ts'
-import { sidecarSuffix } from '../../mesh/service-name.ts'
+import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
+import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus } from '../../mesh/peering/peering.ts'
+import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
 import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, toldFreshness } from './peering-freshness.ts'

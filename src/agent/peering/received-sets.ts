@@ -2,7 +2,7 @@
  * Remembers the services last received on a stream, so that only the changed instances of a large service are decoded. Unchanged instances
  * stay the same objects. The result equals that of decoding the whole message.
  */
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { decodeBounded } from '../../wire/bounded-reader.ts'
 import { ExportedService } from '../../wire/gen/peerstream.ts'
 import { foldId } from './resource-digest.ts'

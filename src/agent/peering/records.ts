@@ -2,7 +2,7 @@
  * Records of peerings in the store: the peering, its secrets and the peer's trust bundle. Every change is a compare-and-set on the version
  * it was computed from, written together with the secrets.
  */
-import type { StoredPeering, TrustBundle } from '../../mesh/peering.ts'
+import type { StoredPeering, TrustBundle } from '../../mesh/peering/peering.ts'
 import { actingAs } from '../audit/actor.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'

@@ -2,12 +2,12 @@
  * Redeems a peering token: checks it as Consul does, then exchanges its one-time secret for the secret of the stream. Errors use Consul's
  * texts. A refused secret is not tried again.
  */
-import { isLoopbackHost, splitHostPort } from '../../lib/address.ts'
-import { pause } from '../../lib/abort.ts'
+import { isLoopbackHost, splitHostPort } from '../../lib/net/address.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { partitionOf } from '../../mesh/partition-name.ts'
-import { decodeToken, type PeeringToken } from '../../mesh/peering-token.ts'
+import { partitionOf } from '../../mesh/names/partition-name.ts'
+import { decodeToken, type PeeringToken } from '../../mesh/peering/peering-token.ts'
 import { grpcCodes } from '../../wire/peer-stream.ts'
 import { readRootCertificate } from './root-certificates.ts'
 import type { Status } from './session-state.ts'

@@ -1,7 +1,8 @@
 /** Checks of peering requests that need no stored peering, in Consul's order and words. */
 import { MeshError } from '../../lib/errors.ts'
-import { peerNamePattern, type Peering } from '../../mesh/peering.ts'
-import { checkMeta } from '../../mesh/registration.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
+import { peerNamePattern } from '../../mesh/names/service-name.ts'
+import { checkMeta } from '../../mesh/catalog/registration.ts'
 
 export interface GenerateTokenRequest {
   peerName: string

@@ -5,7 +5,7 @@
  */
 import { createHash } from 'node:crypto'
 import { serviceBuckets, bucketBytes, bucketCount, buckets } from '../../wire/freshness.ts'
-import { sidecarSuffix } from '../../mesh/service-name.ts'
+import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { typeUrls } from '../../wire/peer-stream.ts'
 
 export interface ResourceHash {

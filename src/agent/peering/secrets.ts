@@ -5,7 +5,7 @@
  */
 import { createHash, randomUUID, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'
-import { Locality } from '../../mesh/node.ts'
+import { Locality } from '../../mesh/catalog/node.ts'
 
 /** Digests in base64. */
 export const AcceptorSecrets = z.object({

@@ -2,7 +2,7 @@
  * Tracks which node ids are used by more than one node. Updates cost only what changed. Consul drops the first of two nodes with the same
  * id, so shared ids are not exported.
  */
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 
 type Instances = readonly CheckServiceNode[]
 

@@ -1,5 +1,5 @@
 /** Warnings of a peering for operators: what is missing or refused, and what to do about it. */
-import type { Peering, PeeringFreshness } from '../../mesh/peering.ts'
+import type { Peering, PeeringFreshness } from '../../mesh/peering/peering.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { SessionStatus } from './session-state.ts'

@@ -2,11 +2,11 @@
  * Which way the calls between two clusters go. The gateways of the cluster that made the token find that out and report it; the peering keeps it, so that
  * it holds while the link or a gateway is away. Calls of the cluster that dials are always direct.
  */
-import { hostPort, isLoopbackHost, isPrivateAddress, splitHostPort } from '../../lib/address.ts'
-import { aggregateStatus } from '../../mesh/check.ts'
-import { allowsReverse, maxReverseGateways, type GatewayOffer, type PeerWay } from '../../mesh/peer-way.ts'
-import type { Peering, StoredPeering } from '../../mesh/peering.ts'
-import { wanAddress } from '../../mesh/service.ts'
+import { hostPort, isLoopbackHost, isPrivateAddress, splitHostPort } from '../../lib/net/address.ts'
+import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import { allowsReverse, maxReverseGateways, type GatewayOffer, type PeerWay } from '../../mesh/peering/peer-way.ts'
+import type { Peering, StoredPeering } from '../../mesh/peering/peering.ts'
+import { wanAddress } from '../../mesh/catalog/service.ts'
 import type { Reading, Tables } from '../catalog/tables.ts'
 import type { PeeringRecords } from './records.ts'
 

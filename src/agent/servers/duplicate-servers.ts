@@ -2,7 +2,7 @@
  * Keeps two servers from being the same node: a second one with the name of the first gets its id, and a copied data_dir has it anyway. Both would write the
  * same records, and count as one in elections.
  */
-import { pause } from '../../lib/abort.ts'
+import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { sharedLeaseMs } from '../store/leader-election.ts'

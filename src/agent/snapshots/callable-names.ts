@@ -1,7 +1,7 @@
 /** The names that a transparent Envoy gets in advance, because it cannot subscribe at a first call: what its intentions allow, and all imported services. */
 import { decidingIntention } from '../../mesh/config/intention.ts'
-import { auditMeta } from '../../mesh/intention-sources.ts'
-import { names } from '../../mesh/plan/snapshot.ts'
+import { auditMeta } from '../../mesh/authorization/intention-sources.ts'
+import { names } from '../../mesh/snapshot/snapshot.ts'
 import { readChain } from '../catalog/chains.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 

@@ -3,8 +3,8 @@
  * which is cheapest for the proxy; otherwise the chain and its targets. A service in another partition has the chain of that partition.
  */
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { names, type ChainResource, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
-import { serviceId } from '../../mesh/spiffe.ts'
+import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../mesh/names/spiffe.ts'
 import { readChain } from '../catalog/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { subsetEndpoints, targetEndpoints } from './endpoints.ts'

@@ -1,9 +1,9 @@
 /** Applies the `imported-services` entries to the snapshot of one caller: a sidecar, or an edge gateway under its own name. */
-import { importsOfCaller, mayImport } from '../../mesh/imports.ts'
-import { hasEnded } from '../../mesh/peering.ts'
-import { endAdvice, endedShareOf, endText } from '../../mesh/terms.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import { importsOfCaller, mayImport } from '../../mesh/authorization/imports.ts'
+import { hasEnded } from '../../mesh/peering/peering.ts'
+import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** The name in the proxy's certificate. */

@@ -3,9 +3,9 @@
  * (253/8). They are hashes of the name, so all processes agree without any state. An address that two names share belongs to neither.
  */
 import { hashText } from '../../mesh/balance/hash.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import { names, type UpstreamName } from '../../mesh/plan/snapshot.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 function addressOf(name: UpstreamName): string {

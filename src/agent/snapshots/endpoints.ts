@@ -2,14 +2,14 @@
  * Converts catalog instances to endpoints. Critical and maintenance make an endpoint unhealthy; a warning only lowers its weight. Instances
  * without address or port are left out.
  */
-import { aggregateStatus, type AggregateStatus } from '../../mesh/check.ts'
+import { aggregateStatus, type AggregateStatus } from '../../mesh/catalog/check.ts'
 import { compileFilter } from '../../mesh/filter/filter.ts'
-import type { Locality } from '../../mesh/node.ts'
+import type { Locality } from '../../mesh/catalog/node.ts'
 import type { ResolverSubset } from '../../mesh/config/routing-entry.ts'
-import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/service.ts'
-import { restartsOf } from '../../mesh/gateway-restarts.ts'
+import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/catalog/service.ts'
+import { restartsOf } from '../../mesh/catalog/gateway-restarts.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
-import { names, type Endpoint, type Endpoints } from '../../mesh/plan/snapshot.ts'
+import { names, type Endpoint, type Endpoints } from '../../mesh/snapshot/snapshot.ts'
 import { isTerminating } from '../catalog/linked-services.ts'
 import { isNodeLost, isOfLostAgent } from '../catalog/liveness-check.ts'
 import { snapshotLimits } from './snapshot-builder.ts'

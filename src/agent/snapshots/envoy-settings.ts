@@ -1,7 +1,7 @@
 /** What only an Envoy takes from the settings of a proxy. The registration goes before service-defaults, and that before proxy-defaults. */
-import { gatewaySettingsOf, ifAny, sidecarSettingsOf, upstreamSettingsOf } from '../../mesh/config/envoy-keys.ts'
-import { leadsToService, listenAddress, type CheckServiceNode } from '../../mesh/service.ts'
-import { names, type Self } from '../../mesh/plan/snapshot.ts'
+import { gatewaySettingsOf, ifAny, sidecarSettingsOf, upstreamSettingsOf } from '../../mesh/catalog/envoy-keys.ts'
+import { leadsToService, listenAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { names, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { overrideFor, upstreamIn } from './traffic.ts'
 

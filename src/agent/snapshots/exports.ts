@@ -1,13 +1,13 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
 import type { ExportedServices } from '../../mesh/config/config-entry.ts'
-import { hasEnded } from '../../mesh/peering.ts'
+import { hasEnded } from '../../mesh/peering/peering.ts'
 import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
-import { isSameName, nameKey } from '../../mesh/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
-import { compileSources } from '../../mesh/intention-sources.ts'
-import { names as resourceNames, type Self } from '../../mesh/plan/snapshot.ts'
+import { compileSources } from '../../mesh/authorization/intention-sources.ts'
+import { names as resourceNames, type Self } from '../../mesh/snapshot/snapshot.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {

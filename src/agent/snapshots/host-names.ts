@@ -3,11 +3,11 @@
  * often have the same member names, and a local broker that restarts must not be replaced by the peer's. A Service of the type ExternalName
  * is a further host of the mesh name or imported host that it leads to.
  */
-import { domainOf, serviceOfHost, type ImportedHost } from '../../mesh/imported-hosts.ts'
-import { importedHosts } from '../../mesh/imports.ts'
-import { podMeta, type ExternalName } from '../../mesh/kubernetes.ts'
-import { parseMeshName, type HostNames } from '../../mesh/mesh-names.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import { domainOf, serviceOfHost, type ImportedHost } from '../../mesh/names/imported-hosts.ts'
+import { importedHosts } from '../../mesh/authorization/imports.ts'
+import { podMeta, type ExternalName } from '../../mesh/catalog/kubernetes.ts'
+import { parseMeshName, type HostNames } from '../../mesh/plan/mesh-names.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 

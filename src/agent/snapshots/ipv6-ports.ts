@@ -1,5 +1,5 @@
 /** Finds the ports at which ::1 belongs to another registration than a sidecar's app (`Self.othersIpv6Ports`). */
-import type { CheckServiceNode, NodeService } from '../../mesh/service.ts'
+import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 
 /** The owner is the id of an app, or empty for the port of an upstream. */

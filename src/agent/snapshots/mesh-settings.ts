@@ -1,7 +1,7 @@
 /** The settings that apply to every proxy of a cluster: those of the mesh entry, and the outage tolerance of proxy-defaults. */
 import { tlsLimits } from '../../mesh/config/mesh-tls.ts'
-import { numberOf, outageToleranceKey } from '../../mesh/proxy-settings.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { numberOf, outageToleranceKey } from '../../mesh/config/proxy-settings.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function meshSettingsOf(

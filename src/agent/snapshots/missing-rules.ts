@@ -6,7 +6,7 @@ import { hash } from 'node:crypto'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import { policyFor } from '../../mesh/acl/policy-text.ts'
-import type { Resource } from '../../mesh/plan/snapshot.ts'
+import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 
 /** More names than this become one rule for all names. */
 const maxNames = 10

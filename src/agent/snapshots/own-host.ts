@@ -2,10 +2,10 @@
  * Corrects snapshots that came from a server by what the agent of this host knows better: its own services and their checks. While servers answer, that
  * only takes away instances that have failed here. While none does, it decides alone about the instances of this host.
  */
-import { aggregateStatus, type AggregateStatus } from '../../mesh/check.ts'
-import { clientOnlyService } from '../../mesh/client-only.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import type { Endpoint, Endpoints, hostHealthFields, Self } from '../../mesh/plan/snapshot.ts'
+import { aggregateStatus, type AggregateStatus } from '../../mesh/catalog/check.ts'
+import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import type { Endpoint, Endpoints, hostHealthFields, Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { isDown } from './endpoints.ts'
 import { appOf, isDraining } from './sidecar.ts'

@@ -2,11 +2,11 @@
  * The routes of a mesh gateway for calls between admin partitions. Both gateways pass TLS on, by the internal server name of the target: the
  * caller's to the gateways of the exporting partition, and these to the instances. A name is served only while it has mesh instances.
  */
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import { isHttpLike } from '../../mesh/protocol.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { partitionConsumersIn } from '../../mesh/routing/exported.ts'
-import { names, type Endpoints, type SniRoute } from '../../mesh/plan/snapshot.ts'
+import { names, type Endpoints, type SniRoute } from '../../mesh/snapshot/snapshot.ts'
 import { chainNames } from '../catalog/chains.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
 import { nameOwner } from '../catalog/name-owner.ts'

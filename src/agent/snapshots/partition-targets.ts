@@ -3,9 +3,9 @@
  * Of a service that is not exported, nothing is read but the exports.
  */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
-import { internalSni } from '../../mesh/sni.ts'
-import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
-import { serviceId } from '../../mesh/spiffe.ts'
+import { internalSni } from '../../mesh/names/sni.ts'
+import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../mesh/names/spiffe.ts'
 import { passedThrough } from '../catalog/chains.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
 import { nameOwner } from '../catalog/name-owner.ts'

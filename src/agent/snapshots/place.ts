@@ -1,6 +1,6 @@
 /** The members of `Self` that say where a proxy is. */
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Cluster } from '../catalog/partition-exports.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 

@@ -1,9 +1,9 @@
 /**
- * The calls of a pod to Kubernetes Services and to the addresses of other pods. Kubernetes decides which pod and port a call reaches (mesh/kubernetes.ts); a
+ * The calls of a pod to Kubernetes Services and to the addresses of other pods. Kubernetes decides which pod and port a call reaches (mesh/catalog/kubernetes.ts); a
  * mesh name, with its routes and failover, is used where it leads to the same endpoints. Of another partition, only the ports of exported names are in the mesh.
  */
 import { isIP } from 'node:net'
-import { hostPort, splitHostPort } from '../../lib/address.ts'
+import { hostPort, splitHostPort } from '../../lib/net/address.ts'
 import {
   podMeta,
   podSni,
@@ -14,11 +14,11 @@ import {
   type PodTarget,
   type RouteEndpoint,
   type ServiceRoute,
-} from '../../mesh/kubernetes.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import { names, outsideMesh, type Backend, type NameResource } from '../../mesh/plan/snapshot.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { internalSni } from '../../mesh/sni.ts'
+} from '../../mesh/catalog/kubernetes.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { names, outsideMesh, type Backend, type NameResource } from '../../mesh/snapshot/snapshot.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { internalSni } from '../../mesh/names/sni.ts'
 import type { ForeignTables } from '../catalog/foreign-tables.ts'
 import { readTogether, type ReadSet } from '../catalog/read-set.ts'
 import type { Reading } from '../catalog/topics.ts'

@@ -1,8 +1,8 @@
-/** The fields of a sidecar's `self` that follow from the record of its pod (mesh/kubernetes.ts). */
+/** The fields of a sidecar's `self` that follow from the record of its pod (mesh/catalog/kubernetes.ts). */
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/kubernetes.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { gatewayNames } from '../catalog/observed-services.ts'
 import type { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'

@@ -1,7 +1,7 @@
 /** Access logs and traces of a proxy. Its registration goes before proxy-defaults: `AccessLogs` as a whole, `Config` key by key. */
-import { tracingOf } from '../../mesh/records/tracing-settings.ts'
-import type { NodeService } from '../../mesh/service.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { tracingOf } from '../../mesh/config/tracing-settings.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function recordingOf(

@@ -1,8 +1,8 @@
 /** What a gateway needs for reverse sessions with a peer (proxy/gateway/reverse), and whether the sidecars have to call that peer through it. */
-import { splitHostPort } from '../../lib/address.ts'
-import { allowsReverse, maxReverseGateways } from '../../mesh/peer-way.ts'
-import { hasEnded, type StoredPeering } from '../../mesh/peering.ts'
-import { addressOf, type Endpoint, type Reverse } from '../../mesh/plan/snapshot.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
+import { allowsReverse, maxReverseGateways } from '../../mesh/peering/peer-way.ts'
+import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
+import { addressOf, type Endpoint, type Reverse } from '../../mesh/snapshot/snapshot.ts'
 import { isConsumer } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 

@@ -1,7 +1,7 @@
 /** Adds the CA roots with which a proxy verifies others: those of the local cluster and of the peers it deals with. */
-import { names, type Resource, type Roots } from '../../mesh/plan/snapshot.ts'
+import { names, type Resource, type Roots } from '../../mesh/snapshot/snapshot.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
-import { hasEnded, type TrustBundle } from '../../mesh/peering.ts'
+import { hasEnded, type TrustBundle } from '../../mesh/peering/peering.ts'
 
 /** All local roots, including rotated-out ones. */
 export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): void {

@@ -2,12 +2,12 @@
  * The routes of a mesh gateway for peering streams: to the servers of this cluster, and to those of its peers. The servers are in the default
  * partition, so its gateways carry the streams of all partitions.
  */
-import { hostPort, splitHostPort } from '../../lib/address.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
-import { dialledServers, type StoredPeering } from '../../mesh/peering.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { names, type Endpoint } from '../../mesh/plan/snapshot.ts'
-import { isPeeringServerName, peeringServerName } from '../../mesh/sni.ts'
+import { hostPort, splitHostPort } from '../../lib/net/address.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { dialledServers, type StoredPeering } from '../../mesh/peering/peering.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
+import { isPeeringServerName, peeringServerName } from '../../mesh/names/sni.ts'
 import { lanEndpoints } from './endpoints.ts'
 import { otherPartitions } from './partition-routes.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'

@@ -3,20 +3,20 @@
  * service needs, so that a proxy cannot learn about others.
  */
 import { isIP } from 'node:net'
-import { exposedAddress, exposedPaths } from '../../mesh/exposed-check.ts'
+import { exposedAddress, exposedPaths } from '../../mesh/catalog/exposed-check.ts'
 import { permittedPaths } from '../../mesh/acl/defaults-permissions.ts'
-import { aggregateStatus } from '../../mesh/check.ts'
-import { clientOnlyId } from '../../mesh/client-only.ts'
-import { Node } from '../../mesh/node.ts'
+import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
+import { Node } from '../../mesh/catalog/node.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
-import { compileSources, providersAsked } from '../../mesh/intention-sources.ts'
+import { compileSources, providersAsked } from '../../mesh/authorization/intention-sources.ts'
 import { providerResource } from '../../mesh/config/jwt-provider.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
-import { numberOf, type ExposePath } from '../../mesh/proxy-settings.ts'
-import { listenAddress, type CheckServiceNode, NodeService } from '../../mesh/service.ts'
-import type { Intentions, Self } from '../../mesh/plan/snapshot.ts'
-import { serviceId } from '../../mesh/spiffe.ts'
-import { captureSettings } from '../../mesh/transparent.ts'
+import { numberOf, type ExposePath } from '../../mesh/config/proxy-settings.ts'
+import { listenAddress, type CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
+import type { Intentions, Self } from '../../mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../mesh/names/spiffe.ts'
+import { captureSettings } from '../../mesh/plan/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { consentOf } from './consent.ts'
 import { isDown, servingStatus } from './endpoints.ts'
@@ -33,7 +33,7 @@ import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
-import { sourceAddressMeta, sourceAddressOf } from '../../mesh/config/source-address.ts'
+import { sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
@@ -51,7 +51,7 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   addUpstreams(instance, builder, context)
 }
 
-/** A sidecar without an app or a registration (mesh/client-only.ts). */
+/** A sidecar without an app or a registration (mesh/catalog/client-only.ts). */
 export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { tables, node }: SnapshotContext): CheckServiceNode {
   const id = clientOnlyId(service)
   return {

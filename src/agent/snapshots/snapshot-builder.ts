@@ -5,7 +5,7 @@
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { resourceKey } from '../../mesh/plan/plan.ts'
-import type { Resource, ResourceKind, ResourceValue } from '../../mesh/plan/snapshot.ts'
+import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
 import type { NameChange } from '../../wire/name-subscriptions.ts'
 import { ReadSet } from '../catalog/read-set.ts'
 import type { Tables } from '../catalog/tables.ts'

@@ -7,7 +7,13 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
-import { names as resourceNames, type Resource, type SnapshotLine, type SyncMarker, type UpstreamName } from '../../mesh/plan/snapshot.ts'
+import {
+  names as resourceNames,
+  type Resource,
+  type SnapshotLine,
+  type SyncMarker,
+  type UpstreamName,
+} from '../../mesh/snapshot/snapshot.ts'
 import { nextHeartbeatMs } from '../../wire/internal-api.ts'
 import { applyNameChange, type NameChange } from '../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../wire/snapshot-digest.ts'

@@ -2,14 +2,14 @@
  * The resources of a terminating gateway. For each linked service it gets what a sidecar of that service would get, and in place of an app an
  * upstream for each subset, with the server names that lead there. Services that its token may not write are left out.
  */
-import { hostPort } from '../../lib/address.ts'
-import { aggregateStatus } from '../../mesh/check.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import type { TerminatingLink } from '../../mesh/config/terminating-entry.ts'
-import { isSameName, nameKey } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
-import { names, type LinkedService, type Resource, type Self } from '../../mesh/plan/snapshot.ts'
-import { destinationSni, externalSni, internalSni } from '../../mesh/sni.ts'
-import { destinationOf } from '../../mesh/transparent.ts'
+import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { names, type LinkedService, type Resource, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { destinationSni, externalSni, internalSni } from '../../mesh/names/sni.ts'
+import { destinationOf } from '../../mesh/plan/transparent.ts'
 import { namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { linkOf, plainInstances } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'

@@ -4,8 +4,8 @@
  */
 import { managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import { isSameName } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { Reading } from '../catalog/topics.ts'
 import { mayReadInstance, missingFor, needsOfInstance } from '../catalog/visible-tables.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'

@@ -4,16 +4,16 @@
  * apply.
  */
 import { decode, type Decoded } from '../../lib/shape.ts'
-import { Balance, balancePolicies, CircuitLimits, OutlierLimits, type HashPolicy } from '../../mesh/balance/config.ts'
+import { Balance, balancePolicies, CircuitLimits, OutlierLimits, type HashPolicy } from '../../mesh/routing/balance-settings.ts'
 import { PassiveHealthCheck, UpstreamLimits, type ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { LoadBalancer } from '../../mesh/config/entry-members.ts'
-import type { Locality } from '../../mesh/node.ts'
-import { numberOf } from '../../mesh/proxy-settings.ts'
+import type { Locality } from '../../mesh/catalog/node.ts'
+import { numberOf } from '../../mesh/config/proxy-settings.ts'
 import type { ServiceResolver } from '../../mesh/config/routing-entry.ts'
-import { isSameName } from '../../mesh/service-name.ts'
-import type { Upstream } from '../../mesh/service.ts'
-import type { UpstreamResource } from '../../mesh/plan/snapshot.ts'
-import { otherPartition } from '../../mesh/partition-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import type { Upstream } from '../../mesh/catalog/service.ts'
+import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { otherPartition } from '../../mesh/names/partition-name.ts'
 
 export interface TrafficSources {
   upstream: Upstream

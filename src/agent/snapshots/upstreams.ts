@@ -2,11 +2,11 @@
  * The upstreams of a sidecar, in its partition, in others and in peers. For a service of a peer, SNI and identities are taken from the peer's
  * data, never computed, and there is no listener until it is imported.
  */
-import { aggregateStatus } from '../../mesh/check.ts'
+import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
-import type { Locality } from '../../mesh/node.ts'
-import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/service.ts'
-import { addressOf, names, type UpstreamResource } from '../../mesh/plan/snapshot.ts'
+import type { Locality } from '../../mesh/catalog/node.ts'
+import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/catalog/service.ts'
+import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { addLocalUpstream } from './chains.ts'
 import { endedShare, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'

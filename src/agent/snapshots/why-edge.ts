@@ -1,7 +1,7 @@
 /** Collects what `why` says about the listeners and certificates of an ingress or API gateway. It reads no private key. */
 import { X509Certificate } from 'node:crypto'
 import { missingCertificates } from '../../mesh/edge/binding.ts'
-import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
+import type { EdgeCertificate } from '../../mesh/snapshot/edge-listener.ts'
 import type { CertificateFit, EdgeFacts } from '../../mesh/explain/why-edge.ts'
 import type { WhyCertificate } from '../../mesh/explain/why-report.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'

@@ -6,7 +6,7 @@ import { createHash, randomBytes } from 'node:crypto'
 import { chmodSync, chownSync, readFileSync, renameSync, statSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
 import { messageOf, MeshError } from '../../lib/errors.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
 import { lockFile } from './data-dir-lock.ts'
 
 export interface ClusterKey {

@@ -5,7 +5,7 @@
 import { closeSync, fstatSync, openSync, readFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { replaceFile } from '../../lib/replace-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
 
 export function commitCountFileOf(dataDir: string): string {
   return join(dataDir, 'store-commits')

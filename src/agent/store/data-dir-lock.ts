@@ -11,7 +11,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { pidRealm, processExists, startOfProcess } from '../../lib/process-identity.ts'
+import { pidRealm, processExists, startOfProcess } from '../../lib/host/process-identity.ts'
 import { openLifeSocket, probeLifeSocket, removeDeadLifeSockets } from './life-socket.ts'
 
 export interface DataDirLock {

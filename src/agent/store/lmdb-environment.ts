@@ -6,7 +6,7 @@ import { chmodSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { RootDatabase } from 'lmdb'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { runInSlices } from '../../lib/slices.ts'
+import { runInSlices } from '../../lib/time/slices.ts'
 import { rangeOf } from './record.ts'
 import { Rows, type Table, type Tables } from './rows.ts'
 

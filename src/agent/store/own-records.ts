@@ -2,7 +2,7 @@
  * Several servers share a store, and each has records of its own there: what its agent runs. This layer lets each server see its own ones under their
  * usual keys, which begin with `local`, and hides those of the others.
  */
-import { filterInSlices } from '../../lib/slices.ts'
+import { filterInSlices } from '../../lib/time/slices.ts'
 import { StoreLayer } from './store-layer.ts'
 import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, WatchEvent, WatchHandler } from './store.ts'
 import { spanOf } from './watch-hub.ts'

@@ -3,10 +3,10 @@
  * leading server converts what is stored (`servers/format-change.ts`). A build that cannot read the format of the store ends.
  * This layer also adds and verifies the checksums of values, which etcd does not have.
  */
-import { verified, withChecksum } from '../../lib/checked-json.ts'
+import { verified, withChecksum } from '../../lib/text/checked-json.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { mapInSlices } from '../../lib/slices.ts'
+import { mapInSlices } from '../../lib/time/slices.ts'
 import { batches } from './batches.ts'
 import { quoteKey } from './damage.ts'
 import { latestFormat, migrated, stepsFrom, type Migration } from './migration.ts'

@@ -4,7 +4,7 @@
  */
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
-import { compareUtf8, partitionPoint } from '../../lib/order.ts'
+import { compareUtf8, partitionPoint } from '../../lib/collections/order.ts'
 import type { Watch, WatchBatch, WatchHandler } from './store.ts'
 
 export interface HistoryLimits {

@@ -3,7 +3,7 @@ import { X509Certificate } from 'node:crypto'
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
-import { outOfDate, whenDue, type DueTimer, type Validity } from '../../lib/validity.ts'
+import { outOfDate, whenDue, type DueTimer, type Validity } from '../../lib/time/validity.ts'
 import type { ListenerCertificates } from './listener-certificates.ts'
 
 export interface ExpiryOptions {

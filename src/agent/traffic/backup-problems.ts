@@ -1,5 +1,5 @@
 /** Reports partial backups and restores: their clients get status 200, and most ignore the rest of the response. */
-import { shortTime } from '../../mesh/traffic-summary.ts'
+import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Found } from './problems.ts'
 

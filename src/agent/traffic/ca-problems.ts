@@ -1,7 +1,7 @@
 /** Reports a CA that needs its operator. A supplied CA is never replaced automatically, so it expires if these problems are ignored. */
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
-import { shortTime } from '../../mesh/traffic-summary.ts'
+import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { CaCondition } from '../ca/condition.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'

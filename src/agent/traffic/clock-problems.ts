@@ -1,7 +1,7 @@
 /** Names the nodes and peers whose clock differs from the leading server's. Each host verifies certificates by its own clock. */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
-import type { PeerClock } from '../../mesh/peering.ts'
-import { shortTime, skewLimitsMs } from '../../mesh/traffic-summary.ts'
+import type { PeerClock } from '../../mesh/peering/peering.ts'
+import { shortTime, skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
 import type { HeardProxies } from '../../wire/traffic-report.ts'
 import type { Found } from './problems.ts'
 

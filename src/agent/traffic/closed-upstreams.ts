@@ -2,12 +2,12 @@
  * The upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without an address the
  * sidecar opens no port, so no proxy counts the app's calls.
  */
-import type { Explained } from '../../mesh/failure-reasons.ts'
-import { importCommand, mayImport } from '../../mesh/imports.ts'
-import { hasEnded, type Peering } from '../../mesh/peering.ts'
-import { endAdvice, endedShareOf, endText } from '../../mesh/terms.ts'
-import { isSameName } from '../../mesh/service-name.ts'
-import { leadsToService, type CheckServiceNode } from '../../mesh/service.ts'
+import type { Explained } from '../../mesh/records/failure-reasons.ts'
+import { importCommand, mayImport } from '../../mesh/authorization/imports.ts'
+import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
+import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 

@@ -3,8 +3,8 @@
  * the proxy answers, so a lost answer is repeated. An open stream proves nothing: the proxy may be frozen, or its network cut.
  */
 import { randomUUID } from 'node:crypto'
-import { clientOnlyService } from '../../mesh/client-only.ts'
-import { nameKey } from '../../mesh/service-name.ts'
+import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 

@@ -1,10 +1,10 @@
-/** Settings for transparent proxying without effect: entries that wait for their next write (mesh/transparent.ts), and unverified addresses. */
-import { shellWord } from '../../lib/shell-word.ts'
+/** Settings for transparent proxying without effect: entries that wait for their next write (mesh/plan/transparent.ts), and unverified addresses. */
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
-import { configEntryName } from '../../mesh/config/config-entry-check.ts'
-import { lanAddress } from '../../mesh/service.ts'
-import { hasVerifiedAddress, isDialedDirectly, isDormant } from '../../mesh/transparent.ts'
+import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
+import { lanAddress } from '../../mesh/catalog/service.ts'
+import { hasVerifiedAddress, isDialedDirectly, isDormant } from '../../mesh/plan/transparent.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
 

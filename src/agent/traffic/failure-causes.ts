@@ -1,6 +1,6 @@
 /** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
-import { shellWord } from '../../lib/shell-word.ts'
-import type { Explained, FailureReason } from '../../mesh/failure-reasons.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { Explained, FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { Target } from '../../wire/traffic-report.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'

@@ -1,7 +1,7 @@
 /** Proxies on nodes that have left, or were removed for their silence. The catalog has forgotten them, but they serve by their last rules until their certificates end. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
-import { shortTime } from '../../mesh/traffic-summary.ts'
+import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { LostProxies } from '../agentless/lost-proxies.ts'
 import { nodesOf, type Found } from './problems.ts'
 

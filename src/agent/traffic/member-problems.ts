@@ -1,10 +1,10 @@
-/** Compares the shared members of a service (mesh/config/share-members.ts) with its instances. No controller keeps the two in step. */
-import { shellWord } from '../../lib/shell-word.ts'
+/** Compares the shared members of a service (mesh/sharing/share-members.ts) with its instances. No controller keeps the two in step. */
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
-import { memberNamesOf, membersOf } from '../../mesh/config/share-members.ts'
-import { grantsAccess } from '../../mesh/config/shares.ts'
+import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'
+import { grantsAccess } from '../../mesh/sharing/shares.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
-import { memberMeta } from '../../mesh/service-name.ts'
+import { memberMeta } from '../../mesh/names/service-name.ts'
 import { entriesTo } from '../catalog/intention-entries.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { nodesOf, type Found } from './problems.ts'

@@ -1,10 +1,10 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
-import { compareText } from '../../lib/order.ts'
-import { shellWord } from '../../lib/shell-word.ts'
-import { detailMarks, faultShares, explainFailures, ownerName } from '../../mesh/explain-failures.ts'
-import { failureReasons, type Explained } from '../../mesh/failure-reasons.ts'
-import { shown } from '../../mesh/service-name.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { detailMarks, faultShares, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
+import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
+import { shown } from '../../mesh/names/service-name.ts'
 import {
   problemKinds,
   shortTime,
@@ -13,7 +13,7 @@ import {
   type ProblemKind,
   type ProxyCondition,
   type Rates,
-} from '../../mesh/traffic-summary.ts'
+} from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
 import { ofUnreadyPods } from './unready-pods.ts'

@@ -1,5 +1,5 @@
 /** Adds up the counts of reports with different windows, as rates. Percentiles come from the merged histograms: those of single proxies cannot be averaged. */
-import type { Rates } from '../../mesh/traffic-summary.ts'
+import type { Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../wire/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const

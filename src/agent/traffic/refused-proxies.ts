@@ -4,7 +4,7 @@
  */
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
-import type { NodeService } from '../../mesh/service.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
 import { proxyKey, type RefusedProxy } from '../../wire/traffic-report.ts'
 import { isProxy, proxyNames } from './registered-proxies.ts'
 

@@ -1,5 +1,5 @@
 /** Says in plain words what is wrong with the servers and their store. A token learns of the servers whose nodes it may read, and needs `operator:read` for details. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../servers/servers.ts'
 import type { Found } from './problems.ts'

@@ -6,7 +6,7 @@ import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { tapLimits, type Tap, type TapLine } from '../../mesh/records/tap.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { serverApi, type OpenTaps } from '../../wire/server-link.ts'
 import type { Servers } from '../servers/servers.ts'
 

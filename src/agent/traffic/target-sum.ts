@@ -1,5 +1,5 @@
 /** Adds up what the proxies of a service report about the targets of one upstream. */
-import { shown } from '../../mesh/service-name.ts'
+import { shown } from '../../mesh/names/service-name.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
 export class TargetSum {

@@ -1,13 +1,13 @@
 /** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
-import { isEdgeKind } from '../../mesh/edge/listener.ts'
-import { publicDetail } from '../../mesh/explain-failures.ts'
-import type { Explained } from '../../mesh/failure-reasons.ts'
-import { otherPartition } from '../../mesh/partition-name.ts'
-import type { Peering } from '../../mesh/peering.ts'
+import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
+import { publicDetail } from '../../mesh/explain/explain-failures.ts'
+import type { Explained } from '../../mesh/records/failure-reasons.ts'
+import { otherPartition } from '../../mesh/names/partition-name.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'
-import { nameKey, shown } from '../../mesh/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/service.ts'
+import { nameKey, shown } from '../../mesh/names/service-name.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import {
   type DeniedCaller,
   type PeerCondition,
@@ -15,7 +15,7 @@ import {
   type Rates,
   type ServiceTraffic,
   type UpstreamTraffic,
-} from '../../mesh/traffic-summary.ts'
+} from '../../mesh/records/traffic-summary.ts'
 import {
   proxyKey,
   reportLimits,

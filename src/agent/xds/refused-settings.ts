@@ -2,10 +2,10 @@
  * An Envoy that refuses a listener keeps the former one, with the former intentions. So the listener is sent again without what only the Envoy can check: the format
  * and the file of its access log, and the operator's own JSON. An access log in a directory that this host does not allow is never sent.
  */
-import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/access-log-directories.ts'
+import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/output/access-log-directories.ts'
 import type { Logger } from '../../lib/log.ts'
 import { refusedText } from '../../mesh/envoy/escape-hatches.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 
 export class RefusedSettings {
   readonly #logger: Logger

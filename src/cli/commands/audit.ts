@@ -1,7 +1,7 @@
 /** `isthmus audit`: prints the audit log, for people or as JSON lines. */
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
-import { visible } from '../../lib/escaped-text.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import { actorText, auditPath, changeLines, type AuditRecord } from '../../wire/audit.ts'
 import { agentCommand, checkFormat, say, wholeNumber, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'

@@ -1,6 +1,6 @@
 /** `isthmus inject`: adds sidecars to Kubernetes manifests, as the webhook does. */
 import type { Command } from 'commander'
-import { readText } from '../../lib/user-input.ts'
+import { readText } from '../../lib/host/user-input.ts'
 import type { CliContext } from '../context.ts'
 
 export function registerInject(program: Command, context: CliContext): void {

@@ -2,10 +2,10 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
-import { decodeText } from '../../lib/text-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
+import { decodeText } from '../../lib/text/text-file.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { readFile } from '../../lib/user-input.ts'
+import { readFile } from '../../lib/host/user-input.ts'
 import { agentCommand, collectPairs } from '../command.ts'
 import type { CliContext } from '../context.ts'
 

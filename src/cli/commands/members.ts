@@ -6,7 +6,7 @@ import { agentCommand, say, table } from '../command.ts'
 import { refuseFlag } from '../consul-names.ts'
 import type { CliContext } from '../context.ts'
 import { hiddenRecords } from '../hidden-records.ts'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 
 interface MemberView {
   Name: string

@@ -3,13 +3,13 @@ import type { Command } from 'commander'
 import { setTimeout as delay } from 'node:timers/promises'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { readText } from '../../lib/user-input.ts'
+import { readText } from '../../lib/host/user-input.ts'
 import { fields, show } from './acl/text.ts'
 import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
-import { field, parseDocument } from '../../lib/document.ts'
+import { field, parseDocument } from '../../lib/text/document.ts'
 
 interface PartitionView {
   Name: string

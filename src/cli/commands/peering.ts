@@ -22,8 +22,8 @@ import { registerPeeringLimit } from './peering-limit.ts'
 import { isMissing, KnownNames, printNotes } from '../known-names.ts'
 import { type AgentClient, warnOf } from '../../api-client/client.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { isCutShort } from '../../mesh/peering-token.ts'
-import { describeFreshness, freshnessStates, type Freshness } from '../../mesh/freshness.ts'
+import { isCutShort } from '../../mesh/peering/peering-token.ts'
+import { describeFreshness, freshnessStates, type Freshness } from '../../mesh/peering/freshness.ts'
 
 interface FreshnessView {
   State: Freshness['state']

@@ -1,7 +1,7 @@
 /** `isthmus preflight`: lists what joining the mesh would change for Kubernetes manifests. Exit code 1 if a workload would break. */
 import type { Command } from 'commander'
 import { UserError } from '../../lib/user-error.ts'
-import { readText } from '../../lib/user-input.ts'
+import { readText } from '../../lib/host/user-input.ts'
 import { withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printResults, type ResultFlags } from './check/print.ts'

@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { agentCommand, checkFormat, commaSeparated, say, table, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { editEntry } from '../edit-entry.ts'

@@ -1,9 +1,9 @@
 /** `isthmus share` and `isthmus unshare`: let services of a peer call services here, list who can, and revoke it. */
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { isSameName } from '../../mesh/service-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import type { ShareResult, ShareRow } from '../../wire/shares.ts'
 import {
   agentCommand,

@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync, rmSync, realpathSync, statSync } from 'node:fs'
 import { messageOf } from '../../lib/errors.ts'
-import { replaceFile } from '../../lib/replace-file.ts'
+import { replaceFile } from '../../lib/host/replace-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 
 const fileMode = 0o644

@@ -3,13 +3,13 @@
  * listening sockets from its predecessor by name. Only the first process registers the service, and only the last deregisters it.
  */
 import { InvalidArgumentError, Option, type Command } from 'commander'
-import type { HostPort } from '../../lib/address.ts'
+import type { HostPort } from '../../lib/net/address.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { visibleLines } from '../../lib/escaped-text.ts'
-import { LogOutput } from '../../lib/log-output.ts'
+import { visibleLines } from '../../lib/text/escaped-text.ts'
+import { LogOutput } from '../../lib/output/log-output.ts'
 import { createLogger, type Logger } from '../../lib/log.ts'
-import { leaveStreamsNonBlocking } from '../../lib/standard-streams.ts'
+import { leaveStreamsNonBlocking } from '../../lib/output/standard-streams.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { drainTimes } from '../../proxy/drain-times.ts'
 import { InheritedSockets, takeInherited } from '../../proxy/sockets/inherited.ts'

@@ -5,11 +5,11 @@
 import type { AddressInfo, Server } from 'node:net'
 import { handleOf, type Handle } from '../../lib/node-internals/handles.ts'
 import { handleToPass, socketOfHandle } from '../../lib/node-internals/passed-socket.ts'
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { FirstWorker, OpenSocket, PassedState, PortState, SocketSource } from '../../proxy/sockets/listening-sockets.ts'
-import type { OutletSettings } from '../../proxy/telemetry/metrics-outlets.ts'
+import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
-import type { Siblings, UsageReport } from '../../proxy/quotas/ledger.ts'
+import type { Siblings, UsageReport } from '../../proxy/sockets/siblings.ts'
 
 /** What the supervisor's admin server can request from a worker. */
 export type Question = 'metrics' | 'notReady' | 'plan' | 'certs'

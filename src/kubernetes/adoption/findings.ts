@@ -3,7 +3,7 @@
  * now, and one that has been fixed yields no finding.
  */
 import type { Observation, ObservationOf, ObservedService } from '../../agent/observed/observations.ts'
-import { targetAt } from '../../mesh/kubernetes.ts'
+import { targetAt } from '../../mesh/catalog/kubernetes.ts'
 import type { Service } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import type { Scope } from '../controllers/work-queue.ts'

@@ -1,5 +1,5 @@
 /** The fixes that events, `check`, `intention suggest` and the preflight advise. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { apiGroup } from '../conventions.ts'
 import { openPortsAnnotation } from './pod-facts.ts'
 

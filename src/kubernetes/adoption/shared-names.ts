@@ -1,5 +1,5 @@
 /** Finds different workloads with one mesh name, which intentions and shares cannot tell apart. */
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 import type { Labels, Service } from '../api/objects.ts'
 import { plainName } from '../service-names.ts'
 import { annotationFix } from './fixes.ts'

@@ -1,7 +1,7 @@
 /** Names the pod behind the address of a plaintext connection. Only pods with a sidecar are mirrored, so the API server is asked for others, at a limited rate. */
 import { LRUCache } from 'lru-cache'
 import type { ObservationOf } from '../../agent/observed/observations.ts'
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 import type { Pod } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import { Annotations } from '../inject/annotations.ts'

@@ -4,9 +4,9 @@ import { readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { Agent, request } from 'node:https'
 import { join } from 'node:path'
-import { abortAfter } from '../../lib/abort.ts'
+import { abortAfter } from '../../lib/time/abort.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { readLimited } from '../../lib/read-limited.ts'
+import { readLimited } from '../../lib/net/read-limited.ts'
 
 const timeoutMs = 20_000
 const maxRetryAfterSeconds = 120

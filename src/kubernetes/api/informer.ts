@@ -1,8 +1,8 @@
 /** Mirrors a collection by list and watch. The mirror changes only by an event or a complete list, so a failure never looks like a deletion. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { Backoff } from '../../lib/backoff.ts'
+import { Backoff } from '../../lib/time/backoff.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { LineReader } from '../../lib/line-reader.ts'
+import { LineReader } from '../../lib/text/line-reader.ts'
 import type { Logger } from '../../lib/log.ts'
 import { ApiError, hasStatus, maxResponseBytes, retryAfterMsOf, type KubeClient } from './client.ts'
 import { keyOf, type KubeObject } from './objects.ts'

@@ -4,7 +4,7 @@
  */
 import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
 import { everyOf } from '../../agent/catalog/topics.ts'
-import { podCheck, podMeta } from '../../mesh/kubernetes.ts'
+import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { authMethod } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podOfToken } from '../pod-login.ts'

@@ -1,7 +1,7 @@
 /** Makes the records and the checks of pods follow them. A readiness change touches only that pod's check. */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/kubernetes.ts'
+import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podRecordOf } from '../pod-records.ts'

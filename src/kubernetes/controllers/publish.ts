@@ -1,5 +1,5 @@
 /** Writes what only a running server knows into the chart's objects: the roots for the webhook and for proxies, and the mesh gateway's public address. */
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import { corePath, type KubeObject } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'

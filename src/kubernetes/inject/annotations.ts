@@ -1,7 +1,7 @@
 /** Reads annotations under our prefix or that of consul-k8s. A malformed value is an error, never a default. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../lib/errors.ts'
-import { parseNetwork } from '../../lib/network.ts'
+import { parseNetwork } from '../../lib/net/network.ts'
 import type { Container, Labels } from '../api/objects.ts'
 import { apiGroup } from '../conventions.ts'
 import type { PodConfig } from '../pod/pod-config.ts'

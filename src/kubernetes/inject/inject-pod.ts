@@ -1,8 +1,8 @@
 /** Decides how a pod joins the mesh, as a JSON patch. It is pure, and serves both the webhook and `isthmus inject`. A pod that cannot be protected is refused. */
 import { MeshError } from '../../lib/errors.ts'
-import { podModes } from '../../mesh/kubernetes.ts'
-import { checkMeta } from '../../mesh/registration.ts'
-import { capturePorts } from '../../mesh/transparent.ts'
+import { podModes } from '../../mesh/catalog/kubernetes.ts'
+import { checkMeta } from '../../mesh/catalog/registration.ts'
+import { capturePorts } from '../../mesh/plan/transparent.ts'
 import { openPortsAnnotation } from '../adoption/pod-facts.ts'
 import { tcpPorts, type Container, type Labels, type PodTemplate, type ResourceRule } from '../api/objects.ts'
 import { apiGroup, labels, ports, proxyContainer, proxyUid } from '../conventions.ts'

@@ -1,7 +1,7 @@
 /** Finds out whether the app of a terminating pod has ended before its callers had left. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { checkTcp } from '../../checks/tcp.ts'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import type { RunningSidecar } from '../../proxy/sidecar.ts'
 
 export type Draining = Pick<RunningSidecar, 'callers' | 'appPort' | 'endInbound'>

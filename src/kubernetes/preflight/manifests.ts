@@ -3,7 +3,7 @@ import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import * as z from 'zod'
 import { messageOf } from '../../lib/errors.ts'
-import { readText, type UserStreams } from '../../lib/user-input.ts'
+import { readText, type UserStreams } from '../../lib/host/user-input.ts'
 import { parseDocuments } from '../inject/inject-manifests.ts'
 
 const Labels = z.record(z.string(), z.coerce.string()).nullish()

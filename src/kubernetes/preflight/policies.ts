@@ -1,6 +1,6 @@
 /** Finds the NetworkPolicies and ResourceQuotas that a workload satisfies today, but not with a sidecar. */
 import * as z from 'zod'
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { ports as sidecarPorts } from '../conventions.ts'
 import { amountOf, type Resources } from '../inject/fit-resources.ts'
 import { matches, Selector, type Manifests } from './manifests.ts'

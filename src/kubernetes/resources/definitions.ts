@@ -3,7 +3,7 @@
  * intention whose misspelled condition was pruned would allow more than it says.
  */
 import type * as z from 'zod'
-import { wireSchema, type JsonSchema } from '../../lib/wire-schema.ts'
+import { wireSchema, type JsonSchema } from '../../lib/text/wire-schema.ts'
 import { configEntryKinds } from '../../mesh/config/config-entry.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { resourceKinds, type ResourceKind } from './kinds.ts'

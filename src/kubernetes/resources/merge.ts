@@ -3,12 +3,12 @@
  * values, a command wins over a resource, and the operator's resources win over those of a namespace. Only the operator's denials and settings replace a command's.
  */
 import { MeshError } from '../../lib/errors.ts'
-import { isSameJson } from '../../lib/same-json.ts'
-import { shellWord } from '../../lib/shell-word.ts'
-import { claimsOf, kubectlName, withClaims, type Claim } from '../../mesh/config/claims.ts'
-import { entryOfItems, itemKey, itemsOf, itemText, type Item, type ItemEntry, type ItemKind } from '../../mesh/config/entry-items.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { claimsOf, kubectlName, withClaims, type Claim } from '../../mesh/sharing/claims.ts'
+import { entryOfItems, itemKey, itemsOf, itemText, type Item, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
-import { grantsAccess, hasExpired, wasDenied } from '../../mesh/config/shares.ts'
+import { grantsAccess, hasExpired, wasDenied } from '../../mesh/sharing/shares.ts'
 
 /** The items that a resource defines in one entry. */
 export interface Part {

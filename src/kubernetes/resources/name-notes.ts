@@ -1,6 +1,6 @@
 /** Notes on the names in a resource that may be mistyped. The commands find the same through the API (cli/known-names.ts). */
 import type { Tables } from '../../agent/catalog/tables.ts'
-import { nearName } from '../../lib/near-name.ts'
+import { nearName } from '../../lib/text/near-name.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 
 /** A service or a peering may come later, so an unknown service is noted only if its name resembles a known one. */

@@ -1,8 +1,8 @@
 /** Selects the resources of a partition, and reports the outcome of each in its Synced condition. */
 import { actingAs } from '../../agent/audit/actor.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { compareText } from '../../lib/order.ts'
-import { defaultPartition } from '../../mesh/partition-name.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { hasStatus } from '../api/client.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import type { Scope } from '../controllers/work-queue.ts'
@@ -10,7 +10,7 @@ import { apiGroup } from '../conventions.ts'
 import { partitionOfNamespace, type Settings } from '../settings.ts'
 import { resourcePath, type ResourceKind } from './kinds.ts'
 
-export { sourceMeta } from '../../mesh/config/claims.ts'
+export { sourceMeta } from '../../mesh/sharing/claims.ts'
 
 /** Attributes a write to a custom resource in the audit log. Who edited the resource is in the audit log of Kubernetes. */
 export function asResource<T>(source: string, operation: string, write: () => Promise<T>): Promise<T> {

@@ -2,12 +2,12 @@
  * Reviews a custom resource at `kubectl apply`. It is refused only for its own faults, so that resources can be applied in any order. The webhook's callers
  * are not authenticated, so warnings that would reveal stored rules appear only in the resource's status.
  */
-import { protocolNotes } from '../../agent/http/endpoints/protocol-notes.ts'
-import { ownNotes } from '../../agent/http/endpoints/write-notes.ts'
+import { protocolNotes } from '../../agent/http/endpoints/config/protocol-notes.ts'
+import { ownNotes } from '../../agent/http/endpoints/config/write-notes.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { configEntryName, normaliseConfigEntry } from '../../mesh/config/config-entry-check.ts'
+import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../mesh/config/config-entry.ts'
-import { restrictionNotes } from '../../mesh/config/restrictions.ts'
+import { restrictionNotes } from '../../mesh/validation/restrictions.ts'
 import type { CustomResource } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import { policyRefusal } from '../controllers/peer-rules.ts'

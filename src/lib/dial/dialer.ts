@@ -4,15 +4,15 @@
  */
 import { once } from 'node:events'
 import { connect, isIP, type Socket, type TcpNetConnectOpts } from 'node:net'
-import { abortAfter, inTime } from '../abort.ts'
-import { hostPort } from '../address.ts'
+import { abortAfter, inTime } from '../time/abort.ts'
+import { hostPort } from '../net/address.ts'
 import { systemClock, type Clock } from '../clock.ts'
-import { unrefInApp } from '../unref-sockets.ts'
+import { unrefInApp } from '../net/unref-sockets.ts'
 import { keepAlive } from './keep-alive.ts'
 import { readProxySettings, type ProxySettings } from './proxy-settings.ts'
 import { openTunnel, proxyName, type ProxyError } from './proxy-tunnel.ts'
 import { race, type Attempt, type Connected } from './race.ts'
-import { RecentMap } from '../recent-map.ts'
+import { RecentMap } from '../collections/recent-map.ts'
 import { systemResolver, type CachingResolver } from './resolver.ts'
 
 export const dialLimits = {

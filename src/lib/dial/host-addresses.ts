@@ -6,7 +6,7 @@ import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { isIP } from 'node:net'
 import { networkInterfaces } from 'node:os'
-import { isLoopbackHost } from '../address.ts'
+import { isLoopbackHost } from '../net/address.ts'
 import { interleaveFamilies, isNegativeAnswer, resolverLimits, systemResolver } from './resolver.ts'
 
 const lookupLimits = {

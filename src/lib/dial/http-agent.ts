@@ -4,7 +4,7 @@ import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
 import type { ConnectionOptions } from 'node:tls'
 import { nodeHttps } from '../node-on-demand.ts'
-import { withTrust } from '../tls-trust.ts'
+import { withTrust } from '../tls/tls-trust.ts'
 import { dialer } from './dialer.ts'
 
 type SocketOptions = ClientRequestArgs & { socket?: Socket }

@@ -2,7 +2,7 @@
 import { open } from 'node:fs/promises'
 import { SocketAddress } from 'node:net'
 import { endianness } from 'node:os'
-import { hostPort } from '../address.ts'
+import { hostPort } from '../net/address.ts'
 import { otherListenerNote } from './other-listener.ts'
 
 const listenState = '0A'

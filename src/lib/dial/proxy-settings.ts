@@ -1,8 +1,8 @@
 /** Reads the egress proxy from the environment. Errors never quote a variable's value, which may contain a password. */
 import { BlockList, isIP } from 'node:net'
 import { unescape } from 'node:querystring'
-import { hostOfUrl, isLoopbackHost, splitHostPort } from '../address.ts'
-import { parseNetwork } from '../network.ts'
+import { hostOfUrl, isLoopbackHost, splitHostPort } from '../net/address.ts'
+import { parseNetwork } from '../net/network.ts'
 
 export interface ProxyServer {
   host: string

@@ -5,7 +5,7 @@
 import dns from 'node:dns'
 import { isIP } from 'node:net'
 import { systemClock, type Clock } from '../clock.ts'
-import { RecentMap } from '../recent-map.ts'
+import { RecentMap } from '../collections/recent-map.ts'
 
 export const resolverLimits = {
   /** getaddrinfo reports no TTL. This is Envoy's default refresh rate. */

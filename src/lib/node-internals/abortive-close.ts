@@ -4,7 +4,7 @@
  * Does nothing for streams in memory, on other systems than Linux, and without koffi.
  */
 import { constants } from 'node:os'
-import { systemCalls, type SystemCalls } from '../system-calls.ts'
+import { systemCalls, type SystemCalls } from '../net/system-calls.ts'
 import { streamHandleOf, type StreamHandle } from './handles.ts'
 
 const socketLevel = 1

@@ -3,7 +3,7 @@
  * from the system are held; further bytes stay in the kernel.
  */
 import { Socket } from 'node:net'
-import type { TimeShare, Work } from '../time-share.ts'
+import type { FairScheduler, Work } from '../time/fair-scheduler.ts'
 import { Block } from './block-pool.ts'
 import { streamHandleOf, type StreamHandle } from './handles.ts'
 import { RawSocket } from './raw-socket.ts'
@@ -22,7 +22,7 @@ export const readGateLimits = {
 type GatedHandle = StreamHandle & { gate: ReadGate }
 
 /** The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which would read past held bytes. */
-export function gateReads(socket: object, share: TimeShare): void {
+export function gateReads(socket: object, share: FairScheduler): void {
   // Node may still replace its handle.
   if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, share))
   const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
@@ -41,7 +41,7 @@ class ReadGate implements Work {
   listener: StreamHandle['onread']
   private readonly handle: StreamHandle
   private readonly native: StreamHandle
-  private readonly share: TimeShare
+  private readonly share: FairScheduler
   /** Bytes, possibly followed by the status of the end or of an error. */
   private readonly held: (HeldRead | number)[] = []
   private sliceBytes: number = readGateLimits.firstSliceBytes
@@ -50,7 +50,7 @@ class ReadGate implements Work {
   private isStopped = false
   private hasEnded = false
 
-  constructor(handle: StreamHandle, share: TimeShare) {
+  constructor(handle: StreamHandle, share: FairScheduler) {
     this.handle = handle
     this.native = Object.getPrototypeOf(handle) as StreamHandle
     this.share = share

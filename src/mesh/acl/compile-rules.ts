@@ -3,7 +3,7 @@
  * `list` and `list` before `read`. What no rule speaks of is decided by the default policy,
  * but for access control itself, which is denied.
  */
-import { nameKey } from '../service-name.ts'
+import { nameKey } from '../names/service-name.ts'
 import type { Access, AccessLevel, Authorizer, Resource } from './authorizer.ts'
 import { grants, RuleIndex, stricter } from './rule-index.ts'
 import type { NamedResource, PlainResource, PolicyRules } from './rules.ts'

@@ -1,7 +1,7 @@
 /** The settings of `service-defaults` that reach beyond the service, and so need `mesh:write` in addition to `service:write`. */
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { ConfigEntry, ServiceDefaults } from '../config/config-entry.ts'
-import type { ExposePath } from '../proxy-settings.ts'
+import type { ExposePath } from '../config/proxy-settings.ts'
 
 /** Marks an entry whose exposed paths were written without `mesh:write`. Other ports of a host belong to its other apps. No API shows it. */
 export const ownPortMark = { exposesOwnPortOnly: true }

@@ -2,11 +2,11 @@
  * The permissions that reading or writing a config entry needs. Entries of a service need a permission for that service. To lead its requests to
  * another service, that one must be readable, too. All other entries belong to the mesh.
  */
-import { isSameName } from '../service-name.ts'
+import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../config/config-entry.ts'
 import type { Authorizer } from './authorizer.ts'
 import { isGranted, type Permission } from './permission.ts'
-import { defaultPartition, otherPartition } from '../partition-name.ts'
+import { defaultPartition, otherPartition } from '../names/partition-name.ts'
 
 /** Nothing for settings that every proxy needs. */
 export function readPermissions(kind: ConfigEntryKind, name: string): Permission[] {

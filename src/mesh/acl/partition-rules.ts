@@ -2,7 +2,7 @@
  * The rules of a policy that count in one admin partition. Rules outside of `partition` blocks count in the partition of the policy. Of two rules
  * for the same name, that of the more specific block counts: exact name, then longer prefix.
  */
-import { nameKey } from '../service-name.ts'
+import { nameKey } from '../names/service-name.ts'
 import type { AccessLevel } from './authorizer.ts'
 import { stricter } from './rule-index.ts'
 import type { NamedRule, PartitionRules, PlainResource, PolicyRules } from './rules.ts'

@@ -2,7 +2,7 @@
  * Finds the rule for a name among those of one resource: the rule for the exact name, else that of the longest prefix. Prefixes are sorted, and each
  * has the index of the next shorter one, so that a lookup is one binary search and a few steps.
  */
-import { compareText } from '../../lib/order.ts'
+import { compareText } from '../../lib/collections/order.ts'
 import type { Access, AccessLevel } from './authorizer.ts'
 
 const ranks: Record<AccessLevel, number> = { deny: 0, read: 1, list: 2, write: 3 }

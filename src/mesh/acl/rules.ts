@@ -2,8 +2,8 @@
  * Parses the rules of a policy, in HCL or JSON. Unknown resources and members are ignored, as in Consul, and reported, because a misspelt `deny` has
  * no effect. Errors about wrong levels have Consul's text, which clients match.
  */
-import { parseHcl } from '../../lib/hcl.ts'
-import { duplicateKeys } from '../../lib/json-keys.ts'
+import { parseHcl } from '../../lib/text/hcl.ts'
+import { duplicateKeys } from '../../lib/text/json-keys.ts'
 import { isObject } from '../../lib/shape.ts'
 import type { AccessLevel, Resource } from './authorizer.ts'
 import { stricter } from './rule-index.ts'

@@ -1,5 +1,5 @@
 /** What a token must allow to register a service. */
-import type { NodeService } from '../service.ts'
+import type { NodeService } from '../catalog/service.ts'
 import type { Permission } from './permission.ts'
 
 /** A proxy needs the permission for the service that it stands for, too: it gets that service's certificate and calls. */

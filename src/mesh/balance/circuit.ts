@@ -2,7 +2,7 @@
  * The circuit limits of one upstream (Consul's UpstreamConfig.Limits, Envoy's circuit breakers): counts requests, waiting requests and
  * connections. Each `begin...` returns false if its limit is reached. Invariant: each one that returned true is ended once by its `end...`.
  */
-import type { CircuitLimits } from './config.ts'
+import type { CircuitLimits } from '../routing/balance-settings.ts'
 
 export class Circuit {
   #limits: CircuitLimits

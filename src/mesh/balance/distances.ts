@@ -1,5 +1,5 @@
 /** The round-trip times to the gateways of another cluster. A gateway that is clearly farther than another one is used only if that one cannot be. */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import { pickable, realSources, type Picker, type Sources } from './picker.ts'
 
 export const distanceLimits = {

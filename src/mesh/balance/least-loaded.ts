@@ -3,8 +3,8 @@
  * flight; `peak_ewma`, which only isthmus has, the expected response time. Two choices suffice to avoid slow endpoints, and the randomness
  * keeps callers from all choosing the same one.
  */
-import type { Endpoint } from '../plan/snapshot.ts'
-import { choiceLimits } from './config.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
+import { choiceLimits } from '../routing/balance-settings.ts'
 import { Loads, type Load } from './load.ts'
 import { firstFrom, pickable, realSources, weightOf, type Picker, type Skip, type Sources } from './picker.ts'
 import { Sampler } from './sampler.ts'

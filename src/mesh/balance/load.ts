@@ -2,7 +2,7 @@
  * Requests in flight and recent response times of each endpoint. A load belongs to an address and is kept when the plan changes, so that a
  * request that began under the old plan is counted correctly. Only pickers that use loads create them.
  */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 
 export const loadLimits = {
   /** Time constant of the moving average: after 70 % of it, a measurement has half its weight. */

@@ -3,9 +3,9 @@
  * next group is used as soon as one has no healthy endpoint; the preferred one is used again only after it has been healthy for a time (failover.ts). If
  * `skip` excludes all endpoints of the current group, one from another group is picked without switching groups.
  */
-import { failoverLimits, firstTarget, followHealth, type FailoverState } from '../failover.ts'
-import type { Locality } from '../node.ts'
-import type { Endpoint } from '../plan/snapshot.ts'
+import { failoverLimits, firstTarget, followHealth, type FailoverState } from './failover.ts'
+import type { Locality } from '../catalog/node.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import { Loads } from './load.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 

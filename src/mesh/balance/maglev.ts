@@ -2,7 +2,7 @@
  * Maglev hashing (Eisenbud et al., NSDI 2016): a table of fixed size in which each endpoint has entries by weight, chosen in turns by its own
  * order of preference. A pick is one array read. Shares are accurate to about 1 %. When an endpoint is removed, few entries of the others change.
  */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import { hashText } from './hash.ts'
 import { firstFrom, pickable, realSources, walkLimit, weightOf, type Picker, type Skip, type Sources } from './picker.ts'
 

@@ -12,8 +12,8 @@
  *
  * Health checks are separate: unhealthy endpoints are not in any picker.
  */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
-import type { OutlierLimits } from './config.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
+import type { OutlierLimits } from '../routing/balance-settings.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 
 export const ejectionLimits = {

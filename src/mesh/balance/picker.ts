@@ -1,5 +1,5 @@
 /** The interface of all balancing policies. A picker is created with the plan and contains only healthy endpoints. */
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import type { Loads } from './load.ts'
 
 /** Returns true for endpoints that must not be picked, such as ejected ones. */

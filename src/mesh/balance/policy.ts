@@ -1,6 +1,6 @@
 /** Creates the picker for a balancing policy. It takes over the state of the previous one: position, loads, and ages. */
-import type { Endpoint } from '../plan/snapshot.ts'
-import type { Balance } from './config.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
+import type { Balance } from '../routing/balance-settings.ts'
 import { LeastLoaded } from './least-loaded.ts'
 import type { Loads } from './load.ts'
 import { ByLocality, type MakeTier } from './locality.ts'

@@ -3,8 +3,8 @@
  * DRAINING takes no more and closes after the last one, CLOSED is gone. HTTP/1.1 carries one request at a time; a multiplexed session and HTTP/2
  * carry many. Invariant: every request that `begin` counts is ended once, by `end`, whatever became of the connection.
  */
-import type { Endpoint } from '../plan/snapshot.ts'
-import type { OutlierLimits } from './config.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
+import type { OutlierLimits } from '../routing/balance-settings.ts'
 
 export type ConnectionState = 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
 

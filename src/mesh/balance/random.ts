@@ -1,5 +1,5 @@
 /** Picks at random by weight. */
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import { firstFrom, pickable, realSources, weightOf, type Picker, type Skip, type Sources } from './picker.ts'
 import { Sampler } from './sampler.ts'
 

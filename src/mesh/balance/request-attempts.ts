@@ -3,10 +3,10 @@
  * upstream, and how long it may take. The codec reports how an attempt ended; the answer is whether the request is sent again. Invariant: every
  * count that is begun at an upstream (requests, retry budget, load) is ended once, by `end`, however the request went.
  */
-import type { Endpoint } from '../plan/snapshot.ts'
-import { addressOf } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
+import { addressOf } from '../snapshot/snapshot.ts'
 import type { Circuit } from './circuit.ts'
-import { defaultRetryLimits, type RetryLimits } from './config.ts'
+import { defaultRetryLimits, type RetryLimits } from '../routing/balance-settings.ts'
 import type { Load } from './load.ts'
 import type { Outlier } from './outlier.ts'
 import type { Picker } from './picker.ts'

@@ -2,7 +2,7 @@
  * Computes the hash by which hashing policies assign a request to an endpoint (Consul's LoadBalancer.HashPolicies). As in Envoy, the policies are
  * applied in order and the hashes of their values combined, up to a `terminal` one that finds a value.
  */
-import type { HashPolicy } from './config.ts'
+import type { HashPolicy } from '../routing/balance-settings.ts'
 import { byteString } from '../match/path.ts'
 import { combine, hashText } from './hash.ts'
 import { realSources, type Sources } from './picker.ts'

@@ -2,7 +2,7 @@
  * Limits concurrent retries to a share of the requests in flight, with a small minimum. Without it, retries would double the load of an upstream that
  * fails as a whole.
  */
-import type { RetryLimits } from './config.ts'
+import type { RetryLimits } from '../routing/balance-settings.ts'
 
 export class RetryBudget {
   #limits: RetryLimits

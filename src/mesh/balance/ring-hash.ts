@@ -2,8 +2,8 @@
  * Ring hashing: each endpoint has positions on a ring, as many as its weight demands, and a request goes to the next position after its hash. When an
  * endpoint is added or removed, only the requests at its positions move.
  */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
-import { ringLimits } from './config.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
+import { ringLimits } from '../routing/balance-settings.ts'
 import { hashText, mix } from './hash.ts'
 import { firstFrom, maxWeight, pickable, realSources, walkLimit, weightOf, type Picker, type Skip, type Sources } from './picker.ts'
 

@@ -2,7 +2,7 @@
  * Weighted round robin. The order is computed when the plan is created, so that a pick is one array read. Each endpoint occurs as often as its weight
  * demands, evenly spread.
  */
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import { pickable, weightOf, type Picker, type Skip } from './picker.ts'
 
 /** If computing the order would take more steps than this, weights are ignored. */

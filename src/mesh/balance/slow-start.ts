@@ -2,7 +2,7 @@
  * Slow start: an endpoint that has become healthy gets a growing share of its requests, so that it can warm up. Wraps another picker. Endpoints of the
  * first plan get their full share at once, because no others could take their requests.
  */
-import { addressOf, type Endpoint } from '../plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import type { Loads } from './load.ts'
 import { pickable, realSources, type Picker, type Skip, type Sources } from './picker.ts'
 

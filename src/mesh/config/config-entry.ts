@@ -13,10 +13,10 @@ import { JwtProvider } from './jwt-provider.ts'
 import { PeerLimit, RateLimits } from './quotas.ts'
 import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry.ts'
 import { TerminatingGateway } from './terminating-entry.ts'
-import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
+import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from './proxy-settings.ts'
 import { isPartitionKey } from './entry-partition.ts'
 import { asksNothing, newerFeatureProblem } from './newer-features.ts'
-import { RequestNormalization } from '../match/normalization.ts'
+import { RequestNormalization } from './entry-members.ts'
 
 export const UpstreamLimits = z.object({
   maxConnections: count,
@@ -111,7 +111,7 @@ export const Mesh = z.object({
     .optional(),
   peering: z.object({ peerThroughMeshGateways: z.boolean().default(false) }).optional(),
   peerLimits: z.array(PeerLimit).optional(),
-  /** Peers are not sent the terms of their shares (mesh/terms.ts). */
+  /** Peers are not sent the terms of their shares (mesh/sharing/terms.ts). */
   hideTermsFromPeers: z.boolean().optional(),
   ...indexes,
 })

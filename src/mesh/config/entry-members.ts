@@ -76,3 +76,11 @@ export const LoadBalancer = z.object({
   hashPolicies: z.array(hashPolicy).optional(),
 })
 export type LoadBalancer = z.infer<typeof LoadBalancer>
+
+export const RequestNormalization = z.object({
+  insecureDisablePathNormalization: z.boolean().optional(),
+  mergeSlashes: z.boolean().optional(),
+  pathWithEscapedSlashesAction: z.string().optional(),
+  headersWithUnderscoresAction: z.string().optional(),
+})
+export type RequestNormalization = z.infer<typeof RequestNormalization>

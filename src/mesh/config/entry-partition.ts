@@ -2,7 +2,7 @@
  * Admin partitions in config entries. An entry is stored without its own partition, and so are the sources of intentions, the overrides of upstreams
  * and the services of gateways: there, a stored `partition` is always another one.
  */
-import { otherPartition, partitionNameProblem } from '../partition-name.ts'
+import { otherPartition, partitionNameProblem } from '../names/partition-name.ts'
 import type { ConfigEntry } from './config-entry.ts'
 
 export function isPartitionKey(key: string, value: unknown): value is string {

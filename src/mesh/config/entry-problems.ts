@@ -1,5 +1,5 @@
 /** Checks of parts that occur in several kinds of config entries. They return Consul's texts without their beginnings. */
-import { re2js } from '../../lib/re2js-on-demand.ts'
+import { re2js } from '../../lib/text/re2js-on-demand.ts'
 import { messageOf, multiError } from '../../lib/errors.ts'
 import type { PermissionHeader } from './entry-members.ts'
 
@@ -69,4 +69,10 @@ export function regexProblem(pattern: string): string | undefined {
   } catch (error) {
     return messageOf(error)
   }
+}
+
+/** A restriction that no proxy would enforce, and what to do instead. */
+export interface Unenforced {
+  text: string
+  advice: string
 }

@@ -1,11 +1,11 @@
 /**
  * The `imported-services` entry: which local services may call the services of one peer, and under which host names. This file has the schema and the
- * checks; mesh/imports.ts applies the entries. Only the importer names hosts, so no pattern may let a peer choose a domain by the name of a service.
+ * checks; mesh/authorization/imports.ts applies the entries. Only the importer names hosts, so no pattern may let a peer choose a domain by the name of a service.
  */
 import * as z from 'zod'
-import { hostKey, servicePlaceholder } from '../imported-hosts.ts'
-import { peerNamePattern } from '../peering.ts'
-import { nameKey } from '../service-name.ts'
+import { hostKey, servicePlaceholder } from '../names/imported-hosts.ts'
+import { peerNamePattern } from '../names/service-name.ts'
+import { nameKey } from '../names/service-name.ts'
 import { indexes } from './entry-members.ts'
 
 export const ImportedService = z.object({
@@ -41,7 +41,7 @@ export function normaliseImports(entry: ImportedServices): ImportedServices {
   return { ...entry, services }
 }
 
-/** Checks a normalized entry by itself. `hostConflict` in mesh/imports.ts compares its hosts. */
+/** Checks a normalized entry by itself. `hostConflict` in mesh/authorization/imports.ts compares its hosts. */
 export function checkImportedServices({ name: peer, services }: ImportedServices): string | undefined {
   if (peer !== '*' && !peerNamePattern.test(peer)) return 'Name must be the name of a peer, or "*" for all peers without an entry'
   const seen = new Set<string>()

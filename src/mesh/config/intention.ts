@@ -1,12 +1,12 @@
 /**
  * Intentions in the API's form: one object for each source of a service-intentions entry, which is what is stored. Requests are authorized
- * in mesh/authorize.ts.
+ * in mesh/authorization/authorize.ts.
  */
 import * as z from 'zod'
 import { JwtRequirement, Permission, type IntentionSource, type ServiceIntentions } from './intention-entry.ts'
-import { compareText } from '../../lib/order.ts'
-import { decidingSource, isSameName } from '../service-name.ts'
-import { defaultPartition } from '../partition-name.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { decidingSource, isSameName } from '../names/service-name.ts'
+import { defaultPartition } from '../names/partition-name.ts'
 
 export const Intention = z.object({
   /** Only intentions created with an id have dates. */

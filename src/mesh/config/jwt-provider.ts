@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { indexes, opaqueWithDurations } from './entry-members.ts'
 import { KeySource, remoteKeysOf, remoteNotes } from './key-source.ts'
-import { isEditable } from '../match/header-edit.ts'
+import { isEditable } from './header-names.ts'
 
 /** Where a request carries the token. */
 export const tokenLocation = z.object({

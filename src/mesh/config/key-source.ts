@@ -1,7 +1,7 @@
 /** Where a proxy gets the keys of a jwt-provider that has none in its entry. Defaults and limits are applied here, so proxies need none. */
 import * as z from 'zod'
 import { isObject } from '../../lib/shape.ts'
-import type { Unenforced } from './unenforced-extension.ts'
+import type { Unenforced } from './entry-problems.ts'
 
 /** The CAs that verify a key server. One member is set. */
 const TrustedCa = z.object({ file: z.string().optional(), variable: z.string().optional(), pem: z.string().optional() })

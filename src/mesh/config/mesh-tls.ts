@@ -3,7 +3,7 @@
  * client. No setting enables a version below 1.2.
  */
 import * as z from 'zod'
-import { opensslCipher, tlsVersion } from '../edge/tls-settings.ts'
+import { opensslCipher, tlsVersion } from './tls-settings.ts'
 import type { Mesh } from './config-entry.ts'
 
 const version = z.enum(['TLSv1.2', 'TLSv1.3'])

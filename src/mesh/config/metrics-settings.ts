@@ -1,6 +1,6 @@
 /** Where the metrics of a proxy go, from the keys that Consul has for its Envoys: in the `Config` of the proxy, else in that of proxy-defaults. */
 import * as z from 'zod'
-import { splitHostPort } from '../../lib/address.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
 import { readDuration } from '../../lib/duration.ts'
 
 export const MetricsSettings = z.object({

@@ -3,7 +3,7 @@
  * otherwise refused by the feature's name.
  */
 import type { DecodeIssue } from '../../lib/shape.ts'
-import { isDefaultNamespace } from '../partition-name.ts'
+import { isDefaultNamespace } from '../names/partition-name.ts'
 
 /** The path of a member in lower case, without indexes and underscores; the feature; the alternative. */
 type Feature = readonly [member: RegExp, name: string, instead?: string]

@@ -4,7 +4,7 @@
  */
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
-import { isHttp2 } from '../protocol.ts'
+import { isHttp2 } from '../config/protocol.ts'
 import { rewritten } from '../routing/routing.ts'
 import { hasDotSegment, withoutDotSegments, type EdgeRoutes, type RulePlan, type TargetPlan } from './edge-routes.ts'
 import { rewriteHost } from '../match/host-rewrite.ts'

@@ -4,7 +4,7 @@ import type { HeaderModifiers } from '../config/entry-members.ts'
 import { redirectMeta, type ApiGateway, type HttpRoute } from '../config/gateway-entry.ts'
 import { hostsOf, protocolOf, routesOf, type ApiListener, type Route } from './binding.ts'
 import { requirementsOf } from './edge-tokens.ts'
-import { EdgeMatch, type EdgeHost, type EdgeListener, type EdgeRule, type EdgeTls } from './listener.ts'
+import { EdgeMatch, type EdgeHost, type EdgeListener, type EdgeRule, type EdgeTls } from '../snapshot/edge-listener.ts'
 import { anyRequest, dialledName, type EdgeSources } from './sources.ts'
 
 type Rule = NonNullable<HttpRoute['rules']>[number]

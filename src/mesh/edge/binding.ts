@@ -1,7 +1,7 @@
 /** Decides which routes are bound to which listeners of an API gateway. The listeners of the proxies and the status conditions both follow from this. */
 import type { ApiGateway, HttpRoute, TcpRoute } from '../config/gateway-entry.ts'
-import { isHttpLike } from '../protocol.ts'
-import { isSameName } from '../service-name.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { isSameName } from '../names/service-name.ts'
 import { dialledName, type Backend, type EdgeSources } from './sources.ts'
 
 export type Route = HttpRoute | TcpRoute

@@ -4,9 +4,10 @@ import { byteString, judgePath } from '../match/path.ts'
 import { pathText } from '../match/text.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
-import { noRoute, RouteTable, type RouteFacts } from '../routing/route-table.ts'
+import { noRoute, RouteTable } from '../routing/route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import { limitsOf, type RequestLimits, type Rewrite } from '../routing/routing.ts'
-import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule } from './listener.ts'
+import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule } from '../snapshot/edge-listener.ts'
 
 export interface TargetPlan {
   entry: string

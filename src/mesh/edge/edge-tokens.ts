@@ -1,8 +1,8 @@
 /** The tokens that a request needs at an API gateway: which entries ask for them, and whether a request has them. */
 import type { ApiGateway, HttpRoute } from '../config/gateway-entry.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
-import { requirementHolds, type TokenReader } from '../jwt.ts'
-import type { EdgeListener } from './listener.ts'
+import { requirementHolds, type TokenReader } from '../authorization/jwt.ts'
+import type { EdgeListener } from '../snapshot/edge-listener.ts'
 
 type Policies = Pick<ApiGateway['listeners'][number], 'default' | 'override'>
 

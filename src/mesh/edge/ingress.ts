@@ -1,10 +1,10 @@
 /** Turns an ingress-gateway entry into the listeners of its proxies. */
 import type { IngressGateway } from '../config/gateway-entry.ts'
-import { isHttpLike } from '../protocol.ts'
-import { isSameName } from '../service-name.ts'
-import type { EdgeCertificate, EdgeHost, EdgeListener, EdgeTls } from './listener.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { isSameName } from '../names/service-name.ts'
+import type { EdgeCertificate, EdgeHost, EdgeListener, EdgeTls } from '../snapshot/edge-listener.ts'
 import { anyRequest, dialledName, type EdgeSources } from './sources.ts'
-import { defaultPartition } from '../partition-name.ts'
+import { defaultPartition } from '../names/partition-name.ts'
 
 type Listener = NonNullable<IngressGateway['listeners']>[number]
 export type IngressService = Listener['services'][number]

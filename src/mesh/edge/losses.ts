@@ -2,7 +2,7 @@
 import type { ApiGateway } from '../config/gateway-entry.ts'
 import { apiListeners } from './api-gateway.ts'
 import type { Route } from './binding.ts'
-import type { EdgeHost, EdgeRule } from './listener.ts'
+import type { EdgeHost, EdgeRule } from '../snapshot/edge-listener.ts'
 import type { EdgeSources } from './sources.ts'
 
 export interface GatewayState {

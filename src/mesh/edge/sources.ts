@@ -1,6 +1,6 @@
 /** What the entries of edge gateways refer to. */
-import type { EdgeCertificate, EdgeMatch } from './listener.ts'
-import { names } from '../plan/snapshot.ts'
+import type { EdgeCertificate, EdgeMatch } from '../snapshot/edge-listener.ts'
+import { names } from '../snapshot/snapshot.ts'
 
 export interface EdgeSources {
   protocolOf(service: string): string

@@ -3,7 +3,7 @@
  * records/secrets.ts. Queries are left out entirely.
  */
 import type { Plan } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 import { hidden, holdsUrl, Secrets } from '../records/secrets.ts'
 import { extension, type Json } from './forms.ts'
 

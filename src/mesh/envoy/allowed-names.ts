@@ -2,7 +2,7 @@
  * The callers of a TCP service as matchers for the TLS handshake. Envoy's RBAC decides only at the caller's first byte, so a denied caller that sends
  * nothing would receive all that the app sends first. RBAC still decides after the handshake: these matchers allow at least what it allows.
  */
-import type { CallerRules } from '../authorize.ts'
+import type { CallerRules } from '../authorization/authorize.ts'
 import { quoted, regex, type Json } from './forms.ts'
 import { idPattern, inGroups, spelled } from './rbac.ts'
 import { connectionRule } from './request-rules.ts'

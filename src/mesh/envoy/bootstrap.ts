@@ -1,8 +1,8 @@
 /** The file with which an Envoy starts: where its agent is, and what the keys `envoy_*` of its Config ask for that xDS cannot bring. */
-import { splitHostPort } from '../../lib/address.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 import { appCluster } from './clusters.ts'
 import { routerFilter } from './filters.ts'
 import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'

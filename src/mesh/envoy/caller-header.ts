@@ -2,9 +2,9 @@
  * Keeps X-Forwarded-Client-Cert truthful at an exported service. Envoy must keep the element of a mesh gateway that terminates TLS, and can only keep
  * those of all callers or of none. So a script removes what any other caller has sent. Requests that need no script are recognized by their route.
  */
-import { partitionOf } from '../partition-name.ts'
-import type { Self } from '../plan/snapshot.ts'
-import { realmOf } from '../spiffe.ts'
+import { partitionOf } from '../names/partition-name.ts'
+import type { Self } from '../snapshot/snapshot.ts'
+import { realmOf } from '../names/spiffe.ts'
 import type { Json } from './forms.ts'
 
 export const callerHeader = 'x-forwarded-client-cert'

@@ -1,6 +1,6 @@
 /** How an Envoy takes calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and the way on to a cluster. */
 import type { SidecarPlan } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
 import { callerHeader, removingForgedCallers, truthfulHeaders } from './caller-header.ts'
 import type { Configuration } from './configuration.ts'

@@ -3,9 +3,9 @@
  * `filter_chain_match` does not backtrack from a port to an address.
  */
 import type { SidecarPlan } from '../plan/plan.ts'
-import { names } from '../plan/snapshot.ts'
-import { isHttpLike } from '../protocol.ts'
-import { captureAddress } from '../transparent.ts'
+import { names } from '../snapshot/snapshot.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { captureAddress } from '../plan/transparent.ts'
 import { refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, readsOriginalDestination, readsServerName, tcpProxy } from './filters.ts'

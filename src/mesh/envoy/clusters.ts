@@ -1,7 +1,7 @@
 /** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
 import type { UpstreamPlan } from '../plan/plan.ts'
-import { isHttp2, isHttpLike } from '../protocol.ts'
-import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../plan/snapshot.ts'
+import { isHttp2, isHttpLike } from '../config/protocol.ts'
+import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../snapshot/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'

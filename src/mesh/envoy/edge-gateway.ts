@@ -1,8 +1,8 @@
 /** An Envoy as an ingress or API gateway: its listeners and their TLS. The routes are in edge-routes.ts. */
-import type { EdgeCertificate, EdgeListener, EdgeTls } from '../edge/listener.ts'
-import { opensslCipher, tlsVersion } from '../edge/tls-settings.ts'
+import type { EdgeCertificate, EdgeListener, EdgeTls } from '../snapshot/edge-listener.ts'
+import { opensslCipher, tlsVersion } from '../config/tls-settings.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import { isHttpLike } from '../protocol.ts'
+import { isHttpLike } from '../config/protocol.ts'
 import { limitOf } from './callers.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'

@@ -1,6 +1,6 @@
 /** The filters with which a listener of an Envoy ends, for requests or for bytes; and the listeners of gateways. */
-import { isHttp2 } from '../protocol.ts'
-import type { Self } from '../plan/snapshot.ts'
+import { isHttp2 } from '../config/protocol.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 import { logsOf, refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, listenerAt, sameStream, typed, type Json } from './forms.ts'

@@ -2,10 +2,10 @@
  * What a gRPC client without a proxy gets for `xds:///NAME`: the upstreams of a sidecar, in the part of xDS that gRPC takes (gRFCs A27 to A44). Its certificate and
  * the roots come from files, which its bootstrap names as providers (gRFC A29).
  */
-import { hostOf } from '../mesh-names.ts'
+import { hostOf } from '../plan/mesh-names.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
-import { isHttp2 } from '../protocol.ts'
-import { addressOf, names, type Endpoint } from '../plan/snapshot.ts'
+import { isHttp2 } from '../config/protocol.ts'
+import { addressOf, names, type Endpoint } from '../snapshot/snapshot.ts'
 import { balanceOf } from './clusters.ts'
 import { Configuration, type Surroundings } from './configuration.ts'
 import { routerFilter } from './filters.ts'

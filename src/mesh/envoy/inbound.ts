@@ -1,6 +1,6 @@
 /** The listeners at which an Envoy takes calls for its app: the public one with the intentions, and those of exposed paths. */
 import type { SidecarPlan } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 import { refusalLogs } from './access-logs.ts'
 import { Callers } from './callers.ts'
 import { appCluster } from './clusters.ts'

@@ -1,8 +1,8 @@
 /** An Envoy as a mesh gateway: a filter chain for each server name. At each address, it serves the names that callers of any cluster may use. */
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 import type { GatewayPlan, GatewayRoute } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
-import { internalSni } from '../sni.ts'
+import type { Self } from '../snapshot/snapshot.ts'
+import { internalSni } from '../names/sni.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { addByServerName, alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'

@@ -3,7 +3,7 @@
  * equals that of `translate`, as long as no other resource of a sidecar depends on endpoints that are IP addresses.
  */
 import type { Plan, Resources } from '../plan/plan.ts'
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import { assignment } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { isIpAddress } from './forms.ts'

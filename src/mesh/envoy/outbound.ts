@@ -1,8 +1,8 @@
 /** The listeners at which the app of an Envoy calls its upstreams. */
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import { isHttpLike } from '../protocol.ts'
-import { names, type Self } from '../plan/snapshot.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { names, type Self } from '../snapshot/snapshot.ts'
 import { addCapture, type UpstreamWay } from './capture.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'

@@ -4,7 +4,7 @@
  */
 import { burstOf, limitOfPeer, type Quota } from '../config/quotas.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 import { rbacFilter } from './filters.ts'
 import { extension, seconds, typed, type Json } from './forms.ts'
 import { callerGroups, type Judged } from './rbac.ts'

@@ -1,8 +1,8 @@
 /** The intentions of a service as rules of Envoy's RBAC, which allow what authorize.ts allows. */
-import type { CallerRules } from '../authorize.ts'
+import type { CallerRules } from '../authorization/authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
-import type { Intentions } from '../plan/snapshot.ts'
-import { realmOf } from '../spiffe.ts'
+import type { Intentions } from '../snapshot/snapshot.ts'
+import { realmOf } from '../names/spiffe.ts'
 import type { Surroundings } from './configuration.ts'
 import { quoted, regex, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'

@@ -3,11 +3,11 @@
  * upstream host fails an active health check. So the cluster of a TCP service checks a listener of the same Envoy, which fails briefly when the agent
  * asks for that, and when an intention expires. Envoy cannot select connections by caller, so all those of the service are closed.
  */
-import type { CallerRules } from '../authorize.ts'
+import type { CallerRules } from '../authorization/authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Plan, SidecarPlan } from '../plan/plan.ts'
-import type { Self } from '../plan/snapshot.ts'
-import { nameKey } from '../service-name.ts'
+import type { Self } from '../snapshot/snapshot.ts'
+import { nameKey } from '../names/service-name.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, scriptFilter, scriptOfRoute } from './filters.ts'
 import { addressAt, extension, type Json } from './forms.ts'

@@ -1,5 +1,5 @@
 /** Envoy's routes for a service that is called: its only upstream, or the router, splitters and resolvers of its discovery chain. */
-import type { HashPolicy } from '../balance/config.ts'
+import type { HashPolicy } from '../routing/balance-settings.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import {
   plannedTimeout,
@@ -9,7 +9,8 @@ import {
   type RouteDestination,
   type RouteMatch,
 } from '../config/routing-entry.ts'
-import { hostSetBy, isEditable } from '../match/header-edit.ts'
+import { hostSetBy } from '../match/header-edit.ts'
+import { isEditable } from '../config/header-names.ts'
 import { isRefusal, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'

@@ -1,7 +1,7 @@
 /** An Envoy as a terminating gateway: a filter chain for each server name of a linked service, with the certificate and the intentions of that service. */
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
-import { isHttp2, isHttpLike } from '../protocol.ts'
-import type { Endpoint, LinkedService } from '../plan/snapshot.ts'
+import { isHttp2, isHttpLike } from '../config/protocol.ts'
+import type { Endpoint, LinkedService } from '../snapshot/snapshot.ts'
 import { Callers } from './callers.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
@@ -10,7 +10,7 @@ import { extension, isIpAddress, type Json } from './forms.ts'
 import type { Revoked } from './revocations.ts'
 import { hashPolicyOf } from './routes.ts'
 import { addLeaf, type EnvoyKeys } from './tls.ts'
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 
 export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, keys: EnvoyKeys, revoked: Revoked | undefined): void {
   const clusters = new Clusters(into, plan.self)

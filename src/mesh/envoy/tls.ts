@@ -1,11 +1,11 @@
 /** The TLS of an Envoy. Certificates and roots are secrets of their own, so that a renewal closes no connection. */
-import { selfIssued } from '../../lib/self-issued.ts'
+import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { noTlsLimits, type TlsLimits } from '../config/mesh-tls.ts'
-import type { EdgeCertificate } from '../edge/listener.ts'
+import type { EdgeCertificate } from '../snapshot/edge-listener.ts'
 import type { RootsPlan } from '../plan/plan.ts'
 import type { Configuration } from './configuration.ts'
 import { extension, sameStream, type Json } from './forms.ts'
-import { joinedPems } from '../../lib/pem.ts'
+import { joinedPems } from '../../lib/tls/pem.ts'
 
 export interface EnvoyLeaf {
   certPem: string

@@ -1,7 +1,7 @@
 /** Envoy's filter for JWTs, with the keys of each provider. */
-import { hostOfUrl } from '../../lib/address.ts'
+import { hostOfUrl } from '../../lib/net/address.ts'
 import type { KeySource } from '../config/key-source.ts'
-import type { JwtProviderResource } from '../plan/snapshot.ts'
+import type { JwtProviderResource } from '../snapshot/snapshot.ts'
 import { appCluster } from './clusters.ts'
 import type { Configuration, Surroundings } from './configuration.ts'
 import { extension, isIpAddress, seconds, typed, type Json } from './forms.ts'

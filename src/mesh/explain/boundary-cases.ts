@@ -5,13 +5,13 @@
  */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { PermissionHeader } from '../config/entry-members.ts'
-import type { EntrySet } from './entry-set.ts'
+import type { EntrySet } from '../validation/entry-set.ts'
 import { importCalls } from './import-cases.ts'
 import type { CallEnds } from './outcome.ts'
 import { compileRegex } from '../match/header-match.ts'
-import type { Claims } from '../jwt.ts'
+import type { Claims } from '../authorization/jwt.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
-import { nameKey, shown } from '../service-name.ts'
+import { nameKey, shown } from '../names/service-name.ts'
 import type { ServiceName } from './why-report.ts'
 
 export interface BoundaryCase {

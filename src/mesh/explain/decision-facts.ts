@@ -1,6 +1,6 @@
 /** Names a decision in the words of `why`. Metrics, logs, traces and `tap` use the same words. */
-import type { Decision } from '../authorize.ts'
-import type { FailureReason, WhyCode } from '../failure-reasons.ts'
+import type { Decision } from '../authorization/authorize.ts'
+import type { FailureReason, WhyCode } from '../records/failure-reasons.ts'
 
 /** Undefined if the call is allowed and not audited. */
 export function decisionCode({

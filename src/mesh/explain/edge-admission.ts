@@ -2,9 +2,9 @@
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { admitAtEdge, applyTarget, type EdgeClient, type TargetRefusal } from '../edge/admission.ts'
 import { EdgeRoutes } from '../edge/edge-routes.ts'
-import type { EdgeHost, EdgeListener, EdgeRule } from '../edge/listener.ts'
+import type { EdgeHost, EdgeListener, EdgeRule } from '../snapshot/edge-listener.ts'
 import { SimulatedRequest } from '../routing/forwarded.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 
 /** How a client dials a gateway. */
 export interface Origin {

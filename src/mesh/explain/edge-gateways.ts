@@ -2,10 +2,10 @@
 import type { ApiGateway, IngressGateway } from '../config/gateway-entry.ts'
 import { apiListeners } from '../edge/api-gateway.ts'
 import { ingressListeners } from '../edge/ingress.ts'
-import type { EdgeListener } from '../edge/listener.ts'
+import type { EdgeListener } from '../snapshot/edge-listener.ts'
 import type { EdgeSources } from '../edge/sources.ts'
-import { protocolOf } from '../protocol.ts'
-import type { EntrySet } from './entry-set.ts'
+import { protocolOf } from '../config/protocol.ts'
+import type { EntrySet } from '../validation/entry-set.ts'
 
 export type EdgeEntry = ApiGateway | IngressGateway
 

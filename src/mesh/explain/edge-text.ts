@@ -1,6 +1,6 @@
 /** Short descriptions of the listeners and rules of ingress and API gateways. */
 import type { JwtRequirement } from '../config/intention-entry.ts'
-import type { EdgeListener, EdgeMatch } from '../edge/listener.ts'
+import type { EdgeListener, EdgeMatch } from '../snapshot/edge-listener.ts'
 import { schemeOf } from './edge-admission.ts'
 
 export function listenerText(listener: EdgeListener): string {

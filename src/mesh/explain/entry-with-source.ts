@@ -1,5 +1,5 @@
 /** Adds a source to a service-intentions entry and returns the whole entry, because writing an entry replaces the previous one. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 
 /** In the API's form. */
 export interface IntentionsEntry {

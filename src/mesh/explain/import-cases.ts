@@ -1,6 +1,6 @@
 /** The calls to peers on both sides of a change of the imported-services entries. */
-import { isSameJson } from '../../lib/same-json.ts'
-import type { EntrySet } from './entry-set.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import type { EntrySet } from '../validation/entry-set.ts'
 import type { CallEnds } from './outcome.ts'
 
 /** A name that no peer has. */

@@ -3,13 +3,13 @@
  * together. Unknown fields are refused, so that no expectation is ignored.
  */
 import * as z from 'zod'
-import type { TokenReader } from '../jwt.ts'
+import type { TokenReader } from '../authorization/jwt.ts'
 import { requestFacts } from '../routing/forwarded.ts'
 import type { Outcome, OutcomeCall, TargetOutcome } from './outcome.ts'
 import { byteString } from '../match/path.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import { parseServiceName, type ServiceName } from './why-report.ts'
-import { shown } from '../service-name.ts'
+import { shown } from '../names/service-name.ts'
 
 export const caseLimits = { cases: 10_000 } as const
 

@@ -3,25 +3,25 @@
  * and to preview changes. Endpoints, health and certificates are ignored. Chains, routes and intentions are compiled by the same functions
  * as in a proxy, each once.
  */
-import { compileIntentions, type Authorizer, type Decision } from '../authorize.ts'
-import { isHttpLike, protocolOf } from '../protocol.ts'
+import { compileIntentions, type Authorizer, type Decision } from '../authorization/authorize.ts'
+import { isHttpLike, protocolOf } from '../config/protocol.ts'
 import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
-import type { EntrySet } from './entry-set.ts'
+import type { EntrySet } from '../validation/entry-set.ts'
 import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
 import { afterNormalization, forwarded } from '../routing/forwarded.ts'
-import { importEntryOf, mayImport } from '../imports.ts'
-import { compileSources } from '../intention-sources.ts'
-import type { TokenReader } from '../jwt.ts'
+import { importEntryOf, mayImport } from '../authorization/imports.ts'
+import { compileSources } from '../authorization/intention-sources.ts'
+import type { TokenReader } from '../authorization/jwt.ts'
 import { compileRouting, route, type SplitPlan, type ResolverPlan, type RoutingPlan } from '../routing/routing.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
-import { serviceId } from '../spiffe.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
+import { serviceId } from '../names/spiffe.ts'
 import type { ServiceName, Verdict } from './why-report.ts'
 import { targetName } from './why-route.ts'
 import { relativeTo } from '../config/entry-partition.ts'
-import { otherPartition } from '../partition-name.ts'
-import type { Observed } from '../kubernetes.ts'
-import { nameKey, shown } from '../service-name.ts'
+import { otherPartition } from '../names/partition-name.ts'
+import type { Observed } from '../catalog/kubernetes.ts'
+import { nameKey, shown } from '../names/service-name.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {

@@ -1,7 +1,7 @@
 /** The step of `why` about the imports of this cluster: whether they allow the caller a peer's service. */
-import { importCommand } from '../imports.ts'
+import { importCommand } from '../authorization/imports.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
-import { shown } from '../service-name.ts'
+import { shown } from '../names/service-name.ts'
 import type { WhyStep } from './why-report.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
 

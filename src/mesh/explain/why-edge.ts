@@ -1,8 +1,8 @@
 /** The part of `why` about a caller that is an ingress or API gateway: which of its listeners lead to the service. */
-import type { EdgeCertificate, EdgeListener } from '../edge/listener.ts'
-import type { TokenExplainer, TokenReader } from '../jwt.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
-import { isSameName, shown } from '../service-name.ts'
+import type { EdgeCertificate, EdgeListener } from '../snapshot/edge-listener.ts'
+import type { TokenExplainer, TokenReader } from '../authorization/jwt.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
+import { isSameName, shown } from '../names/service-name.ts'
 import type { PassTokens } from './edge-admission.ts'
 import type { ServiceName, WhyCertificate, WhyStep } from './why-report.ts'
 import { dialledName } from '../edge/sources.ts'

@@ -1,9 +1,9 @@
 /** The steps of `why` about the URL of a call by name: its imported host, and its scheme. */
-import { names } from '../plan/snapshot.ts'
+import { names } from '../snapshot/snapshot.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import { parseImportedHost } from '../mesh-names.ts'
-import { isHttpLike } from '../protocol.ts'
-import { shown } from '../service-name.ts'
+import { parseImportedHost } from '../plan/mesh-names.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { shown } from '../names/service-name.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
 import type { CallerFacts } from './why-scene.ts'
 

@@ -2,23 +2,23 @@
  * The last step of `why`: which intention applies to the caller, and why each of the others does not. The decision is made by the
  * authorizer, called in the same way as by the sidecar.
  */
-import { namePortAdvice } from '../kubernetes.ts'
-import { ruleOf, type Decision, type Principal, type RuleView } from '../authorize.ts'
-import { isHttpLike } from '../protocol.ts'
+import { namePortAdvice } from '../catalog/kubernetes.ts'
+import { ruleOf, type Decision, type Principal, type RuleView } from '../authorization/authorize.ts'
+import { isHttpLike } from '../config/protocol.ts'
 import { limitOfPeer, quotaText } from '../config/quotas.ts'
 import { compileServiceLimits, limitsOfCaller } from '../plan/call-limits.ts'
 import { entryWithSource, type IntentionsEntry } from './entry-with-source.ts'
-import type { TokenExplainer, TokenReader } from '../jwt.ts'
-import type { PermissionMatch } from '../permission.ts'
+import type { TokenExplainer, TokenReader } from '../authorization/jwt.ts'
+import type { PermissionMatch } from '../authorization/permission.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
-import { names, type Intentions } from '../plan/snapshot.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
+import { names, type Intentions } from '../snapshot/snapshot.ts'
 import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
-import { shown } from '../service-name.ts'
+import { shown } from '../names/service-name.ts'
 import { decisionCode } from './decision-facts.ts'
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { isObject } from '../../lib/shape.ts'
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 import { afterNormalization } from '../routing/forwarded.ts'
 
 /** The sidecar of the called service. */

@@ -1,7 +1,7 @@
 /** The part of `why` about a service behind a terminating gateway: whether one is registered, and the instances that it dials. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import type { WhyStep } from './why-report.ts'
 import { endpointViews } from './why-target.ts'
 

@@ -2,14 +2,14 @@
  * The steps of `why` for calls between admin partitions. A reader without rights in the other partition is told what a peer would be told: whether
  * the name is exported to it, and how to reach it. Entries, checks and intentions of that partition are shown only with `inside`.
  */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { dialledName } from '../edge/sources.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
 import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import { redirectToPartition } from '../routing/exported.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
-import { shown } from '../service-name.ts'
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
+import { shown } from '../names/service-name.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import { explainIntentions, type AuthorizedCall } from './why-intentions.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 import { explainRoute, type ReachedTarget } from './why-route.ts'

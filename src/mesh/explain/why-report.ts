@@ -4,7 +4,7 @@
  * names.
  */
 import * as z from 'zod'
-import { failureReasons, whyCodes } from '../failure-reasons.ts'
+import { failureReasons, whyCodes } from '../records/failure-reasons.ts'
 
 export const whySteps = [
   'source',

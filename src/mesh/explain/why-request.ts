@@ -1,12 +1,13 @@
 /** The part of `why` about a client's request to an ingress or API gateway: its listener, certificate, host and rule, and the services that the rule leads to. */
-import { shellWord } from '../../lib/shell-word.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { routeMatchOf } from '../edge/edge-routes.ts'
 import { tokenRefusal } from '../edge/edge-tokens.ts'
-import type { EdgeCertificate, EdgeListener, EdgeMatch } from '../edge/listener.ts'
+import type { EdgeCertificate, EdgeListener, EdgeMatch } from '../snapshot/edge-listener.ts'
 import { anyRequest } from '../edge/sources.ts'
-import { isHttpLike } from '../protocol.ts'
-import { noRoute, RouteTable, type RouteFacts } from '../routing/route-table.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { noRoute, RouteTable } from '../routing/route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import {
   defaultPorts,
   EdgeAdmission,

@@ -2,16 +2,16 @@
  * The part of `why` from a name to its targets: the discovery chain, the request's route, the split, the resolver, and which of its targets
  * are healthy enough. Each step calls the function that the proxy uses.
  */
-import type { RetryLimits } from '../balance/config.ts'
+import type { RetryLimits } from '../routing/balance-settings.ts'
 import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
-import { failoverLimits, firstTarget, followHealth } from '../failover.ts'
+import { failoverLimits, firstTarget, followHealth } from '../balance/failover.ts'
 import { forwarded } from '../routing/forwarded.ts'
 import type { ChainPlan, UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
-import { isSameName, shown } from '../service-name.ts'
+import { isSameName, shown } from '../names/service-name.ts'
 
 export interface RoutePlans {
   chains: ReadonlyMap<string, ChainPlan>

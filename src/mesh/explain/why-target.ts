@@ -2,11 +2,11 @@
  * The part of `why` about one target: its endpoints with health and age, the gateways of a peer, protocol, server name and identities, and
  * the roots that verify the server. It reads the plan of the caller's proxy.
  */
-import { podCheck } from '../kubernetes.ts'
-import { isHttp2, isHttpLike } from '../protocol.ts'
-import { describeFreshness, type Freshness } from '../freshness.ts'
+import { podCheck } from '../catalog/kubernetes.ts'
+import { isHttp2, isHttpLike } from '../config/protocol.ts'
+import { describeFreshness, type Freshness } from '../peering/freshness.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
-import type { Endpoint } from '../plan/snapshot.ts'
+import type { Endpoint } from '../snapshot/snapshot.ts'
 import type { WhyCertificate, WhyEndpoint, WhyStep } from './why-report.ts'
 
 export interface ServingInstances {

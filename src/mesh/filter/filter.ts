@@ -4,7 +4,7 @@
  * Regexes run on re2js, in linear time and with Go's syntax.
  */
 import type { RE2JS } from 're2js'
-import { re2js } from '../../lib/re2js-on-demand.ts'
+import { re2js } from '../../lib/text/re2js-on-demand.ts'
 import * as z from 'zod'
 import { messageOf } from '../../lib/errors.ts'
 import { publicMembers, wireName } from '../../lib/shape.ts'

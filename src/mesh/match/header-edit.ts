@@ -3,9 +3,10 @@
  * values that would break a header line are ignored; both are reported. The Host of a request is set apart from the others (host-rewrite.ts).
  */
 import type { HeaderModifiers } from '../config/entry-members.ts'
-import type { RouteFacts } from '../routing/route-table.ts'
+import type { RouteFacts } from './http-facts.ts'
 import { isHostHeader } from './host-rewrite.ts'
 import { byteString } from './path.ts'
+import { headerToken, isEditable } from '../config/header-names.ts'
 
 /** The head of a message whose headers can be changed. */
 export interface EditableHead {
@@ -32,7 +33,6 @@ export interface HeaderEdit {
   host?: string
 }
 
-const token = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 // oxlint-disable-next-line no-control-regex
 const unfit = /[\0-\x08\x0a-\x1f\x7f]/
 
@@ -42,26 +42,6 @@ const blanks = /^[ \t]+|[ \t]+$/g
 /** The one variable of Envoy that is filled in, under both its names. */
 const clientVariable = /%DOWNSTREAM_(?:DIRECT_)?REMOTE_ADDRESS_WITHOUT_PORT%/g
 const anyVariable = /%[A-Z][A-Z_]{2,}(?:\([^)]*\))?%/
-
-const untouchable = new Set([
-  'host',
-  'connection',
-  'keep-alive',
-  'proxy-connection',
-  'transfer-encoding',
-  'content-length',
-  'http2-settings',
-  'te',
-  'trailer',
-  'upgrade',
-  'expect',
-  'x-forwarded-client-cert',
-])
-
-/** True if an entry may add, set or remove this header; `name` in lower case. */
-export function isEditable(name: string): boolean {
-  return token.test(name) && !untouchable.has(name.replaceAll('_', '-'))
-}
 
 /** The valid Host that request modifiers set. A request has only one, so `Add` sets it, too. */
 export function hostSetBy(modifiers: HeaderModifiers | undefined): string | undefined {
@@ -93,7 +73,7 @@ export function compileHeaderEdit(modifiers: HeaderModifiers | undefined, proble
     const name = given.toLowerCase()
     if (isEditable(name) && !unfit.test(value)) return true
     problems.push(
-      `the header ${JSON.stringify(given)} is not changed: ${token.test(name) && !isEditable(name) ? 'routes cannot modify it' : 'it is not a valid header'}`,
+      `the header ${JSON.stringify(given)} is not changed: ${headerToken.test(name) && !isEditable(name) ? 'routes cannot modify it' : 'it is not a valid header'}`,
     )
     return false
   }

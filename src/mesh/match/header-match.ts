@@ -3,7 +3,7 @@
  * be compiled is returned as `never`; the caller decides what that means.
  */
 import type { RE2JS } from 're2js'
-import { re2js } from '../../lib/re2js-on-demand.ts'
+import { re2js } from '../../lib/text/re2js-on-demand.ts'
 import type { HeaderMatch, PermissionHeader } from '../config/entry-members.ts'
 import { isAscii, literalPattern, textOf } from './text.ts'
 

@@ -1,14 +1,6 @@
 /** `RequestNormalization` of the mesh entry: how a sidecar changes or rejects a request before it applies the intentions. The steps are Envoy's, in its order. */
-import * as z from 'zod'
+import type { RequestNormalization } from '../config/entry-members.ts'
 import type { EditableRequest } from './header-edit.ts'
-
-export const RequestNormalization = z.object({
-  insecureDisablePathNormalization: z.boolean().optional(),
-  mergeSlashes: z.boolean().optional(),
-  pathWithEscapedSlashesAction: z.string().optional(),
-  headersWithUnderscoresAction: z.string().optional(),
-})
-export type RequestNormalization = z.infer<typeof RequestNormalization>
 
 const slashActions = [
   'IMPLEMENTATION_SPECIFIC_DEFAULT',

@@ -1,10 +1,11 @@
 /** Which quotas apply to a call. Sidecars enforce them, and `why` names them. */
-import { ruleOf, type HttpFacts, type Principal } from '../authorize.ts'
+import { ruleOf, type Principal } from '../authorization/authorize.ts'
+import type { HttpFacts } from '../match/http-facts.ts'
 import { limitOfPeer, quotaText, type Quota } from '../config/quotas.ts'
 import { judgePath } from '../match/path.ts'
-import { Permissions } from '../permission.ts'
+import { Permissions } from '../authorization/permission.ts'
 import type { SidecarPlan } from './plan.ts'
-import type { Self } from './snapshot.ts'
+import type { Self } from '../snapshot/snapshot.ts'
 
 export interface CallLimit {
   /** Whose calls count together. */

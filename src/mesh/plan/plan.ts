@@ -3,9 +3,9 @@
  * unchanged parts are the same objects, so that their TLS contexts and connection pools stay valid. Contradictory resources (a peer's name
  * in another trust domain, two owners of one SNI) are refused and listed in `problems`; the rest of the plan works.
  */
-import { changedKeys, patched } from '../../lib/map-versions.ts'
-import { isSameJson } from '../../lib/same-json.ts'
-import { compileIntentions, type Authorizer } from '../authorize.ts'
+import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { compileIntentions, type Authorizer } from '../authorization/authorize.ts'
 import {
   defaultBalance,
   defaultCircuitLimits,
@@ -14,20 +14,20 @@ import {
   type CircuitLimits,
   type OutlierLimits,
   type RetryLimits,
-} from '../balance/config.ts'
+} from '../routing/balance-settings.ts'
 import type { Picker } from '../balance/picker.ts'
 import { isHashing, pickerOf } from '../balance/policy.ts'
 import { RequestHash } from '../balance/request-hash.ts'
 import { RoundRobin } from '../balance/round-robin.ts'
-import type { EdgeListener } from '../edge/listener.ts'
-import { importRefusal } from '../imports.ts'
-import { compilePodRanges } from '../kubernetes.ts'
-import { isHttpLike } from '../protocol.ts'
-import { compileRoutes } from '../gateway-routes.ts'
-import { Memo } from '../memo.ts'
-import { defaultPartition, partitionNameProblem, partitionOf } from '../partition-name.ts'
+import type { EdgeListener } from '../snapshot/edge-listener.ts'
+import { importRefusal } from '../authorization/imports.ts'
+import { compilePodRanges } from '../catalog/kubernetes.ts'
+import { isHttpLike } from '../config/protocol.ts'
+import { compileRoutes } from './gateway-routes.ts'
+import { Memo } from './memo.ts'
+import { defaultPartition, partitionNameProblem, partitionOf } from '../names/partition-name.ts'
 import { compileRouting, type RoutingPlan } from '../routing/routing.ts'
-import { isExternalSniOf } from '../sni.ts'
+import { isExternalSniOf } from '../names/sni.ts'
 import {
   addressOf,
   isBehindGateways,
@@ -44,8 +44,8 @@ import {
   type Reverse,
   type Self,
   type UpstreamResource,
-} from './snapshot.ts'
-import { partitionOfId, realmOf, trustDomainOf } from '../spiffe.ts'
+} from '../snapshot/snapshot.ts'
+import { partitionOfId, realmOf, trustDomainOf } from '../names/spiffe.ts'
 
 /** By `resourceKey`. A deleted resource may be missing, or present with a null value. */
 export type Resources = ReadonlyMap<string, Resource>

@@ -1,6 +1,6 @@
 /** Parses `TextFormat` and `JSONFormat` of `AccessLogs` into literal text and operators: `%NAME%`, `%NAME(ARGUMENT)%`, `%NAME(ARGUMENT):LENGTH%`. */
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { escaped } from '../../lib/escaped-text.ts'
+import { escaped } from '../../lib/text/escaped-text.ts'
 import { operatorOf } from './log-operators.ts'
 import { Secrets } from './secrets.ts'
 

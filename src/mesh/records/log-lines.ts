@@ -3,7 +3,7 @@
  * request replaces only the values that differ. Joining a new text for each line and encoding it costs much more. A request only stores its values;
  * lines are made in batches, while their code is in the CPU's caches.
  */
-import { escaped } from '../../lib/escaped-text.ts'
+import { escaped } from '../../lib/text/escaped-text.ts'
 import { textOf } from '../match/text.ts'
 import type { FormatPart, Placeholder } from './log-format.ts'
 import { operatorOf, type Operator, type OperatorContext, type RequestOperator, type Value } from './log-operators.ts'

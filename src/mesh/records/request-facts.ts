@@ -2,7 +2,7 @@
  * What is known about one finished request or TCP connection. Access logs, spans, `tap` and the proxy's own log are all made from it.
  * Methods, paths and header values have one character for each byte, and contain no secrets (secrets.ts).
  */
-import type { FailureReason } from '../failure-reasons.ts'
+import type { FailureReason } from './failure-reasons.ts'
 
 /** Empty if the app has answered an allowed call. */
 export type Reason = FailureReason | ''

@@ -1,5 +1,5 @@
 /** Keeps credentials out of logs, spans and `tap`. A format cannot switch this off, because its author need not own the service. */
-import type { JwtProviderResource } from '../plan/snapshot.ts'
+import type { JwtProviderResource } from '../snapshot/snapshot.ts'
 
 export const hidden = '[secret]'
 

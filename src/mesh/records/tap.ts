@@ -1,6 +1,6 @@
 /** A tap: which requests `isthmus tap` asks the proxies of one service for, and what they report of each. */
 import * as z from 'zod'
-import { isSameName } from '../service-name.ts'
+import { isSameName } from '../names/service-name.ts'
 import type { CallFacts } from './request-facts.ts'
 
 export const tapLimits = { perService: 8, all: 64, eventsPerSecond: 100, textLength: 256 } as const

@@ -1,9 +1,9 @@
 /** Steps of compiling a discovery chain that need no other entries: targets of redirects and failovers, and nested splits. */
 import { targetId, type ChainTarget } from './discovery-chain.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
-import { isSameName } from '../service-name.ts'
+import { isSameName } from '../names/service-name.ts'
 import type { FailoverTarget, ResolverFailover, Split } from '../config/routing-entry.ts'
-import { partitionOf } from '../partition-name.ts'
+import { partitionOf } from '../names/partition-name.ts'
 
 export type Target = Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer' | 'partition'>
 

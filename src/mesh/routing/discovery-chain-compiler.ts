@@ -2,7 +2,7 @@
  * Compiles the config entries of a service into a discovery chain, as Consul does: router, nested splitters, and resolvers with redirects, default
  * subsets and failovers. Contradictory entries give an error text, not an exception. Cycles and chains beyond the limits are refused.
  */
-import { chainProtocol } from '../protocol.ts'
+import { chainProtocol } from '../config/protocol.ts'
 import { failoverTargets, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
 import { customizationHash, type Customization } from './customization-hash.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
@@ -23,8 +23,8 @@ import {
   type ServiceSplitter,
   type Split,
 } from '../config/routing-entry.ts'
-import { internalSni } from '../sni.ts'
-import { defaultPartition, partitionOf } from '../partition-name.ts'
+import { internalSni } from '../names/sni.ts'
+import { defaultPartition, partitionOf } from '../names/partition-name.ts'
 
 /** Reads config entries by the name of a service in one partition. Those of other partitions are never read. */
 export interface ChainEntries {

@@ -7,7 +7,7 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { LoadBalancer } from '../config/entry-members.ts'
 import { ResolverSubset, Route, Split } from '../config/routing-entry.ts'
-import { MeshGatewayMode, TransparentProxy } from '../proxy-settings.ts'
+import { MeshGatewayMode, TransparentProxy } from '../config/proxy-settings.ts'
 
 export const defaultConnectTimeoutMs = 5000
 

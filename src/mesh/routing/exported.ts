@@ -2,12 +2,12 @@
  * Which peers and partitions a service is exported to, and the part of its discovery chain that their callers may use: no targets in other
  * peers, partitions or datacenters, and for peers no failover. The `consul` service is never exported.
  */
-import { isHttpLike } from '../protocol.ts'
+import { isHttpLike } from '../config/protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
-import { NameIndex } from '../name-index.ts'
-import { isSameName } from '../service-name.ts'
+import { NameIndex } from '../names/name-index.ts'
+import { isSameName } from '../names/service-name.ts'
 import type { ChainNode, ChainTarget, DiscoveryChain } from './discovery-chain.ts'
-import { otherPartition } from '../partition-name.ts'
+import { otherPartition } from '../names/partition-name.ts'
 import type { Route } from '../config/routing-entry.ts'
 
 export const neverExported = 'consul'

@@ -1,8 +1,9 @@
 /** For diagnostics: a request as it is after the rewrites and header changes of the proxies on its way. */
 import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
-import { normalizeInbound, type RequestNormalization } from '../match/normalization.ts'
+import { normalizeInbound } from '../match/normalization.ts'
+import type { RequestNormalization } from '../config/entry-members.ts'
 import { hostOfRoute, rewritten, type SplitPlan, type RoutePlan } from './routing.ts'
-import type { RouteFacts } from './route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import { rewriteHost } from '../match/host-rewrite.ts'
 
 /** A copy of a request, on which diagnostics run the code that edits real requests. */

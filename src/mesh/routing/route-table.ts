@@ -5,15 +5,9 @@
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from '../match/header-match.ts'
 import { byteString } from '../match/path.ts'
 import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
-import type { HttpFacts } from '../permission.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import { compileQuery, type TargetMatch } from '../match/query-match.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
-
-/** The parts of a request that routes can match. */
-export interface RouteFacts extends HttpFacts {
-  /** Path and query. */
-  readonly target: string
-}
 
 /** No route matched. */
 export const noRoute = -1

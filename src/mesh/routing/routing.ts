@@ -2,12 +2,13 @@
  * Compiles a discovery chain into the functions that route a request: `route` (router), `chooseSplit` (splitter), and a resolver's targets, among which
  * failover.ts chooses. Each step names the config entry it used. Everything is prepared with the plan, so that routing allocates nothing.
  */
-import { defaultRetryLimits, type RetryLimits } from '../balance/config.ts'
+import { defaultRetryLimits, type RetryLimits } from './balance-settings.ts'
 import type { ChainNode, DiscoveryChain } from './discovery-chain.ts'
 import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
 import { pathText, sentLength } from '../match/text.ts'
-import { noRoute, RouteTable, type RouteFacts } from './route-table.ts'
+import { noRoute, RouteTable } from './route-table.ts'
+import type { RouteFacts } from '../match/http-facts.ts'
 import { plannedTimeout, scaledWeight, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
 
 /** Maximum number of retries, whatever the entry demands. Consul and Envoy have no such limit. */

@@ -1,6 +1,6 @@
 /** Chooses the backend for a connection to a Kubernetes Service, as kube-proxy chooses an endpoint: at random, or by session affinity. */
 import { LRUCache } from 'lru-cache'
-import { addressOf, type Backend } from '../../mesh/plan/snapshot.ts'
+import { addressOf, type Backend } from '../../mesh/snapshot/snapshot.ts'
 import { nameLimits } from '../../wire/name-subscriptions.ts'
 
 export class BackendChoice {

@@ -1,6 +1,6 @@
 /** The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. They lend the sidecar's identity, so they are on loopback only. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
-import { isLoopbackHost, type HostPort } from '../../lib/address.ts'
+import { isLoopbackHost, type HostPort } from '../../lib/net/address.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { serveHttp1 } from '../http1/connection.ts'
@@ -12,7 +12,7 @@ import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readFormerProxy, type FormerProxy } from './pass-through.ts'
 import { ProxyRequests } from './proxy-requests.ts'
-import type { CpuShare } from '../io/cpu-share.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
 
 export interface NameListenerOptions {
@@ -34,7 +34,7 @@ export interface ByNameParts {
   outside: RevocableSockets
   logger: Logger
   sockets: ListeningSockets
-  cpuShare?: CpuShare | undefined
+  cpuBudget?: CpuBudget | undefined
 }
 
 export class NameListeners {

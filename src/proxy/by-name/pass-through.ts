@@ -1,11 +1,11 @@
 /** Dials hosts outside the mesh for the HTTP proxy port: directly, or through the proxy that the app would have used without it. */
 import { once } from 'node:events'
 import { connect, isIP, type Socket } from 'node:net'
-import { hostPort, type HostPort } from '../../lib/address.ts'
+import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { readProxySettings, type ProxyServer, type ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { nodeTls } from '../../lib/node-on-demand.ts'
-import { withTrust } from '../../lib/tls-trust.ts'
+import { withTrust } from '../../lib/tls/tls-trust.ts'
 import type { ConnectFailure, RequestHandler } from '../http1/request-handler.ts'
 import type { UpstreamPort } from '../outbound/outbound.ts'
 import { PlainHttp1 } from '../outbound/plain-http1.ts'

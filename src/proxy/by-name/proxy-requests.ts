@@ -1,8 +1,8 @@
 /** Handles the requests of one connection to the HTTP proxy port. Each is routed by its own host, because clients send all hosts over one connection. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
-import { splitHostPort, type HostPort } from '../../lib/address.ts'
-import { parseMeshName } from '../../mesh/mesh-names.ts'
-import { names, type NameRefusal, type Self } from '../../mesh/plan/snapshot.ts'
+import { splitHostPort, type HostPort } from '../../lib/net/address.ts'
+import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
+import { names, type NameRefusal, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { localReply } from '../http1/writer.ts'

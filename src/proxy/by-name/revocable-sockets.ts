@@ -1,20 +1,20 @@
 /** Connections that one setting permits, and that are closed when it changes. */
 import type { Socket } from 'node:net'
 import { resetOnClose } from '../../lib/node-internals/abortive-close.ts'
-import type { CpuShare } from '../io/cpu-share.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
 
 export class RevocableSockets {
   readonly #open = new Set<Socket>()
-  readonly #cpuShare: CpuShare | undefined
+  readonly #cpuBudget: CpuBudget | undefined
   #isPermitted = true
 
-  constructor(cpuShare?: CpuShare) {
-    this.#cpuShare = cpuShare
+  constructor(cpuBudget?: CpuBudget) {
+    this.#cpuBudget = cpuBudget
   }
 
   /** One that comes too late, such as that of a retry, is closed at once. */
   add(socket: Socket): void {
-    this.#cpuShare?.add(socket)
+    this.#cpuBudget?.add(socket)
     if (!this.#isPermitted) close(socket)
     if (!socket.destroyed) this.#open.add(socket.once('close', () => this.#open.delete(socket)))
   }

@@ -1,8 +1,8 @@
 /** Opens a connection through a SOCKS5 proxy (RFC 1928), with a user name and password if it asks for them (RFC 1929). The proxy resolves the host. */
 import { once } from 'node:events'
 import { isIP, type Socket } from 'node:net'
-import { addressBytes } from '../../lib/address-bytes.ts'
-import type { HostPort } from '../../lib/address.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
+import type { HostPort } from '../../lib/net/address.ts'
 
 const version = 5
 const methods = { none: 0, password: 2 }

@@ -5,13 +5,13 @@
 import type { RemoteInfo, Socket as UdpSocket } from 'node:dgram'
 import { isIP, type Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
-import { hostPort, type HostPort } from '../../lib/address.ts'
+import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { systemClock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import { outsideMesh, type Self } from '../../mesh/plan/snapshot.ts'
-import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/transparent.ts'
+import { outsideMesh, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/plan/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
 import { serveName, type ByNameParts } from '../by-name/name-listeners.ts'
@@ -55,7 +55,7 @@ export class Capture {
     this.#parts = parts
     this.#appAddress = appAddress
     this.#observer = observer
-    this.#plaintext = new RevocableSockets(parts.cpuShare)
+    this.#plaintext = new RevocableSockets(parts.cpuBudget)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
     this.#relay = new DnsRelay(

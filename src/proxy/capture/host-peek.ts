@@ -1,6 +1,6 @@
 /** Reads the host name that a captured client asks for, from its ClientHello or its first HTTP/1.1 request. Only on ports of a `Destination` with a host name. */
 import type { Socket } from 'node:net'
-import { maxHelloBytes, peekServerName } from '../gateway/sni-peek.ts'
+import { maxHelloBytes, peekServerName } from '../identity/sni-peek.ts'
 
 /** For a client that waits for the server to speak. */
 const timeoutMs = 1000

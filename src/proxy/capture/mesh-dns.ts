@@ -3,7 +3,7 @@
  * forwards other queries. No answer may be cached, so a service resolves as soon as it is exported.
  */
 import { systemClock } from '../../lib/clock.ts'
-import { domainOf, hostKey, isInDomain } from '../../mesh/imported-hosts.ts'
+import { domainOf, hostKey, isInDomain } from '../../mesh/names/imported-hosts.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord, type Rcode } from '../../wire/dns/records.ts'
 import { Recursors, type Transport } from '../../wire/dns/recursors.ts'

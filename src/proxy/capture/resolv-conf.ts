@@ -2,8 +2,8 @@
 import { Resolver } from 'node:dns'
 import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
-import { isLoopbackHost } from '../../lib/address.ts'
-import { hostKey } from '../../mesh/imported-hosts.ts'
+import { isLoopbackHost } from '../../lib/net/address.ts'
+import { hostKey } from '../../mesh/names/imported-hosts.ts'
 
 export interface ResolvConf {
   servers: string[]

@@ -5,9 +5,9 @@ import { getSystemErrorName } from 'node:util'
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import { handleOf } from '../../lib/node-internals/handles.ts'
-import type { HostPort } from '../../lib/address.ts'
+import type { HostPort } from '../../lib/net/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { systemCalls, type SystemCalls } from '../../lib/system-calls.ts'
+import { systemCalls, type SystemCalls } from '../../lib/net/system-calls.ts'
 
 const levels = { ip: 0, socket: 1, ipv6: 41 }
 const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80, unicastInterface: 50 }

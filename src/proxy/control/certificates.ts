@@ -8,7 +8,7 @@ import { createSecureContext } from 'node:tls'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { decode, encode } from '../../lib/shape.ts'
-import type { EdgeCertificate } from '../../mesh/edge/listener.ts'
+import type { EdgeCertificate } from '../../mesh/snapshot/edge-listener.ts'
 import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/edge-keys.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 

@@ -4,7 +4,7 @@
  */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { splitHostPort, type HostPort } from '../../lib/address.ts'
+import { splitHostPort, type HostPort } from '../../lib/net/address.ts'
 
 const limits = { addressesOfName: 256, freshMs: 1000 } as const
 

@@ -1,8 +1,8 @@
 /** Turns expired intentions of a snapshot into denials, by this host's estimate of the cluster's time, so that an expiry needs no control plane. */
-import { negligibleSkewMs, type ClusterClock } from '../../lib/cluster-clock.ts'
+import { negligibleSkewMs, type ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import type { Resources } from '../../mesh/plan/plan.ts'
-import type { Intentions, Resource } from '../../mesh/plan/snapshot.ts'
+import type { Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
 
 type Source = Intentions['sources'][number]
 

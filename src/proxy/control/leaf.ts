@@ -4,17 +4,17 @@
  * trusted. A certificate is used only if it is for our key and our SPIFFE id. The current one stays until a better one arrives.
  */
 import { createHash, createPrivateKey, createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
-import { Backoff } from '../../lib/backoff.ts'
+import { Backoff } from '../../lib/time/backoff.ts'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '../../lib/validity.ts'
+import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '../../lib/time/validity.ts'
 import { decode, encode } from '../../lib/shape.ts'
-import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
-import { partitionOfId } from '../../mesh/spiffe.ts'
+import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
+import { partitionOfId } from '../../mesh/names/spiffe.ts'
 import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
-import { createCsr, createKey } from '../../lib/signing-request.ts'
+import { createCsr, createKey } from '../../lib/tls/signing-request.ts'
 import { isTrustedChain, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 

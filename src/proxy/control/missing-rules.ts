@@ -1,6 +1,6 @@
 /** Warns when the agent leaves services out of the snapshot, because the token of this proxy may not read them. */
 import type { Logger } from '../../lib/log.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 
 export function warnOfMissingRules({ missingRules }: Self, before: Self | undefined, logger: Logger): void {
   if (missingRules === undefined || missingRules === before?.missingRules) return

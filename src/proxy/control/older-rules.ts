@@ -2,8 +2,8 @@
  * A client agent that restarts while no server answers sends the snapshot on its disk, which may be older than the one that a running proxy has.
  * Accepting it would undo a restriction. Only the fields that the agent corrects by itself may differ, so a new field is protected by default.
  */
-import { isSameJson } from '../../lib/same-json.ts'
-import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/plan/snapshot.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/snapshot/snapshot.ts'
 
 type Resources = ReadonlyMap<string, Resource>
 

@@ -4,7 +4,7 @@
  * upstreams come from the same samples.
  */
 import { randomUUID } from 'node:crypto'
-import type { AgentAddress } from '../../lib/agent-address.ts'
+import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'

@@ -1,7 +1,7 @@
 /** The members of a traffic report that say where the calls to an upstream go. Its name does not: routes, splits and resolvers may lead elsewhere. */
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
-import { names, type UpstreamName } from '../../mesh/plan/snapshot.ts'
+import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { reportLimits, type Target, type UpstreamCounts } from '../../wire/traffic-report.ts'
 
 /** Empty for a service of the own partition. */

@@ -2,12 +2,12 @@
  * Logs one warning when the calls to an upstream begin to fail, are denied elsewhere, or fail over. It reads the counts of traffic reports,
  * so requests pay nothing for it, and a single failure among many calls logs nothing.
  */
-import { visible } from '../../lib/escaped-text.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
-import { shellWord } from '../../lib/shell-word.ts'
-import { faultShares, explainFailures, ownerName } from '../../mesh/explain-failures.ts'
-import { shown } from '../../mesh/service-name.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { faultShares, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
+import { shown } from '../../mesh/names/service-name.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
 /** A fault is logged again only after `quietMs` without it. */

@@ -8,7 +8,7 @@ import { admitAtEdge, applyTarget, hostOfTarget, type EdgeClient } from '../../m
 import { chooseTarget, withoutPort, type EdgeRoutes, type TargetPlan } from '../../mesh/edge/edge-routes.ts'
 import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
-import { isHttpLike } from '../../mesh/protocol.ts'
+import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { RequestLimits } from '../../mesh/routing/routing.ts'
 import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'

@@ -2,7 +2,7 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import { logInternalError } from '../../lib/internal-error.ts'
-import { isHttp2 } from '../../mesh/protocol.ts'
+import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { serveHttp1, type HttpConnection } from '../http1/connection.ts'
 import type { Http1Limits } from '../http1/limits.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'

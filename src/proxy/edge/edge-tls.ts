@@ -2,8 +2,8 @@
 import { constants, X509Certificate } from 'node:crypto'
 import type { Socket } from 'node:net'
 import { createSecureContext, TLSSocket, type SecureContext } from 'node:tls'
-import type { EdgeTls } from '../../mesh/edge/listener.ts'
-import { opensslCipher, tlsVersion } from '../../mesh/edge/tls-settings.ts'
+import type { EdgeTls } from '../../mesh/snapshot/edge-listener.ts'
+import { opensslCipher, tlsVersion } from '../../mesh/config/tls-settings.ts'
 import type { KeyPair } from '../control/certificates.ts'
 
 const ofVersion3 = ['TLS_AES_128_GCM_SHA256', 'TLS_AES_256_GCM_SHA384', 'TLS_CHACHA20_POLY1305_SHA256']

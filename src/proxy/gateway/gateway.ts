@@ -7,10 +7,10 @@ import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { Logger } from '../../lib/log.ts'
-import { socketPair } from '../../lib/socket-pair.ts'
+import { socketPair } from '../../lib/net/socket-pair.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
-import { names } from '../../mesh/plan/snapshot.ts'
-import { hasEndpoint, tunnelAction, type DrainLimit, type TunnelFacts } from '../../mesh/tunnel-action.ts'
+import { names } from '../../mesh/snapshot/snapshot.ts'
+import { hasEndpoint, tunnelAction, type DrainLimit, type TunnelFacts } from '../../mesh/plan/tunnel-action.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import { ConnectionRegistry, type ConnectionSet } from '../io/connection-set.ts'
@@ -28,7 +28,7 @@ import { RouteDialer } from './route-dialer.ts'
 import { PeerTerminators } from './peer-terminators.ts'
 import { connectionsWithinDescriptors } from '../quotas/descriptors.ts'
 import { GatewayQuotas } from '../quotas/gateway-quotas.ts'
-import { Ledger } from '../quotas/ledger.ts'
+import { QuotaCounters } from '../quotas/quota-counters.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
@@ -95,7 +95,7 @@ export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'
   sockets?: ListeningSockets
   connections?: ConnectionRegistry
   firstWorker?: FirstWorker | undefined
-  ledger?: Ledger
+  quotaCounters?: QuotaCounters
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
@@ -139,7 +139,7 @@ export class Gateway {
     this.#balancers = new LoadBalancers(options.logger, options.proxyProtocolFrom)
     this.#accepted = options.metrics.connections('gateway')
     this.#terminator = new PeerTerminators({ ...options, admit: socket => this.#verifiers.get(remoteOf(socket))?.() ?? true })
-    this.#quotas = new GatewayQuotas(options.ledger ?? new Ledger(), this.#limits.maxConnections)
+    this.#quotas = new GatewayQuotas(options.quotaCounters ?? new QuotaCounters(), this.#limits.maxConnections)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
     const { firstWorker } = options

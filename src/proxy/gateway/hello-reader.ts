@@ -2,7 +2,7 @@
 import type { EventEmitter } from 'node:events'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { RefusalReason } from '../telemetry/metrics.ts'
-import { maxHelloBytes, peekServerName } from './sni-peek.ts'
+import { maxHelloBytes, peekServerName } from '../identity/sni-peek.ts'
 
 export interface HelloOutcomes {
   found(hello: Buffer, sni: string): void

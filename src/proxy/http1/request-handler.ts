@@ -5,7 +5,7 @@
  */
 import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import type { FailureReason } from '../../mesh/failure-reasons.ts'
+import type { FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
 

@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
-import { TokenBucket } from '../../lib/token-bucket.ts'
+import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { windowBudget } from '../link/stream-window.ts'

@@ -3,8 +3,8 @@
  * only the roots of those whom its ClientHello can come from. The selection grants nothing: `authenticate` checks the chain against the roots of one realm.
  */
 import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
-import { peerOfSni } from '../../mesh/sni.ts'
-import { peekServerName } from '../gateway/sni-peek.ts'
+import { peerOfSni } from '../../mesh/names/sni.ts'
+import { peekServerName } from './sni-peek.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { readBundle } from './peer-identity.ts'
 import { muxProtocol, tcpMuxProtocol } from './tls.ts'

@@ -6,7 +6,7 @@
 import type { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { LRUCache } from 'lru-cache'
-import { peerLeaf } from '../../lib/peer-leaf.ts'
+import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
 import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 
 /** Most certificates that are read of a chain, leaf included. A longer chain counts as none. */

@@ -5,8 +5,8 @@
  */
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
-import { certificateBlocks } from '../../lib/pem.ts'
-import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/spiffe.ts'
+import { certificateBlocks } from '../../lib/tls/pem.ts'
+import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/names/spiffe.ts'
 
 export interface PeerIdentity {
   /** The SPIFFE id, byte for byte as in the certificate. */
@@ -75,7 +75,7 @@ export function spiffeUriOf(leaf: X509Certificate): string | undefined {
   return uris.length === 1 && !ambiguous.test(uris[0]!) ? uris[0]!.slice(4) : undefined
 }
 
-/** Roots of a realm (mesh/spiffe.ts). Undefined if callers from it may not connect. */
+/** Roots of a realm (mesh/names/spiffe.ts). Undefined if callers from it may not connect. */
 export type RootsOf = (realm: string, trustDomain: string) => readonly X509Certificate[] | undefined
 
 /** Returns the identity that a certificate chain proves, or the reason why it proves none. */

@@ -5,11 +5,11 @@
 import type { Socket } from 'node:net'
 import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
 import type { Logger } from '../../lib/log.ts'
-import { RecentMap } from '../../lib/recent-map.ts'
-import { trustIntermediates } from '../../lib/tls-trust.ts'
+import { RecentMap } from '../../lib/collections/recent-map.ts'
+import { trustIntermediates } from '../../lib/tls/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
-import { inTurn, type CpuShare } from '../io/cpu-share.ts'
+import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
 import { cutConnection } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
@@ -44,7 +44,7 @@ export interface TlsServerOptions<C extends Caller> extends EarliestTime {
   recorder: Recorder
   metrics: ProxyMetrics
   logger: Logger
-  cpuShare?: CpuShare | undefined
+  cpuBudget?: CpuBudget | undefined
   /** Selects the protocol from the client's ALPN offer. `servername` is in lower case, or empty. */
   alpn(offered: readonly string[], servername: string): string | undefined
   /** Roots that this connection is checked against. Undefined closes it. */
@@ -139,7 +139,7 @@ export class TlsServer<C extends Caller> {
   }
 
   #beginHandshake(raw: Socket): void {
-    inTurn(this.#options.cpuShare, () => {
+    inTurn(this.#options.cpuBudget, () => {
       try {
         if (raw.destroyed || this.#settings === undefined) raw.destroy()
         else this.#serverFor(raw, this.#settings).emit('connection', raw)

@@ -1,6 +1,6 @@
 /**
  * Writes and joins X-Forwarded-Client-Cert as Envoy does: elements are separated by `,` and fields by `;`, with `By=` first and `URI=`
- * last and unquoted. The header is accepted only from a mesh gateway of the own partition. mesh/authorize.ts parses it.
+ * last and unquoted. The header is accepted only from a mesh gateway of the own partition. mesh/authorization/authorize.ts parses it.
  */
 import type { X509Certificate } from 'node:crypto'
 import type { PeerIdentity } from './peer-identity.ts'

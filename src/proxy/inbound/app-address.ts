@@ -1,7 +1,7 @@
 /** Decides the address at which a sidecar connects to its app: the registered one, or ::1 by the rules of lib/dial/loopback.ts; in a pod, also its other address. */
 import type { Socket } from 'node:net'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
 
 type App = NonNullable<Self['app']>

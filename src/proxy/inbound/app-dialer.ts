@@ -1,10 +1,10 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
-import type { CpuShare } from '../io/cpu-share.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
 import { AppAddress } from './app-address.ts'
@@ -31,17 +31,17 @@ export class AppDialer {
   #note: { atMs: number; text: Promise<string | undefined> } | undefined
   readonly #failures: FailureLog
   readonly #dial: DialApp
-  readonly #cpuShare: CpuShare | undefined
+  readonly #cpuBudget: CpuBudget | undefined
   readonly #address: AppAddress
 
   constructor(
     failures: FailureLog,
     dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs),
-    cpuShare?: CpuShare,
+    cpuBudget?: CpuBudget,
     address = new AppAddress(),
   ) {
     this.#address = address
-    this.#cpuShare = cpuShare
+    this.#cpuBudget = cpuBudget
     this.#failures = failures
     this.#dial = dial
   }
@@ -54,7 +54,7 @@ export class AppDialer {
     if (!app) return undefined
     const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
     if (dialed.ok) {
-      this.#cpuShare?.add(dialed.stream)
+      this.#cpuBudget?.add(dialed.stream)
       return dialed
     }
     const note = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#noteOn(app) : undefined

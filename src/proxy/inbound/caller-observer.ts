@@ -1,5 +1,5 @@
 /** Receives the callers of a sidecar. The methods run for each request or connection, so they must be cheap and must not throw. */
-import type { Decision } from '../../mesh/authorize.ts'
+import type { Decision } from '../../mesh/authorization/authorize.ts'
 
 export interface CallerObserver {
   decided(callerUri: string, decision: Decision): void

@@ -3,7 +3,7 @@ import type { IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2'
 import type { Socket } from 'node:net'
 import { nodeHttp2 } from '../../lib/node-on-demand.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
-import { inTurn, type CpuShare } from '../io/cpu-share.ts'
+import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
 
 export interface Http2PathOptions {
   /** URL of the app. */
@@ -15,7 +15,7 @@ export interface Http2PathOptions {
   serveHttp1: (socket: Socket) => void
   /** For a request, and for an idle connection. */
   timeoutMs: number
-  cpuShare: CpuShare | undefined
+  cpuBudget: CpuBudget | undefined
 }
 
 const prefaceStart = 'PRI'
@@ -28,7 +28,7 @@ export function withHttp2(options: Http2PathOptions): (socket: Socket) => void {
   server.on('session', session => session.setTimeout(options.timeoutMs, () => session.destroy()))
   server.on('stream', (stream: ServerHttp2Stream, headers) => {
     stream.on('error', () => {})
-    inTurn(options.cpuShare, () => stream.destroyed || forward(stream, headers, options))
+    inTurn(options.cpuBudget, () => stream.destroyed || forward(stream, headers, options))
   })
   return socket => {
     const silence = setTimeout(() => socket.destroy(), options.timeoutMs).unref()

@@ -7,18 +7,18 @@ import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { callbackify } from 'node:util'
 import type { Logger } from '../../lib/log.ts'
-import { enforceTimeLimits } from '../../lib/request-time-limits.ts'
-import { hasBody } from '../../lib/whole-request.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import { enforceTimeLimits } from '../../lib/net/request-time-limits.ts'
+import { hasBody } from '../../lib/net/whole-request.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { httpProxy } from './http-proxy.ts'
 import { localReply } from '../http1/writer.ts'
 import { Listener } from '../sockets/listener.ts'
 import { ListeningSockets } from '../sockets/listening-sockets.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { ConnectionRegistry } from '../io/connection-set.ts'
-import { inTurn, type CpuShare } from '../io/cpu-share.ts'
+import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
 import { retire } from '../io/retire.ts'
-import { plainAddress } from '../../lib/origin.ts'
+import { plainAddress } from '../../lib/net/origin.ts'
 import { dialUnshared } from '../upstream/dial.ts'
 import { AppAddress } from './app-address.ts'
 import { withHttp2 } from './expose-http2.ts'
@@ -52,7 +52,7 @@ export class Expose {
   readonly #logger: Logger
   readonly #sockets: ListeningSockets
   readonly #limits: Limits
-  readonly #cpuShare: CpuShare | undefined
+  readonly #cpuBudget: CpuBudget | undefined
   readonly #registry: ConnectionRegistry
   readonly #appAddress: AppAddress
   readonly #entries = new Map<string, Entry>()
@@ -63,13 +63,13 @@ export class Expose {
     logger: Logger,
     sockets = new ListeningSockets(),
     limits: Partial<Limits> = {},
-    cpuShare?: CpuShare,
+    cpuBudget?: CpuBudget,
     registry = new ConnectionRegistry(),
     appAddress = new AppAddress(),
   ) {
     this.#appAddress = appAddress
     this.#registry = registry
-    this.#cpuShare = cpuShare
+    this.#cpuBudget = cpuBudget
     this.#logger = logger
     this.#sockets = sockets
     this.#limits = { ...defaultLimits, ...limits }
@@ -161,8 +161,8 @@ export class Expose {
         response.writeHead(503, { 'content-type': 'text/plain' }).end('upstream connect error')
       }
     }
-    const cpuShare = this.#cpuShare
-    server.on('request', (request, response) => inTurn(cpuShare, () => request.destroyed || serve(request, response)))
+    const cpuBudget = this.#cpuBudget
+    server.on('request', (request, response) => inTurn(cpuBudget, () => request.destroyed || serve(request, response)))
     const upgrade = (request: IncomingMessage, socket: Duplex, head: Buffer) => {
       if (request.headers.upgrade?.toLowerCase() !== 'websocket') {
         // Node does not read the body of such a request.
@@ -180,7 +180,7 @@ export class Expose {
     }
     server.on('upgrade', (request, socket, head) => {
       socket.on('error', () => socket.destroy())
-      inTurn(cpuShare, () => socket.destroyed || upgrade(request, socket, head))
+      inTurn(cpuBudget, () => socket.destroyed || upgrade(request, socket, head))
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)
@@ -188,7 +188,7 @@ export class Expose {
     const http1 = { reauthorize() {}, drain: closeWhenIdle, closeWhenIdle }
     const onSession = (socket: Socket, drain: () => void) => connections.add(socket, { reauthorize() {}, drain })
     const accept = isHttp2
-      ? withHttp2({ target, connect, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuShare, timeoutMs: requestTimeout })
+      ? withHttp2({ target, connect, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuBudget, timeoutMs: requestTimeout })
       : serveHttp1
     const listener = new Listener({
       at,

@@ -5,8 +5,9 @@
  * forbids that, and the headers by which apps join their logs.
  */
 import { randomUUID } from 'node:crypto'
-import { forwardedUri, isOwnGateway, toldOf, type Authorizer, type Decision, type HttpFacts, type Principal } from '../../mesh/authorize.ts'
-import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
+import type { HttpFacts } from '../../mesh/match/http-facts.ts'
+import { denyHeader } from '../telemetry/caller.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { denied, type Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../telemetry/metrics.ts'
@@ -14,7 +15,7 @@ import type { PeerIdentity } from '../identity/peer-identity.ts'
 import type { Carried } from '../../wire/jwt-verifier.ts'
 import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
-import type { FormerCallers } from './former-callers.ts'
+import type { DrainingCallers } from './draining-callers.ts'
 import { asSent } from './outside-service.ts'
 import type { EditableRequest } from '../../mesh/match/header-edit.ts'
 import { normalizeInbound } from '../../mesh/match/normalization.ts'
@@ -22,7 +23,7 @@ import { normalizeInbound } from '../../mesh/match/normalization.ts'
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
   binding: () => SidecarBinding
-  former?: Pick<FormerCallers, 'ofNew' | 'ofOpen'>
+  former?: Pick<DrainingCallers, 'forNewRequests' | 'forOpenRequests'>
   /** The proxy runs in the process of its app. */
   isInApp?: boolean
   /** Counts a decision and returns its metric label. */
@@ -44,8 +45,6 @@ export interface RequestAuthorization {
 }
 
 const malformed: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
-/** Names the rule that denied a request. Sent to callers of the own partition only. */
-export const denyHeader = 'x-isthmus-deny'
 const refusals = new WeakMap<Decision, Refused>()
 
 function refusalOf(decision: Decision): Refused {
@@ -60,12 +59,6 @@ function refusalOf(decision: Decision): Refused {
 /** The decision about a caller that no intention could name. */
 export const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 export const expiredCaller: Decision = { ...unknownCaller, expired: true }
-
-/** The service that was authorized; its name is empty if there is none. `xfcc`: only if a gateway of the own partition sent it. */
-export function callerOf(authorizer: Authorizer, uri: string, xfcc: string | undefined): ServiceName {
-  const { identity, peer = '', partition } = authorizer.identify((xfcc === undefined ? undefined : forwardedUri(xfcc)) ?? uri) ?? {}
-  return identity?.kind === 'service' ? { service: identity.service, peer, partition } : { service: '', peer }
-}
 
 /** Replaces a header of that name from the caller. `mesh.caller` reads it only where X-Forwarded-Client-Cert is missing. */
 function nameCaller(head: EditableRequest, by: string, uri: string | undefined): void {
@@ -105,7 +98,7 @@ export class InboundAuthorizer {
     const abnormal = normalizeInbound(plan.self.requestNormalization, head, newRequestId)
     request.head = head
     request.tokens = tokens?.read(head, () => binding().tokens)
-    const decision = this.#decide(principal, request, 'ofNew')
+    const decision = this.#decide(principal, request, 'forNewRequests')
     request.decision = countDecision(decision, request.xfcc)
     if (abnormal !== undefined) {
       const { status, text, target } = abnormal
@@ -140,12 +133,12 @@ export class InboundAuthorizer {
     const { headers } = request.head
     // The header that this proxy has added was no part of the first decision.
     const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
-    const decision = this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'ofOpen')
+    const decision = this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'forOpenRequests')
     if (!decision.allow) request.decision = this.#options.countDecision(decision, request.xfcc)
     return decision.allow
   }
 
-  #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'ofNew' | 'ofOpen'): Decision {
+  #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'forNewRequests' | 'forOpenRequests'): Decision {
     const { binding, tlsPeer } = this.#options
     const { authorizer } = binding().plan
     const { xfcc, head, tokens, record } = request

@@ -2,13 +2,13 @@
  * Attributes the traffic of one inbound connection to its caller, whose counters are looked up once. A mesh gateway that terminates TLS
  * sends the requests of many callers on one connection: there each request is attributed when it ends, with the bytes of its bodies.
  */
-import { isOwnGateway } from '../../mesh/authorize.ts'
+import { isOwnGateway } from '../../mesh/authorization/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { CallerUsage, MeteredStream, Usage } from '../telemetry/caller-usage.ts'
 import { recordRequest } from '../telemetry/metrics.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
-import { callerOf } from './inbound-authorizer.ts'
+import { callerOf } from '../telemetry/caller.ts'
 
 export class InboundMeter {
   readonly #callers: CallerUsage

@@ -2,7 +2,8 @@
  * One inbound request, of either HTTP version: authorizes it (inbound-authorizer.ts), sets its timeouts and records its outcome. An HTTP/1.1
  * connection reuses one object for all its requests, and HTTP/2 has one for each.
  */
-import type { HttpFacts, Principal } from '../../mesh/authorize.ts'
+import type { Principal } from '../../mesh/authorization/authorize.ts'
+import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Carried } from '../../wire/jwt-verifier.ts'
 import type { SidecarBinding } from '../control/binding.ts'

@@ -3,7 +3,7 @@
  * allowed caller is connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
  */
 import type { TLSSocket } from 'node:tls'
-import type { Decision } from '../../mesh/authorize.ts'
+import type { Decision } from '../../mesh/authorization/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { Tally } from '../telemetry/metrics.ts'

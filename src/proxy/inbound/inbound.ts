@@ -10,12 +10,12 @@ import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { CpuShare } from '../io/cpu-share.ts'
-import type { Decision, Principal } from '../../mesh/authorize.ts'
-import { hasNewRestart } from '../../mesh/gateway-restarts.ts'
-import { parsePodSni } from '../../mesh/kubernetes.ts'
-import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
-import { peerOfSni } from '../../mesh/sni.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
+import type { Decision, Principal } from '../../mesh/authorization/authorize.ts'
+import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
+import { parsePodSni } from '../../mesh/catalog/kubernetes.ts'
+import { isHttp2, isHttpLike } from '../../mesh/config/protocol.ts'
+import { peerOfSni } from '../../mesh/names/sni.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { serveHttp1 } from '../http1/connection.ts'
@@ -28,7 +28,8 @@ import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
 import type { CallerObserver } from './caller-observer.ts'
 import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
-import { callerOf, expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
+import { expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
+import { callerOf } from '../telemetry/caller.ts'
 import { InboundMeter } from './inbound-meter.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
 import type { OutsideService } from './outside-service.ts'
@@ -46,8 +47,8 @@ import type { Recorder } from '../telemetry/recorder.ts'
 import type { Cause, RecordedConnection } from '../telemetry/request-record.ts'
 import { cutConnection, retire } from '../io/retire.ts'
 import { CallQuotas, type QuotaGate } from '../quotas/call-quotas.ts'
-import type { Ledger } from '../quotas/ledger.ts'
-import { FormerCallers, isForeignCaller } from './former-callers.ts'
+import type { QuotaCounters } from '../quotas/quota-counters.ts'
+import { DrainingCallers, isForeignCaller } from './draining-callers.ts'
 
 /** Minimum interval between log lines about the same audited rule. */
 const auditLogIntervalMs = 10_000
@@ -84,15 +85,15 @@ export interface InboundOptions extends EarliestTime {
   recorder: Recorder
   /** Gets every accepted socket, also during its handshake. */
   connections: ConnectionSet<Socket>
-  ledger: Ledger
+  quotaCounters: QuotaCounters
   logger: Logger
   limits?: Partial<Http1Limits & Http2Limits>
   /** Default: a connection to the app's address. */
   appAddress?: AppAddress
   dialApp?: DialApp | undefined
   /** In a shared process: for the connections of callers, and for those to the app. */
-  callerShare?: CpuShare | undefined
-  appShare?: CpuShare | undefined
+  callerShare?: CpuBudget | undefined
+  appShare?: CpuBudget | undefined
   /** At a terminating gateway, in place of an app: where a server name leads. */
   outsideOf?: (serverName: string) => OutsideService | undefined
   /** Like `Self.refusesCallers`, for a proxy that runs the checks of its app itself. */
@@ -125,7 +126,7 @@ export class Inbound {
   #muxSessions = 0
   /** The binding that was applied last. */
   #binding: SidecarBinding | undefined
-  readonly #former = new FormerCallers(() => this.#review(true))
+  readonly #former = new DrainingCallers(() => this.#review(true))
   #appAddress = ''
   /** The raw sockets of callers that have chosen this pod by its address. */
   readonly #pinned = new Set<Socket>()
@@ -137,7 +138,7 @@ export class Inbound {
   constructor(options: InboundOptions) {
     const { metrics } = options
     this.#options = options
-    this.#quotas = new CallQuotas(options.ledger)
+    this.#quotas = new CallQuotas(options.quotaCounters)
     this.#failures = new FailureLog(options.logger)
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
@@ -164,7 +165,7 @@ export class Inbound {
         return roots && (realm => (roots.has(realm) ? readBundle(roots.get(realm)!.pems) : undefined))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
-      cpuShare: options.callerShare,
+      cpuBudget: options.callerShare,
       helloWasRead: false,
       isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,
       handshakeDone: socket => this.#handshakeDone(socket),
@@ -396,7 +397,7 @@ export class Inbound {
   /** Authorizes a TCP connection, which has no requests. */
   #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean): Decision {
     if (Date.now() >= tlsPeer.validUntilMs) return expiredCaller
-    const former = isOpen ? this.#former.ofOpen : this.#former.ofNew
+    const former = isOpen ? this.#former.forOpenRequests : this.#former.forNewRequests
     const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
     const decision = principal ? authorizer.authorize(principal, undefined) : unknownCaller
@@ -442,7 +443,7 @@ export class Inbound {
     const before = this.#binding
     this.#binding = binding
     this.#quotas.update(binding.plan)
-    const hadFormer = this.#former.ofOpen !== undefined
+    const hadFormer = this.#former.forOpenRequests !== undefined
     this.#former.update(binding.plan)
     const appAddress = JSON.stringify(binding.plan.self.app)
     if (appAddress !== this.#appAddress) {
@@ -461,10 +462,10 @@ export class Inbound {
   /** Closes the connections that have lost their permission, and drains those that are obsolete. */
   #review(hasOtherTrust: boolean): void {
     const { protocol, draining } = this.#binding!.plan.self
-    const { ofOpen, ofNew } = this.#former
+    const { forOpenRequests, forNewRequests } = this.#former
     for (const caller of this.#tlsServer.callers) {
       const { socket, served, tlsPeer } = caller
-      const isFormer = isForeignCaller(ofOpen, tlsPeer.uri)
+      const isFormer = isForeignCaller(forOpenRequests, tlsPeer.uri)
       if (hasOtherTrust && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
         cutConnection(socket, served.isUnframed)
         continue
@@ -473,7 +474,7 @@ export class Inbound {
       const hasMoved = caller.isFurtherPort
         ? !this.#mayUse(caller.port!, tlsPeer)
         : caller.protocol !== protocol || this.#isFurther(caller.port)
-      if (hasMoved || (isFormer && !isForeignCaller(ofNew, tlsPeer.uri))) {
+      if (hasMoved || (isFormer && !isForeignCaller(forNewRequests, tlsPeer.uri))) {
         retire(socket, served)
         served.closeWhenIdle?.()
       } else if ((draining && caller.port === undefined) || caller.outside !== this.#outsideOf(socket)) served.drain()

@@ -1,6 +1,6 @@
 /** What a terminating gateway has in place of a sidecar's app: the instances of a service outside the mesh, for one server name. */
 import type { ByteStream } from '../io/byte-stream.ts'
-import type { HttpFacts } from '../../mesh/authorize.ts'
+import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import type { Outcome, Refused } from '../http1/request-handler.ts'

@@ -5,9 +5,9 @@
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
-import { isSameJson } from '../../lib/same-json.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
-import type { JwtProviderResource } from '../../mesh/plan/snapshot.ts'
+import type { JwtProviderResource } from '../../mesh/snapshot/snapshot.ts'
 import type { Key, LoadedKeys } from '../../wire/jwt-verifier.ts'
 import type { KeyRefresher } from '../../wire/key-refresher.ts'
 

@@ -5,7 +5,7 @@ import type { IncomingMessage } from 'node:http'
 import { urlToHttpOptions } from 'node:url'
 import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { readLimited } from '../../lib/read-limited.ts'
+import { readLimited } from '../../lib/net/read-limited.ts'
 import type { KeySource, RemoteKeys, TrustedCa } from '../../mesh/config/key-source.ts'
 
 export const maxKeySetBytes = 1024 * 1024

@@ -94,7 +94,7 @@ export class StreamWindow {
       round.gapMs = Math.max(round.gapMs, nowMs - round.sampledAtMs)
       round.sampledAtMs = nowMs
     }
-    if (tuner.isDraining) return
+    if (tuner.isProbingRtt) return
     const isFirst = round === undefined
     // The first update of a lone stream does not count for the pace, which would delay a body of little more than one window.
     if (!tuner.isLongLink || (isFirst && tuner.watchedCount === 1)) this.update()
@@ -168,7 +168,7 @@ export class StreamWindow {
     const round = this.round!
     const { clock, rttMs } = this.tuner.link
     this.gapTimer?.cancel()
-    if (round.gain >= gain.recovery || this.tuner.isDraining) return
+    if (round.gain >= gain.recovery || this.tuner.isProbingRtt) return
     const waitMs = round.sampledAtMs + rttMs * saturation.gap - clock.monotonicMs()
     if (waitMs > 0) this.gapTimer = clock.after(Math.ceil(waitMs), () => this.watchForGap())
     else {

@@ -26,7 +26,7 @@ export class WindowTuner {
   /** The part of the budget that the windows of this connection have. */
   grownBytes = 0
   isLongLink = false
-  isDraining = false
+  isProbingRtt = false
   private wasDrained = false
   private drainedAtMs = -Infinity
   private readonly windows = new Set<StreamWindow>()
@@ -55,7 +55,7 @@ export class WindowTuner {
 
   /** Returns true if this starts to measure the window. */
   watch(window: StreamWindow): boolean {
-    if (!(this.isLongLink || this.isDraining) || this.windows.has(window)) return false
+    if (!(this.isLongLink || this.isProbingRtt) || this.windows.has(window)) return false
     this.windows.add(window)
     this.dueAtBytes += window.updateBytes
     this.link.ping()
@@ -86,15 +86,15 @@ export class WindowTuner {
     const { link } = this
     const nowMs = link.clock.monotonicMs()
     if (this.wasDrained && link.sampleBytes < linkLimits.busyBytes) link.confirm()
-    this.wasDrained = this.isDraining
-    this.isDraining = this.needsDrain(nowMs)
-    if (this.isDraining) this.drainedAtMs = nowMs
+    this.wasDrained = this.isProbingRtt
+    this.isProbingRtt = this.needsDrain(nowMs)
+    if (this.isProbingRtt) this.drainedAtMs = nowMs
     this.isLongLink = link.rttMs >= longLinkMs
     // Before the updates, so that the pong is not queued behind the data that they release.
-    if (this.windows.size > 0 || this.isDraining) link.ping()
+    if (this.windows.size > 0 || this.isProbingRtt) link.ping()
     this.updates = 0
     this.countUpdate()
-    if (this.isDraining) return
+    if (this.isProbingRtt) return
     for (const window of this.windows) {
       const target = window.measure(nowMs)
       this.update(window)

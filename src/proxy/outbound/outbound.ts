@@ -5,15 +5,15 @@
  */
 import { isIP, type Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
-import type { CpuShare } from '../io/cpu-share.ts'
-import { splitHostPort } from '../../lib/address.ts'
-import { changedKeys } from '../../lib/map-versions.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
+import { changedKeys } from '../../lib/collections/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
-import { isHttp2, isHttpLike } from '../../mesh/protocol.ts'
+import { isHttp2, isHttpLike } from '../../mesh/config/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { isRefusal, type SidecarPlan } from '../../mesh/plan/plan.ts'
-import { names, type ChainResource, type NameResource } from '../../mesh/plan/snapshot.ts'
-import { nameKey, shown } from '../../mesh/service-name.ts'
+import { names, type ChainResource, type NameResource } from '../../mesh/snapshot/snapshot.ts'
+import { nameKey, shown } from '../../mesh/names/service-name.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { serveHttp1, type RequestHandler } from '../http1/connection.ts'
 import { defaultHttp1Limits, type Http1Limits } from '../http1/limits.ts'
@@ -49,7 +49,7 @@ export interface OutboundOptions {
   /** An upstream whose address is taken gets a spare one. */
   hasSpares?: boolean
   /** In a shared process: for the connections to upstreams. */
-  cpuShare?: CpuShare | undefined
+  cpuBudget?: CpuBudget | undefined
 }
 
 export type ClientHandler = RequestHandler & { close?(): void }
@@ -129,7 +129,7 @@ export class Outbound {
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     const appStreams = options.limits?.maxConcurrentStreams ?? defaultHttp2Limits.appStreams
     this.#http2Limits = { ...defaultHttp2Limits, appStreams, ...options.limits }
-    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options.cpuShare)
+    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options.cpuBudget)
     this.#accepted = options.metrics.connections('outbound')
     this.#shared = options.connections.group('outbound')
   }

@@ -1,12 +1,12 @@
 /**
  * Chooses the upstream of each request: the only one of a name, or a target of its discovery chain. A `ChainRouter` keeps for each
- * resolver which target is in use. mesh/failover.ts selects it by the health of the endpoints and by whether they can be reached.
+ * resolver which target is in use. mesh/balance/failover.ts selects it by the health of the endpoints and by whether they can be reached.
  */
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
-import { firstTarget, followHealth, type FailoverState } from '../../mesh/failover.ts'
+import { firstTarget, followHealth, type FailoverState } from '../../mesh/balance/failover.ts'
 import type { ChainPlan } from '../../mesh/plan/plan.ts'
 import { chooseSplit, plainRoute, route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
-import type { RouteFacts } from '../../mesh/routing/route-table.ts'
+import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 

@@ -2,13 +2,13 @@
  * Holds the upstreams and chains of a plan, and the router of each name. Objects are reused as long as the plan has them. An upstream that has left the
  * plan is closed when its requests have ended, or at once if its cluster is trusted no longer or its import is withdrawn.
  */
-import type { CpuShare } from '../io/cpu-share.ts'
-import { changedKeys } from '../../lib/map-versions.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
+import { changedKeys } from '../../lib/collections/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
-import { RecentMap } from '../../lib/recent-map.ts'
-import { mayImport } from '../../mesh/imports.ts'
+import { RecentMap } from '../../lib/collections/recent-map.ts'
+import { mayImport } from '../../mesh/authorization/imports.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
@@ -43,7 +43,7 @@ export class Upstreams {
   readonly #metrics: ProxyMetrics
   readonly #logger: Logger | undefined
   readonly #http2Limits: Http2Limits
-  readonly #cpuShare: CpuShare | undefined
+  readonly #cpuBudget: CpuBudget | undefined
   readonly #contexts = new ClientContexts()
   readonly #held = new Map<string, Held>()
   readonly #chains = new Map<string, ChainRouter>()
@@ -53,8 +53,8 @@ export class Upstreams {
   #outageToleranceMs: number | undefined
   #applied: { plan: RoutedPlan; identity: ProxyIdentity } | undefined
 
-  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, cpuShare?: CpuShare) {
-    this.#cpuShare = cpuShare
+  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, cpuBudget?: CpuBudget) {
+    this.#cpuBudget = cpuBudget
     this.#metrics = metrics
     this.#logger = logger
     this.#http2Limits = http2Limits
@@ -112,7 +112,7 @@ export class Upstreams {
     const parts = { contexts: this.#contexts, metrics: this.#metrics, logger: this.#logger, http2Limits: this.#http2Limits }
     const upstream = new Upstream(plan, identity, {
       ...parts,
-      cpuShare: this.#cpuShare,
+      cpuBudget: this.#cpuBudget,
       outageToleranceMs: () => this.#outageToleranceMs,
       staysWarm: wasUsed => this.#staysWarm(name, wasUsed),
     })

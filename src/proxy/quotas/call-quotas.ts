@@ -1,7 +1,8 @@
 /** Admits the authorized calls of one service (requests, or TCP connections) by their quotas, and by each peer's share of the connections to the app. */
 import type { EventEmitter } from 'node:events'
 import { Socket } from 'node:net'
-import type { HttpFacts, Principal } from '../../mesh/authorize.ts'
+import type { Principal } from '../../mesh/authorization/authorize.ts'
+import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { FairShare, reservedPart } from '../../mesh/balance/fair-share.ts'
 import { burstOf, quotaText } from '../../mesh/config/quotas.ts'
 import { compileServiceLimits, limitsOfCaller, type CallLimit } from '../../mesh/plan/call-limits.ts'
@@ -9,7 +10,7 @@ import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import { tooMany } from '../upstream/upstream-limits.ts'
 import { connectionsWithinDescriptors } from './descriptors.ts'
-import { accountOf, type Account, type Ledger } from './ledger.ts'
+import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 
 /** What peers share if nothing is configured: sockets on either side within the local ports of a host, and streams within its memory. */
 const sharedCapacity = { sockets: Math.min(16_384, connectionsWithinDescriptors()), streams: 65_536 }
@@ -20,10 +21,10 @@ const minSweepSize = 1024
 interface Counted {
   scope: CallLimit['scope']
   quota: CallLimit['quota']
-  rate: Account
-  concurrency: Account
+  rate: QuotaKey
+  concurrency: QuotaKey
   /** The caller's part of a rate that all share. It may be used even when others have exhausted the rate. */
-  reserve: Account | undefined
+  reserve: QuotaKey | undefined
   /** The last one, which a flood gets again. */
   refusal: { seconds: number; response: Refused } | undefined
 }
@@ -51,7 +52,7 @@ export class CallQuotas {
   readonly #sockets = new FairShare()
   readonly #streams = new FairShare()
   readonly #calls = new FairShare()
-  readonly #ledger: Ledger
+  readonly #quotaCounters: QuotaCounters
   #plan!: SidecarPlan
   #serviceLimit!: ReturnType<typeof compileServiceLimits>
   #known = new WeakMap<Principal, Map<CallLimit | undefined, Admitted>>()
@@ -59,8 +60,8 @@ export class CallQuotas {
   #admitted: Admitted[] = []
   #sweepSize = minSweepSize
 
-  constructor(ledger: Ledger) {
-    this.#ledger = ledger
+  constructor(quotaCounters: QuotaCounters) {
+    this.#quotaCounters = quotaCounters
   }
 
   update(plan: SidecarPlan): void {
@@ -69,8 +70,8 @@ export class CallQuotas {
     this.#sweep()
     for (const admitted of this.#admitted) {
       const limits = this.#limitsOf(admitted.caller, undefined)
-      for (const { concurrency } of limits) this.#ledger.addActive(concurrency, admitted.active)
-      for (const { concurrency } of admitted.limits) this.#ledger.addActive(concurrency, -admitted.active)
+      for (const { concurrency } of limits) this.#quotaCounters.addActive(concurrency, admitted.active)
+      for (const { concurrency } of admitted.limits) this.#quotaCounters.addActive(concurrency, -admitted.active)
       admitted.limits = limits
     }
     this.#connections.peers = this.#sockets.peers = this.#streams.peers = this.#calls.peers = plan.self.inboundPeers
@@ -111,17 +112,17 @@ export class CallQuotas {
   #enter(caller: Principal, request: HttpFacts | undefined, capacity: number, isStream: boolean): Admitted | Refused {
     const admitted = this.#admittedFor(caller, this.#serviceLimit(request))
     const { peer, limits } = admitted
-    const ledger = this.#ledger
+    const quotaCounters = this.#quotaCounters
     const nowMs = limits.length > 0 ? performance.now() : 0
     for (const limit of limits) {
-      const waitMs = limit.reserve && ledger.waitMs(limit.reserve, nowMs) === 0 ? 0 : ledger.waitMs(limit.rate, nowMs)
-      if (waitMs > 0 || ledger.isFull(limit.concurrency, limit.quota.maxConcurrentRequests)) return overQuota(limit, waitMs)
+      const waitMs = limit.reserve && quotaCounters.waitMs(limit.reserve, nowMs) === 0 ? 0 : quotaCounters.waitMs(limit.rate, nowMs)
+      if (waitMs > 0 || quotaCounters.isFull(limit.concurrency, limit.quota.maxConcurrentRequests)) return overQuota(limit, waitMs)
     }
     const shared = Math.min(capacity, this.#socketCapacity)
     if (!this.#calls.hasRoom(peer, shared) || (isStream && !this.mayConnect(peer))) return tooMany
     for (const { rate, reserve } of limits) {
-      ledger.spend(rate, 1, nowMs)
-      if (reserve && ledger.waitMs(reserve, nowMs) === 0) ledger.spend(reserve, 1, nowMs)
+      quotaCounters.spend(rate, 1, nowMs)
+      if (reserve && quotaCounters.waitMs(reserve, nowMs) === 0) quotaCounters.spend(reserve, 1, nowMs)
     }
     this.#count(admitted, isStream, 1)
     return admitted
@@ -132,7 +133,7 @@ export class CallQuotas {
     admitted.active += count
     this.#calls.add(peer, count)
     if (isStream) this.#connections.add(peer, count)
-    for (const { concurrency } of limits) this.#ledger.addActive(concurrency, count)
+    for (const { concurrency } of limits) this.#quotaCounters.addActive(concurrency, count)
   }
 
   #admittedFor(caller: Principal, ofService: CallLimit | undefined): Admitted {
@@ -150,10 +151,10 @@ export class CallQuotas {
   #limitsOf(caller: Principal, ofService: CallLimit | undefined): Counted[] {
     const { service, inboundPeers } = this.#plan.self
     return [...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
-      const account = (suffix: string, part: number) =>
-        accountOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
-      const reserve = scope === 'service' && inboundPeers.length > 0 ? account(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
-      return { scope, quota, rate: account('', 1), concurrency: account('', 0), reserve, refusal: undefined }
+      const quotaKey = (suffix: string, part: number) =>
+        quotaKeyOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
+      const reserve = scope === 'service' && inboundPeers.length > 0 ? quotaKey(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
+      return { scope, quota, rate: quotaKey('', 1), concurrency: quotaKey('', 0), reserve, refusal: undefined }
     })
   }
 }

@@ -3,13 +3,13 @@
  * only once the server has accepted its certificate.
  */
 import type { EventEmitter } from 'node:events'
-import { TokenBucket } from '../../lib/token-bucket.ts'
+import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import { FairShare } from '../../mesh/balance/fair-share.ts'
 import { limitOfPeer, type PeerLimit } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { Pace } from '../sockets/tunnel.ts'
-import { accountOf, type Account, type Ledger } from './ledger.ts'
+import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 import { UnverifiedClients } from './unverified-clients.ts'
 
 /** The party of connections from outside that name no calling peer, such as those to the servers. No peer can have this name. */
@@ -25,15 +25,15 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   readonly unverified = new UnverifiedClients<Client>()
   /** The party that each of the others counts for. */
   readonly #verified = new Map<Client, string>()
-  readonly #ledger: Ledger
+  readonly #quotaCounters: QuotaCounters
   readonly #capacity: number
   readonly #connections = new FairShare()
   #limits: readonly PeerLimit[] | undefined
   /** By peer: from it, and to it. */
-  #bandwidth = new Map<string, Account[]>()
+  #bandwidth = new Map<string, QuotaKey[]>()
 
-  constructor(ledger: Ledger, capacity: number) {
-    this.#ledger = ledger
+  constructor(quotaCounters: QuotaCounters, capacity: number) {
+    this.#quotaCounters = quotaCounters
     this.#capacity = capacity
   }
 
@@ -46,7 +46,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
       if (rate)
         this.#bandwidth.set(
           peer,
-          ['from', 'to'].map(way => accountOf(`bytes ${way} ${peer}`, rate, rate * burstSeconds)),
+          ['from', 'to'].map(way => quotaKeyOf(`bytes ${way} ${peer}`, rate, rate * burstSeconds)),
         )
     }
   }
@@ -106,13 +106,13 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     const peer = partyOf(route)
     let own: TokenBucket | undefined
     return (bytes, isFromLeft, nowMs) => {
-      const account = this.#bandwidth.get(peer)?.[isFromLeft ? 0 : 1]
-      if (account === undefined) return 0
+      const quotaKey = this.#bandwidth.get(peer)?.[isFromLeft ? 0 : 1]
+      if (quotaKey === undefined) return 0
       if (this.#verified.has(client)) {
-        this.#ledger.spend(account, bytes, nowMs)
-        return this.#ledger.waitMs(account, nowMs)
+        this.#quotaCounters.spend(quotaKey, bytes, nowMs)
+        return this.#quotaCounters.waitMs(quotaKey, nowMs)
       }
-      const [, perSecond, burst] = account.terms
+      const [, perSecond, burst] = quotaKey.terms
       own ??= new TokenBucket(burst, perSecond)
       own.charge(nowMs, bytes)
       // The server's end must be seen at once after a rejection.
@@ -122,12 +122,12 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
 
   #hasRoom(peer: string, factor: number): boolean {
     const max = (this.#limitOf(peer)?.maxConnections ?? 0) * factor
-    return !this.#ledger.isFull(connectionsOf(peer), max) && this.#connections.hasRoom(peer, this.#capacity)
+    return !this.#quotaCounters.isFull(connectionsOf(peer), max) && this.#connections.hasRoom(peer, this.#capacity)
   }
 
   #count(peer: string, count: 1 | -1): void {
     this.#connections.add(peer, count)
-    this.#ledger.addActive(connectionsOf(peer), count)
+    this.#quotaCounters.addActive(connectionsOf(peer), count)
   }
 
   #limitOf(peer: string): PeerLimit | undefined {
@@ -135,8 +135,8 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 }
 
-function connectionsOf(peer: string): Account {
-  return accountOf(`connections of ${peer}`)
+function connectionsOf(peer: string): QuotaKey {
+  return quotaKeyOf(`connections of ${peer}`)
 }
 
 function partyOf({ scope, peer }: GatewayRoute): string {

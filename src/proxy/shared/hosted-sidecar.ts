@@ -3,7 +3,7 @@
  * binds nothing. Its failures never reach the other sidecars.
  */
 import { setTimeout as delay } from 'node:timers/promises'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { HostSidecar, HostSidecars } from '../../wire/host-sidecars.ts'

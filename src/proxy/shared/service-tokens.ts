@@ -1,7 +1,7 @@
 /** Chooses the ACL token of each service: `SERVICE.token` in the token directory, or else that of the process. Never that of another service. */
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
-import type { AgentAddress } from '../../lib/agent-address.ts'
+import type { AgentAddress } from '../../lib/net/agent-address.ts'
 
 export class ServiceTokens {
   /** The number of tokens that `agentForList` last chose from. */

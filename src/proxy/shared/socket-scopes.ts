@@ -3,7 +3,7 @@
  * of another from a predecessor or a sibling worker.
  */
 import { createServer } from 'node:net'
-import type { Siblings } from '../quotas/ledger.ts'
+import type { Siblings } from '../sockets/siblings.ts'
 import { scopedName, type OpenSocket, type PortState, type SocketSource } from '../sockets/listening-sockets.ts'
 
 export interface SocketScope extends SocketSource {

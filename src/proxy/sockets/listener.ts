@@ -5,7 +5,7 @@
 import { createServer, isIP, type AddressInfo, type Server, type Socket } from 'node:net'
 import type { ClientSocket } from './client-socket.ts'
 import { acceptRawSockets, RawSocket } from '../../lib/node-internals/raw-socket.ts'
-import { Backoff } from '../../lib/backoff.ts'
+import { Backoff } from '../../lib/time/backoff.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { useSharedBuffer, socketOptions } from '../../lib/node-internals/socket-reads.ts'

@@ -9,10 +9,13 @@ import { isIP, SocketAddress, type AddressInfo, type Server, type Socket } from 
 import { dirname, join } from 'node:path'
 import { handleOf } from '../../lib/node-internals/handles.ts'
 import type { MeshError } from '../../lib/errors.ts'
-import { unrefInApp } from '../../lib/unref-sockets.ts'
-import { clearSocketFile, fitsSocketPath, maxSocketPathBytes, removeSocketFile, unsharedStats } from '../../lib/socket-file.ts'
-import type { Siblings } from '../quotas/ledger.ts'
-import type { OutletSettings } from '../telemetry/metrics-outlets.ts'
+import { unrefInApp } from '../../lib/net/unref-sockets.ts'
+import { clearSocketFile, fitsSocketPath, maxSocketPathBytes, removeSocketFile, unsharedStats } from '../../lib/net/socket-file.ts'
+import type { Siblings } from './siblings.ts'
+import type { Self } from '../../mesh/snapshot/snapshot.ts'
+
+/** The settings of a proxy's scrape port and statsd sinks. */
+export type OutletSettings = Pick<Self, 'service' | 'proxyId' | 'datacenter' | 'metrics'>
 
 /** Where to listen. `path` takes precedence. */
 export interface BindAddress {
@@ -116,7 +119,7 @@ export class ListeningSockets {
   }
 
   /** True in a process that replaces another one. */
-  get succeeds(): boolean {
+  get isSuccessor(): boolean {
     return this.#source?.succeeds === true
   }
 

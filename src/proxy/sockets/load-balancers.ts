@@ -6,7 +6,7 @@ import { BlockList, isIP, type Socket } from 'node:net'
 import { setRemoteAddress } from '../../lib/node-internals/handles.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { parseNetwork } from '../../lib/network.ts'
+import { parseNetwork } from '../../lib/net/network.ts'
 import { maxHeaderBytes, parseProxyHeader } from './proxy-header.ts'
 
 const advice = 'enable the PROXY protocol on the load balancer, or remove its address from --proxy-protocol-from'

@@ -1,15 +1,15 @@
 /** Describes a record in the words of `why`. Requests that went the same way get the same object, so that their text is made once. */
-import { hostPort } from '../../lib/address.ts'
-import type { Decision } from '../../mesh/authorize.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
-import { shown } from '../../mesh/service-name.ts'
+import { shown } from '../../mesh/names/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { isFailureReason, type FailureReason } from '../../mesh/failure-reasons.ts'
+import { isFailureReason, type FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { CallFacts } from '../../mesh/records/request-facts.ts'
-import { parseSpiffeId, realmOf } from '../../mesh/spiffe.ts'
-import { names } from '../../mesh/plan/snapshot.ts'
+import { parseSpiffeId, realmOf } from '../../mesh/names/spiffe.ts'
+import { names } from '../../mesh/snapshot/snapshot.ts'
 import { denied, noWebSockets } from '../http1/request-handler.ts'
-import { callerOf, denyHeader } from '../inbound/inbound-authorizer.ts'
+import { callerOf, denyHeader } from './caller.ts'
 import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
 /**
@@ -82,7 +82,7 @@ function toldDenial(record: RequestRecord): string | undefined {
   return header(denyHeader) ?? (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
 }
 
-/** The inverse of `toldOf` in mesh/authorize.ts. */
+/** The inverse of `toldOf` in mesh/authorization/authorize.ts. */
 function toldDecision(told: string): Decision {
   if (told.startsWith('no intention')) return { allow: false, reason: 'default', rule: '' }
   const [rule = '', more = ''] = told.slice(0, 512).split(', ')

@@ -3,7 +3,7 @@
  * Bytes cost a request nothing: they are read from the open streams when somebody asks.
  */
 import { registerCounter, type Registry } from '../../lib/metrics.ts'
-import type { UpstreamName } from '../../mesh/plan/snapshot.ts'
+import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { durationBoundsMs, registerDurations } from './durations.ts'
 import type { RequestTallies } from './metrics.ts'
 

@@ -7,7 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { RequestAttempts, TimeLimit } from '../../mesh/balance/request-attempts.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
-import { visible } from '../../lib/escaped-text.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import type { Cause, RequestRecord } from './request-record.ts'
 
 const intervalMs = 10_000

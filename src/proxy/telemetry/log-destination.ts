@@ -6,9 +6,9 @@ import { constants, write, writeSync } from 'node:fs'
 import { open, realpath, type FileHandle } from 'node:fs/promises'
 import { basename, dirname, isAbsolute, join, sep } from 'node:path'
 import { promisify } from 'node:util'
-import { accessLogDirectories, accessLogVariable } from '../../lib/access-log-directories.ts'
+import { accessLogDirectories, accessLogVariable } from '../../lib/output/access-log-directories.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { standardStream } from '../../lib/standard-streams.ts'
+import { standardStream } from '../../lib/output/standard-streams.ts'
 
 export interface LogDestination {
   /** Writes of up to this size are not mixed with those of other processes. */

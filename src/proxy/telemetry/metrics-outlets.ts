@@ -3,17 +3,14 @@
  * the supervisor has them. None of them can keep the proxy from serving.
  */
 import { createServer, type Server } from 'node:http'
-import { hostPort } from '../../lib/address.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { merged, metricsType, type MetricsJson } from '../../lib/metrics.ts'
-import { isSameJson } from '../../lib/same-json.ts'
-import { StatsdSink } from '../../lib/statsd.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { StatsdSink } from '../../lib/output/statsd.ts'
 import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-settings.ts'
-import type { Self } from '../../mesh/plan/snapshot.ts'
-import type { ListeningSockets } from '../sockets/listening-sockets.ts'
-
-export type OutletSettings = Pick<Self, 'service' | 'proxyId' | 'datacenter' | 'metrics'>
+import type { ListeningSockets, OutletSettings } from '../sockets/listening-sockets.ts'
 
 export interface MetricsOutletsOptions {
   /** One entry for each process. */

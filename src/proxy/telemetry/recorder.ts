@@ -4,7 +4,7 @@
  */
 import { hostname } from 'node:os'
 import { logInternalError } from '../../lib/internal-error.ts'
-import { visible } from '../../lib/escaped-text.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'

@@ -3,13 +3,13 @@
  * the recorder asks, so a request that is not logged, traced or tapped costs a few assignments.
  */
 import type { ClientSocket } from '../sockets/client-socket.ts'
-import { hostPort } from '../../lib/address.ts'
-import type { Decision } from '../../mesh/authorize.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import type { Decision } from '../../mesh/authorization/authorize.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Door, Reason, RequestFacts } from '../../mesh/records/request-facts.ts'
 import { withoutQueryValues } from '../../mesh/records/secrets.ts'
 import type { TracedHead } from '../../mesh/records/trace-context.ts'
-import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Recorder } from './recorder.ts'
 import type { OpenSpan } from './tracer.ts'

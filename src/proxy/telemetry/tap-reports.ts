@@ -8,7 +8,7 @@ import type { CallFacts, RequestFacts } from '../../mesh/records/request-facts.t
 import { tapLimits, tapMatches, type TapReport, Tap, type TapEvent } from '../../mesh/records/tap.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
-import { TokenBucket } from '../../lib/token-bucket.ts'
+import { TokenBucket } from '../../lib/time/token-bucket.ts'
 
 const limits = { batchMs: 200, retryMs: 1000, failures: 30 } as const
 

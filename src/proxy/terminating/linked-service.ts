@@ -21,7 +21,7 @@ import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
 import { ConnectionSet } from '../io/connection-set.ts'
 import { retireLimits } from '../io/retire.ts'
-import type { Ledger } from '../quotas/ledger.ts'
+import type { QuotaCounters } from '../quotas/quota-counters.ts'
 import type { EarliestTime } from '../identity/tls-server.ts'
 
 export interface LinkedServiceOptions extends EarliestTime {
@@ -31,7 +31,7 @@ export interface LinkedServiceOptions extends EarliestTime {
   dnsServers: readonly string[]
   metrics: ProxyMetrics
   recorder: Recorder
-  ledger: Ledger
+  quotaCounters: QuotaCounters
   logger: Logger
   /** Called when `missing` may have changed. */
   onProgress: () => void
@@ -67,7 +67,7 @@ export class LinkedService {
       logger,
       // The gateway has registered them already.
       connections: new ConnectionSet(),
-      ledger: options.ledger,
+      quotaCounters: options.quotaCounters,
       earliestMs: options.earliestMs,
       outsideOf: serverName => this.#byServerName.get(serverName),
       onDefaultDecision: caller => {

@@ -4,7 +4,7 @@
  */
 import type { ConnectionGroup, PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { Clock } from '../../lib/clock.ts'
-import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { PoolLimits } from './pool-limits.ts'
 
 /** A connection that is being opened. */

@@ -5,7 +5,7 @@
  */
 import type { PooledConnection, ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { addressOf, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { AddressConnections, type AddressOwner, type Dial } from './address-connections.ts'

@@ -1,5 +1,5 @@
 /** Dials endpoints until one connects. The next dial begins when the last one fails or takes too long; the slow one continues beside it. */
-import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 
 export interface DialRace<Connection> {
   /** The next endpoint to dial, if there is one. */

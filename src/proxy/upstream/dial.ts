@@ -9,7 +9,7 @@ import { connect as connectTls, type ConnectionOptions, type SecureContext, type
 import { dialer } from '../../lib/dial/dialer.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { timerDelay } from '../../lib/duration.ts'
-import { unrefInApp } from '../../lib/unref-sockets.ts'
+import { unrefInApp } from '../../lib/net/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../../lib/node-internals/socket-reads.ts'
 import { authenticatePeer, knownChain } from '../identity/peer-chain.ts'
 import { dateFault, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'

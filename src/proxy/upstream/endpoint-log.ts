@@ -1,5 +1,5 @@
 /** Logs the faults of endpoints: each combination of upstream, endpoint and cause at most once a minute. Only failures reach it. */
-import { visible } from '../../lib/escaped-text.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 
 export const endpointLogLimits = { everyMs: 60_000, linesPerInterval: 64 } as const

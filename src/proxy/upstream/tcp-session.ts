@@ -6,7 +6,7 @@
 import type { TLSSocket } from 'node:tls'
 import { timerDelay } from '../../lib/duration.ts'
 import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
-import type { Endpoint } from '../../mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
 import { sessionKeyOf, type SessionKey } from '../mux/fence.ts'
 import type { MuxStream } from '../mux/stream.ts'

@@ -1,8 +1,8 @@
 /** Says in the words of `why` why an upstream gives no connection. */
-import { hostPort } from '../../lib/address.ts'
-import { detailMarks } from '../../mesh/explain-failures.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { detailMarks } from '../../mesh/explain/explain-failures.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { subsetOf } from '../telemetry/call-facts.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import type { DialFailure } from './dial.ts'

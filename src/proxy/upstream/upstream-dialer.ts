@@ -2,14 +2,14 @@
  * Chooses the endpoints of one upstream and opens connections to them. If an endpoint cannot be reached, the next one is tried; nothing was sent by
  * then, so that is always safe.
  */
-import type { CpuShare } from '../io/cpu-share.ts'
+import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Logger } from '../../lib/log.ts'
 import { DateWarning } from './date-warning.ts'
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
-import { isHttp2 } from '../../mesh/protocol.ts'
-import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { isHttp2 } from '../../mesh/config/protocol.ts'
+import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { dialTls, serverIdentity, type Dialed, type DialFailure, type TlsTarget } from './dial.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
@@ -49,7 +49,7 @@ export interface OutsideDialer {
 
 export interface DialerParts {
   outside?: OutsideDialer
-  cpuShare?: CpuShare | undefined
+  cpuBudget?: CpuBudget | undefined
   contexts: ClientContexts
   metrics: ProxyMetrics
   logger: Logger | undefined
@@ -67,7 +67,7 @@ export class UpstreamDialer {
   /** Connections that were opened with another key have to be replaced. */
   key!: string
   gateways: UpstreamGateways | undefined
-  readonly cpuShare: CpuShare | undefined
+  readonly cpuBudget: CpuBudget | undefined
   readonly #owner: DialerOwner
   readonly #contexts: ClientContexts
   readonly #outside: OutsideDialer | undefined
@@ -81,11 +81,11 @@ export class UpstreamDialer {
   #cause: Cause | undefined
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: DialerParts, owner: DialerOwner) {
-    const { contexts, metrics, logger, outside, cpuShare } = parts
+    const { contexts, metrics, logger, outside, cpuBudget } = parts
     const { name } = plan
     this.#owner = owner
     this.#outside = outside
-    this.cpuShare = cpuShare
+    this.cpuBudget = cpuBudget
     this.#contexts = contexts
     this.#dateWarning = new DateWarning(logger)
     this.#dials = {
@@ -187,7 +187,7 @@ export class UpstreamDialer {
     const alpn = this.#alpnFor(endpoint)
     const { connectTimeoutMs } = this.#plan.resource
     const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
-    if (dialled.ok) this.cpuShare?.add(dialled.stream)
+    if (dialled.ok) this.cpuBudget?.add(dialled.stream)
     else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
       const untilMs = performance.now() + plainTcpMs

@@ -2,7 +2,7 @@
 import { Distances } from '../../mesh/balance/distances.ts'
 import { pickable, type Picker } from '../../mesh/balance/picker.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { addressOf, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { PoolGateways } from './connection-pool.ts'
 import { dialPlain } from './dial.ts'
 import { runLimits } from './sticky-run.ts'

@@ -6,11 +6,11 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
-import { isHttp2 } from '../../mesh/protocol.ts'
-import { hasNewRestart } from '../../mesh/gateway-restarts.ts'
+import { isHttp2 } from '../../mesh/config/protocol.ts'
+import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
 import { Redeal } from '../../mesh/balance/redeal.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/plan/snapshot.ts'
+import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { Dialed, TlsTarget } from './dial.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
@@ -231,8 +231,8 @@ export class Upstream {
       const first = dialer.pick(tried, hash)
       const take = () => first && this.#tcp!.takeForTunnel(first, this.#isLocalTcp ? 1 : (this.#plan.instances ?? 1))
       let lease = take()
-      if (lease === undefined && dialer.cpuShare) {
-        await dialer.cpuShare.awaitTurn()
+      if (lease === undefined && dialer.cpuBudget) {
+        await dialer.cpuBudget.awaitTurn()
         // A session may have opened meanwhile.
         lease = take()
       }
@@ -245,7 +245,7 @@ export class Upstream {
       }
       tried.add(addressOf(lease.endpoint))
     }
-    await dialer.cpuShare?.awaitTurn()
+    await dialer.cpuBudget?.awaitTurn()
     return {}
   }
 
@@ -286,7 +286,7 @@ export class Upstream {
         return circuit.connections > 0 ? 'later' : this.limits.over('connections')
       },
       dial: async (first, hash) => {
-        if (this.#dialer.cpuShare) await this.#dialer.cpuShare.awaitTurn()
+        if (this.#dialer.cpuBudget) await this.#dialer.cpuBudget.awaitTurn()
         return this.#count(await this.#dialer.dial(first, hash))
       },
       dialExtra: endpoint => this.#dialExtra(endpoint),

@@ -1,6 +1,6 @@
 /** Which local services may call the services of one peer, with the terms that the peer has sent. */
 import { useEffect, useState } from 'preact/hooks'
-import type { Peering } from '../../mesh/peering.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
 import type { ImportRow } from '../../wire/imports.ts'
 import { addImport, importsKind, removeImport } from '../forms/import.tsx'
 import { api } from '../live/api.ts'

@@ -1,6 +1,6 @@
 /** The steps from a peering to the first call, for each direction. A step only shows whether a record or a measurement exists; `why` judges a call. */
 import type { ComponentChildren } from 'preact'
-import type { Peering } from '../../mesh/peering.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
 import type { Intentions } from '../entries.ts'
 import { addShare } from '../forms/share.tsx'
 import { useView } from '../live/views.ts'

@@ -1,5 +1,5 @@
 /** One peer: the steps to the first call in each direction, its usage, what is imported and shared, and its stream. */
-import type { Peering } from '../../mesh/peering.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
 import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { api } from '../live/api.ts'

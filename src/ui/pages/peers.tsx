@@ -1,5 +1,5 @@
 /** The peers of this cluster: the state of each stream, and how old its imported data is by which evidence. */
-import type { Evidence, Freshness } from '../../mesh/freshness.ts'
+import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
 import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
 import { useView } from '../live/views.ts'

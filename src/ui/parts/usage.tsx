@@ -1,5 +1,5 @@
 /** Inbound usage: the share of errors, the sparkline of the last minutes, and the table of callers. */
-import type { History } from '../../mesh/traffic-summary.ts'
+import type { History } from '../../mesh/records/traffic-summary.ts'
 import type { CallRate, UsageView } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { duration, nameText, number, rate } from '../text.ts'

@@ -4,8 +4,8 @@
  * the agent applies its own `dns_config` and shuffles instances for each reply.
  */
 import * as z from 'zod'
-import { Freshness } from '../../mesh/freshness.ts'
-import { ServiceAddress } from '../../mesh/service.ts'
+import { Freshness } from '../../mesh/peering/freshness.ts'
+import { ServiceAddress } from '../../mesh/catalog/service.ts'
 
 /**
  * What can be asked for. `service`, `connect` and `ingress`: instances; `virtual`: the virtual address of a service; `node`: its address and metadata.

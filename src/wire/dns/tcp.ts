@@ -5,7 +5,7 @@
 import type { Server, Socket } from 'node:net'
 import { createServer } from 'node:net'
 import type { Clock, Timer } from '../../lib/clock.ts'
-import { originOf, originText } from '../../lib/origin.ts'
+import { originOf, originText } from '../../lib/net/origin.ts'
 
 export const tcpLimits = {
   maxConnections: 1024,

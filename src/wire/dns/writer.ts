@@ -2,7 +2,7 @@
  * Writes DNS messages: replies with name compression (which dns-packet lacks), and queries to recursors. A record that cannot be written,
  * such as one whose catalog name is not a DNS name, is left out as a whole.
  */
-import { addressBytes } from '../../lib/address-bytes.ts'
+import { addressBytes } from '../../lib/net/address-bytes.ts'
 import type { Query } from './query.ts'
 import { classIn, isWritable, nameLimits, rrTypes, type DnsRecord, type Edns, type Rcode } from './records.ts'
 

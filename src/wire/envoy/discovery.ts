@@ -1,7 +1,7 @@
 /** The requests and responses of xDS. The incremental protocol (`delta`) and that of whole states are read into, and written from, one form. */
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
 import { BinaryReader } from '@bufbuild/protobuf/wire'
-import { defaultPartition, otherPartition } from '../../mesh/partition-name.ts'
+import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 import { schemaOf } from './messages.ts'
 
 export interface DiscoveryNode {

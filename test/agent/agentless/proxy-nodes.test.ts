@@ -1,10 +1,10 @@
 // The node of a proxy without an agent: registered by its reports, critical when the proxy is gone, removed later, and never taken from a living one.
 import t from 'tap'
 import { proxyNodeLimits, ProxyNodes } from '../../../src/agent/agentless/proxy-nodes.ts'
-import { reconnectGraceMs } from '../../../src/lib/process-pause.ts'
+import { reconnectGraceMs } from '../../../src/lib/time/process-pause.ts'
 import { checkedCheck, checkedNode, checkedService } from '../../../src/agent/catalog/catalog.ts'
 import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
-import { aggregateStatus } from '../../../src/mesh/check.ts'
+import { aggregateStatus } from '../../../src/mesh/catalog/check.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { agentParts } from '../../support/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'

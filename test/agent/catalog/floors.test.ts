@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
-import type { CheckServiceNode } from '../../../src/mesh/service.ts'
+import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
 

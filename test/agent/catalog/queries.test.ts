@@ -1,7 +1,7 @@
 /** Prepared queries: names, templates, and failover targets. */
 import t, { type Test } from 'tap'
 import { Queries } from '../../../src/agent/catalog/queries.ts'
-import { PreparedQuery } from '../../../src/mesh/prepared-query.ts'
+import { PreparedQuery } from '../../../src/mesh/catalog/prepared-query.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 

@@ -6,7 +6,7 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import { Tables, type Reading } from '../../../src/agent/catalog/tables.ts'
 import type { Operation } from '../../../src/agent/kv/transactions.ts'
-import type { CheckServiceNode } from '../../../src/mesh/service.ts'
+import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 500 : 25

@@ -18,7 +18,7 @@ import { type Logger, silentLogger } from '../../../src/lib/log.ts'
 import { AclPolicy, AclToken } from '../../../src/mesh/acl/records.ts'
 import type { AclSettings } from '../../../src/mesh/acl/settings.ts'
 import { type AgentPartsOptions, agentParts, type TestAgent } from '../../support/agent-parts.ts'
-import { ClusterClock } from '../../../src/lib/cluster-clock.ts'
+import { ClusterClock } from '../../../src/lib/time/cluster-clock.ts'
 
 export const root = '6f1c9a36-0b0e-4f0b-8c57-0a9d3a0c7e11'
 

@@ -1,7 +1,7 @@
 /** What the TLS keys of a configuration come to: the `tls` stanza, the older keys, and what is refused as Consul refuses it. */
 import t from 'tap'
 import { loadConfig } from '../../../src/agent/config/load.ts'
-import { defaultTlsRules } from '../../../src/lib/tls-suites.ts'
+import { defaultTlsRules } from '../../../src/agent/lib/tls-suites.ts'
 
 const load = (text: string) => loadConfig({ dev: true, hcl: [`ports { https = 8501 }\n${text}`] })
 const files = 'ca_file = "/a/ca.pem" cert_file = "/a/cert.pem" key_file = "/a/key.pem"'

@@ -11,8 +11,8 @@ import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Store } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
-import { unknownFreshness, type Freshness } from '../../../src/mesh/freshness.ts'
-import type { CheckServiceNode, NodeService } from '../../../src/mesh/service.ts'
+import { unknownFreshness, type Freshness } from '../../../src/mesh/peering/freshness.ts'
+import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
 
 export interface DnsScene {
   dns: DnsServer

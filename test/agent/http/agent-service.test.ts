@@ -1,9 +1,9 @@
 /** ContentHash against recorded vectors: clients compare it, and one of Consul's own tests asserts an exact value. */
 import { readFileSync } from 'node:fs'
 import t from 'tap'
-import { contentHash, encodeAgentServiceWithHash } from '../../../src/agent/http/endpoints/agent-service.ts'
+import { contentHash, encodeAgentServiceWithHash } from '../../../src/agent/http/endpoints/agent/agent-service.ts'
 import { decode } from '../../../src/lib/shape.ts'
-import { NodeService } from '../../../src/mesh/service.ts'
+import { NodeService } from '../../../src/mesh/catalog/service.ts'
 
 interface Vector {
   service?: Record<string, unknown>

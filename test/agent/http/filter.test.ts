@@ -5,7 +5,7 @@ import t from 'tap'
 import { compileFilter } from '../../../src/agent/http/filter.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { decode } from '../../../src/lib/shape.ts'
-import { CheckServiceNode } from '../../../src/mesh/service.ts'
+import { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { ownNow } from '../../support/own-time.ts'
 
 interface Recorded {

@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
-import { clientOnlyId } from '../../../src/mesh/client-only.ts'
+import { clientOnlyId } from '../../../src/mesh/catalog/client-only.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { isAllowed, textOf, type Rule } from '../../support/slow-rules.ts'

@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { KvTable } from '../../../src/agent/catalog/kv-table.ts'
-import { compareUtf8 } from '../../../src/lib/order.ts'
+import { compareUtf8 } from '../../../src/lib/collections/order.ts'
 import { Topics } from '../../../src/agent/catalog/topics.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'

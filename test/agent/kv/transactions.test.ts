@@ -6,7 +6,7 @@ import { Sessions } from '../../../src/agent/kv/sessions.ts'
 import { Transactions, type KvOperation, type Operation } from '../../../src/agent/kv/transactions.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import type { NodeService } from '../../../src/mesh/service.ts'
+import type { NodeService } from '../../../src/mesh/catalog/service.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
 
 const scene = await catalogScene()

@@ -7,7 +7,7 @@ import { LocalRecords } from '../../../src/agent/local/local-records.ts'
 import type { Txn } from '../../../src/agent/store/store.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { compareText } from '../../../src/lib/order.ts'
+import { compareText } from '../../../src/lib/collections/order.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 

@@ -1,6 +1,6 @@
 /** What the catalog and the list of members say of the servers of one cluster. */
 import t, { type Test } from 'tap'
-import { clusterHealth } from '../../../src/agent/http/endpoints/autopilot.ts'
+import { clusterHealth } from '../../../src/agent/http/endpoints/operator/autopilot.ts'
 import { eventually } from '../../support/until.ts'
 import { tickingClock } from '../../support/ticking-clock.ts'
 import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'

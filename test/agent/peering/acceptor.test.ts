@@ -1,6 +1,6 @@
 /** The acceptor against mistaken and malicious dialers, over plain gRPC. */
 import t, { type Test } from 'tap'
-import { decodeToken } from '../../../src/mesh/peering-token.ts'
+import { decodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, subscription, terminated, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { markOpen } from '../../../src/wire/freshness.ts'

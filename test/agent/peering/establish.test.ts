@@ -2,7 +2,7 @@
 import { createServer } from 'node:net'
 import t, { type Test } from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
-import { decodeToken, encodeToken, type PeeringToken } from '../../../src/mesh/peering-token.ts'
+import { decodeToken, encodeToken, type PeeringToken } from '../../../src/mesh/peering/peering-token.ts'
 import { Cluster, peer, until } from './cluster.ts'
 import { grpcTransport } from '../../../src/agent/peering/transport.ts'
 

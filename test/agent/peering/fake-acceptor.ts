@@ -5,7 +5,7 @@
 import { Server, ServerCredentials, status, type Metadata, type sendUnaryData, type ServerUnaryCall } from '@grpc/grpc-js'
 import type { Test } from 'tap'
 import type { StreamCall } from '../../../src/agent/peering/acceptor.ts'
-import { encodeToken } from '../../../src/mesh/peering-token.ts'
+import { encodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import type { ExchangeSecretRequest, ExchangeSecretResponse } from '../../../src/wire/gen/peerstream.ts'
 import { peerStreamService } from '../../../src/wire/peer-stream.ts'
 

@@ -4,7 +4,7 @@
  */
 import { Metadata } from '@grpc/grpc-js'
 import t, { type Test } from 'tap'
-import { decodeToken } from '../../../src/mesh/peering-token.ts'
+import { decodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { messageLimits, peerStreamService, subscription, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
 import { ExportedServiceList } from '../../../src/wire/gen/peerstream.ts'

@@ -2,8 +2,8 @@
 import t from 'tap'
 import { flatten } from '../../../src/agent/peering/instance-codec.ts'
 import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
-import type { HealthCheck } from '../../../src/mesh/check.ts'
-import type { CheckServiceNode } from '../../../src/mesh/service.ts'
+import type { HealthCheck } from '../../../src/mesh/catalog/check.ts'
+import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 
 function imported(statuses: Record<string, string>) {
   const own = Object.entries(statuses).map(([checkId, status]) => ({ checkId, status }) as HealthCheck)

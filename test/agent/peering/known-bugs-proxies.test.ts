@@ -6,8 +6,8 @@ import t, { type Test } from 'tap'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan } from '../../../src/mesh/plan/plan.ts'
-import type { Upstream } from '../../../src/mesh/service.ts'
-import { externalSni } from '../../../src/mesh/sni.ts'
+import type { Upstream } from '../../../src/mesh/catalog/service.ts'
+import { externalSni } from '../../../src/mesh/names/sni.ts'
 import { Cluster, until } from './cluster.ts'
 
 const proxyDefaults = { mode: '', meshGateway: {}, expose: {} }

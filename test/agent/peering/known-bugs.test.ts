@@ -6,7 +6,7 @@ import { connect, createServer, type AddressInfo, type Server, type Socket } fro
 import { Metadata, status } from '@grpc/grpc-js'
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { decodeToken, encodeToken } from '../../../src/mesh/peering-token.ts'
+import { decodeToken, encodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import { Status } from '../../../src/wire/gen/status.ts'
 import { ExportedService, ExportedServiceList, LeaderAddress } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'

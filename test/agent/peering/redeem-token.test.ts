@@ -3,7 +3,7 @@ import t from 'tap'
 import { redeemToken } from '../../../src/agent/peering/redeem-token.ts'
 import type { PeerTransport } from '../../../src/agent/peering/transport.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
-import type { PeeringToken } from '../../../src/mesh/peering-token.ts'
+import type { PeeringToken } from '../../../src/mesh/peering/peering-token.ts'
 
 // The timers of the clock do not keep a process alive.
 const alive = setInterval(() => {}, 1000)

@@ -6,7 +6,7 @@ import { step } from '../../../src/agent/peering/session.ts'
 import { newSession, nextTickMs, type Effect, type Event, type Role, type SessionState } from '../../../src/agent/peering/session-state.ts'
 import type { ExportedResources, ExportedResource } from '../../../src/agent/peering/outbox.ts'
 import { ExportedServiceList, ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
-import { sidecarSuffix } from '../../../src/mesh/service-name.ts'
+import { sidecarSuffix } from '../../../src/mesh/names/service-name.ts'
 import { typeUrls } from '../../../src/wire/peer-stream.ts'
 import { recordingLines } from '../../wire/recordings.ts'
 

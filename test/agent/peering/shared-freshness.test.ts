@@ -5,7 +5,7 @@ import { SharedFreshness } from '../../../src/agent/peering/shared-freshness.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Term } from '../../../src/agent/store/leader-election.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import type { Evidence, FreshnessFacts } from '../../../src/mesh/freshness.ts'
+import type { Evidence, FreshnessFacts } from '../../../src/mesh/peering/freshness.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
 

@@ -5,7 +5,7 @@
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import t from 'tap'
-import { decodeToken } from '../../../src/mesh/peering-token.ts'
+import { decodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import { ExportedService, type ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { subscription, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { Caller } from '../grpc/client.ts'

@@ -2,11 +2,11 @@
 import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
-import { Peering } from '../../../src/mesh/peering.ts'
+import { Peering } from '../../../src/mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan } from '../../../src/mesh/plan/plan.ts'
-import { externalSni, internalSni, peeringServerName } from '../../../src/mesh/sni.ts'
-import type { Resource } from '../../../src/mesh/plan/snapshot.ts'
-import { meshGatewayId, serviceId } from '../../../src/mesh/spiffe.ts'
+import { externalSni, internalSni, peeringServerName } from '../../../src/mesh/names/sni.ts'
+import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { meshGatewayId, serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { east, own, valuesOf, World } from './world.ts'
 
 let world: World

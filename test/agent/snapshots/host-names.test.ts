@@ -4,9 +4,9 @@ import { ReadSet } from '../../../src/agent/catalog/read-set.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { hostNamesOf } from '../../../src/agent/snapshots/host-names.ts'
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
-import { podMeta } from '../../../src/mesh/kubernetes.ts'
-import { parseImportedHost } from '../../../src/mesh/mesh-names.ts'
-import { ProxyConfig } from '../../../src/mesh/service.ts'
+import { podMeta } from '../../../src/mesh/catalog/kubernetes.ts'
+import { parseImportedHost } from '../../../src/mesh/plan/mesh-names.ts'
+import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
 import { World } from './world.ts'
 
 t.test('local Kubernetes Services win over patterns, and exact hosts over them', async t => {

@@ -2,7 +2,7 @@
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { coalesceMs, Snapshots } from '../../../src/agent/snapshots/snapshots.ts'
-import { Peering } from '../../../src/mesh/peering.ts'
+import { Peering } from '../../../src/mesh/peering/peering.ts'
 import { resourceKey } from '../../../src/mesh/plan/plan.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { World } from './world.ts'

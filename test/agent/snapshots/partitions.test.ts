@@ -1,14 +1,14 @@
 // What the proxies and the API of one admin partition get of another.
 import t from 'tap'
 import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
-import type { Resource } from '../../../src/mesh/plan/snapshot.ts'
-import { serviceId } from '../../../src/mesh/spiffe.ts'
+import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { rootToken, teamScene } from '../../support/team-scene.ts'
 import { eventually } from '../../support/until.ts'
 import { valuesOf } from './world.ts'
 import { putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { Peering } from '../../../src/mesh/peering.ts'
+import { Peering } from '../../../src/mesh/peering/peering.ts'
 import { storedKey } from '../../../src/agent/store/partition-store.ts'
 
 const scene = await teamScene()

@@ -2,9 +2,9 @@
 import t from 'tap'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
-import { normaliseConfigEntry } from '../../../src/mesh/config/config-entry-check.ts'
+import { normaliseConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
 import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
-import type { UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
+import type { UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { east, valuesOf, World } from './world.ts'
 
 let world: World

@@ -6,7 +6,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import * as fc from 'fast-check'
 import t, { type Test } from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
-import { compareText } from '../../../src/lib/order.ts'
+import { compareText } from '../../../src/lib/collections/order.ts'
 import {
   storeLimits,
   type Entry,

@@ -22,7 +22,7 @@ import { openEmbeddedStore, type EmbeddedStoreOptions } from '../../../src/agent
 import { verifyStoreFile } from '../../../src/agent/store/store-file.ts'
 import type { Op, Store } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { runInSlices } from '../../../src/lib/slices.ts'
+import { runInSlices } from '../../../src/lib/time/slices.ts'
 import { until } from '../../support/until.ts'
 
 const logger = silentLogger()

@@ -5,8 +5,8 @@ import { keys } from '../../../src/agent/catalog/keys.ts'
 import { dormantProblems } from '../../../src/agent/traffic/dormant-entries.ts'
 import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { Mesh, ProxyDefaults } from '../../../src/mesh/config/config-entry.ts'
-import { ProxyConfig } from '../../../src/mesh/service.ts'
-import { captureSettings } from '../../../src/mesh/transparent.ts'
+import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
+import { captureSettings } from '../../../src/mesh/plan/transparent.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
 
 t.test('an entry of an earlier release opens nothing, and is reported until it is written again', async t => {

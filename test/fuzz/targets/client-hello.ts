@@ -1,11 +1,11 @@
 /** ClientHello: a prefix of an accepted message is incomplete, trailing bytes are rejected, and the name has only safe characters. */
 import assert from 'node:assert/strict'
 import { connect } from 'node:tls'
-import { peekServerName } from '../../../src/proxy/gateway/sni-peek.ts'
+import { peekServerName } from '../../../src/proxy/identity/sni-peek.ts'
 import { HandSocket } from '../../support/hand-socket.ts'
 import { eventually } from '../../support/until.ts'
 
-export const covers = ['proxy/gateway/sni-peek.ts']
+export const covers = ['proxy/identity/sni-peek.ts']
 
 export async function seeds(): Promise<Buffer[]> {
   const socket = new HandSocket()

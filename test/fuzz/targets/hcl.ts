@@ -1,9 +1,9 @@
 /** HCL: nothing is thrown, an error points into the text, a leading comment changes nothing, and values are plain JSON. */
 import assert from 'node:assert/strict'
 import { readdirSync, readFileSync } from 'node:fs'
-import { parseHcl } from '../../../src/lib/hcl.ts'
+import { parseHcl } from '../../../src/lib/text/hcl.ts'
 
-export const covers = ['lib/hcl.ts']
+export const covers = ['lib/text/hcl.ts']
 
 export const seeds = () => [
   Buffer.from('a "b" { c = [1, -2.5e3, 0x1f, true, "\\u00e9\\x41\\101${d}"] /* e */ }\n__proto__ { x = 1 }\nf = <<-END\n  g\n  END\n'),

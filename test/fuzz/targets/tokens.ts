@@ -1,12 +1,12 @@
 /** Peering tokens, join tokens and JWTs, raw and in base64: only a MeshError is thrown, and accepted tokens survive a round trip. */
 import assert from 'node:assert/strict'
-import { parseToken } from '../../../src/mesh/jwt.ts'
-import { decodeToken, encodeToken, isCutShort } from '../../../src/mesh/peering-token.ts'
+import { parseToken } from '../../../src/mesh/authorization/jwt.ts'
+import { decodeToken, encodeToken, isCutShort } from '../../../src/mesh/peering/peering-token.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.ts'
 import { Mint } from '../../support/mint.ts'
 import { unlessRejected } from '../input.ts'
 
-export const covers = ['mesh/peering-token.ts', 'wire/join-token.ts']
+export const covers = ['mesh/peering/peering-token.ts', 'wire/join-token.ts']
 
 export async function seeds(): Promise<Buffer[]> {
   const id = '11111111-2222-3333-4444-555555555555'

@@ -1,6 +1,6 @@
 /** Endpoints, and chance and time that a test decides, for the tests of pickers. */
 import type { Picker, Skip, Sources } from '../../../src/mesh/balance/picker.ts'
-import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
 import { seeded as chanceOf } from '../../support/seeded.ts'
 
 export function endpoint(port: number, weight = 1, healthy = true): Endpoint {

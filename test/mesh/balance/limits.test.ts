@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
-import { defaultRetryLimits } from '../../../src/mesh/balance/config.ts'
+import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 
 t.test('no count is ever over its limit, whatever begins and ends', t => {

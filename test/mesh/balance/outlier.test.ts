@@ -1,9 +1,9 @@
 // Who is left out and for how long: unreachable addresses and bad answers apart, with a cap, a last one and a panic threshold.
 import t from 'tap'
-import { defaultOutlierLimits, type OutlierLimits } from '../../../src/mesh/balance/config.ts'
+import { defaultOutlierLimits, type OutlierLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { ejectionLimits, Outlier } from '../../../src/mesh/balance/outlier.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
-import { addressOf } from '../../../src/mesh/plan/snapshot.ts'
+import { addressOf } from '../../../src/mesh/snapshot/snapshot.ts'
 import { endpoint, endpoints, seeded } from './endpoints.ts'
 
 const none: ReadonlySet<string> = new Set()

@@ -1,7 +1,7 @@
 // Every policy: healthy endpoints only, shares by weight, nothing that is to be passed over; and what each is there for.
 import * as fc from 'fast-check'
 import t from 'tap'
-import { balancePolicies, defaultBalance, ringLimits, type Balance } from '../../../src/mesh/balance/config.ts'
+import { balancePolicies, defaultBalance, ringLimits, type Balance } from '../../../src/mesh/routing/balance-settings.ts'
 import { hashText, mix } from '../../../src/mesh/balance/hash.ts'
 import { LeastLoaded } from '../../../src/mesh/balance/least-loaded.ts'
 import { Maglev } from '../../../src/mesh/balance/maglev.ts'
@@ -9,7 +9,7 @@ import type { Picker } from '../../../src/mesh/balance/picker.ts'
 import { isHashing, pickerOf } from '../../../src/mesh/balance/policy.ts'
 import { Random } from '../../../src/mesh/balance/random.ts'
 import { RingHash } from '../../../src/mesh/balance/ring-hash.ts'
-import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
 import { countsOf, endpoint, endpoints, seeded } from './endpoints.ts'
 
 const balance = (policy: Balance['policy'], more: Partial<Balance> = {}): Balance => ({ ...defaultBalance, policy, ...more })

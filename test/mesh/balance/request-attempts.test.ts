@@ -1,7 +1,7 @@
 // Whether a request is sent again, by how its attempt ended, and that what it began at its upstream is ended once.
 import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
-import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/balance/config.ts'
+import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { Outlier } from '../../../src/mesh/balance/outlier.ts'
 import type { PooledConnection } from '../../../src/mesh/balance/pooled-connection.ts'
 import { attemptLimits, RequestAttempts, type AttemptEnd, type UpstreamShare } from '../../../src/mesh/balance/request-attempts.ts'

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { encode } from '../../../src/lib/shape.ts'
-import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/config/config-entry-check.ts'
+import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
 import { configEntryKinds, parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 
 const golden = (name: string): unknown => JSON.parse(readFileSync(`test/golden/config-entry/${name}.json`, 'utf8'))

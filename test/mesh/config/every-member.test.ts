@@ -1,9 +1,9 @@
 // No member of a config entry is taken in silence: it is listed here as served, or setting it is refused or gets a note. A new member fails until it is one of them.
 import t from 'tap'
 import type * as z from 'zod'
-import { checkConfigEntry } from '../../../src/mesh/config/config-entry-check.ts'
+import { checkConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
 import { configEntryKinds, type ConfigEntryKind } from '../../../src/mesh/config/config-entry.ts'
-import { datacenterNotes, entryNotes } from '../../../src/mesh/config/entry-notes.ts'
+import { datacenterNotes, entryNotes } from '../../../src/mesh/validation/entry-notes.ts'
 
 /** Paths from lists with blanks: `under('a b', 'c')` is `a.c b.c`. */
 const words = (text: string) => text.trim().split(/\s+/)

@@ -1,6 +1,6 @@
 /** The settings for remote keys as proxies get them, and the notes about those without effect. */
 import t from 'tap'
-import { entryNotes } from '../../../src/mesh/config/entry-notes.ts'
+import { entryNotes } from '../../../src/mesh/validation/entry-notes.ts'
 import { providerEntry, providerWith } from '../../support/key-server.ts'
 
 const uri = 'https://login.example/keys'

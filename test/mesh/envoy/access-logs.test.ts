@@ -2,7 +2,7 @@
 import t from 'tap'
 import { logsOf, noteSecrets } from '../../../src/mesh/envoy/access-logs.ts'
 import type { SidecarPlan } from '../../../src/mesh/plan/plan.ts'
-import type { Self } from '../../../src/mesh/plan/snapshot.ts'
+import type { Self } from '../../../src/mesh/snapshot/snapshot.ts'
 
 const formatOf = (self: Self) => (logsOf(self)[0] as any).typed_config.log_format
 const withText = (textFormat: string) => ({ accessLogs: { textFormat } }) as Self

@@ -5,9 +5,9 @@ import { resourceTypes, type Json, type ResourceType } from '../../../src/mesh/e
 import { takeNewEndpoints, type Compiled } from '../../../src/mesh/envoy/new-endpoints.ts'
 import { translate } from '../../../src/mesh/envoy/translate.ts'
 import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
-import { internalSni } from '../../../src/mesh/sni.ts'
-import { names, type Resource } from '../../../src/mesh/plan/snapshot.ts'
-import { serviceId } from '../../../src/mesh/spiffe.ts'
+import { internalSni } from '../../../src/mesh/names/sni.ts'
+import { names, type Resource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { seeded } from '../../support/seeded.ts'
 
 const trustDomain = 'aaaaaaaa-0000-0000-0000-000000000001.consul'

@@ -1,10 +1,10 @@
 /** Boundary cases cover both sides of every condition in a rule. */
 import t from 'tap'
 import { boundaryCases } from '../../../src/mesh/explain/boundary-cases.ts'
-import { EntrySet } from '../../../src/mesh/explain/entry-set.ts'
+import { EntrySet } from '../../../src/mesh/validation/entry-set.ts'
 import { requestFacts } from '../../../src/mesh/routing/forwarded.ts'
 import { judgePath } from '../../../src/mesh/match/path.ts'
-import { Permissions } from '../../../src/mesh/permission.ts'
+import { Permissions } from '../../../src/mesh/authorization/permission.ts'
 import { entryOf } from '../../support/chain-entries.ts'
 
 function casesOf(permissions: object[]) {

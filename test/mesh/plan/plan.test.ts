@@ -1,9 +1,9 @@
 // The plan: only changed parts are rebuilt, and contradictory resources are refused.
 import t from 'tap'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../../src/mesh/plan/plan.ts'
-import { externalSni, internalSni, peeringServerName } from '../../../src/mesh/sni.ts'
-import { names, type Resource, type ResourceKind, type ResourceValue, type Self } from '../../../src/mesh/plan/snapshot.ts'
-import { meshGatewayId, serviceId } from '../../../src/mesh/spiffe.ts'
+import { externalSni, internalSni, peeringServerName } from '../../../src/mesh/names/sni.ts'
+import { names, type Resource, type ResourceKind, type ResourceValue, type Self } from '../../../src/mesh/snapshot/snapshot.ts'
+import { meshGatewayId, serviceId } from '../../../src/mesh/names/spiffe.ts'
 
 const own = 'aaaaaaaa-0000-0000-0000-000000000001.consul'
 const east = 'bbbbbbbb-0000-0000-0000-000000000002.consul'

@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import t from 'tap'
 import { parseTraceparent, readB3 } from '../../../src/mesh/records/trace-context.ts'
-import { Tracing, tracingOf } from '../../../src/mesh/records/tracing-settings.ts'
+import { Tracing, tracingOf } from '../../../src/mesh/config/tracing-settings.ts'
 
 const runs = { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 }
 const [traceId, spanId] = ['ab'.repeat(16), 'cd'.repeat(8)]

@@ -1,6 +1,6 @@
 // A snapshot from the disk of a client agent must not undo anything but the health of that agent's host.
 import t from 'tap'
-import { hostHealthFields, Self, type Resource } from '../../../src/mesh/plan/snapshot.ts'
+import { hostHealthFields, Self, type Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { hasOlderRules } from '../../../src/proxy/control/older-rules.ts'
 
 const snapshotOf = (kind: string, value: object) =>

@@ -1,6 +1,6 @@
 /** What the tests of the HTTP/1.1 code share: heads fed in pieces, and a served connection between real sockets with a plain TCP server. */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
-import { defaultRetryLimits } from '../../../src/mesh/balance/config.ts'
+import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { RequestAttempts, type AttemptEnd } from '../../../src/mesh/balance/request-attempts.ts'
 import { BodyReader } from '../../../src/proxy/http1/body.ts'
 import type { Clock } from '../../../src/lib/clock.ts'

@@ -2,7 +2,7 @@
 import { connect as connectHttp2, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
 import { connect as connectTls, type TLSSocket } from 'node:tls'
 import t from 'tap'
-import { serviceId } from '../../../src/mesh/spiffe.ts'
+import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { isthmusHttp2 } from '../../../src/proxy/http2/alpn.ts'
 import type { Minted } from '../../support/mint.ts'
 import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/proxy-scene.ts'

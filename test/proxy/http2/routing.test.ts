@@ -1,7 +1,7 @@
 /** Calls over HTTP/2 through a chain: routes and their edits, and a target that cannot be reached. */
 import t from 'tap'
-import { names } from '../../../src/mesh/plan/snapshot.ts'
-import { serviceId } from '../../../src/mesh/spiffe.ts'
+import { names } from '../../../src/mesh/snapshot/snapshot.ts'
+import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
 import { apiId, apiSni, eastDomain, endpointAt, until, upstreamOf } from '../../support/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'

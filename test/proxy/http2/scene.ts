@@ -14,7 +14,7 @@ import {
 } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { names, type Self } from '../../../src/mesh/plan/snapshot.ts'
+import { names, type Self } from '../../../src/mesh/snapshot/snapshot.ts'
 import { startSidecar, type RunningSidecar, type SidecarOptions } from '../../support/sidecars.ts'
 import { AgentStandIn } from '../../support/agent-stand-in.ts'
 import { Mint, type Minted } from '../../support/mint.ts'

@@ -24,8 +24,8 @@ import {
 } from '../../support/proxy-scene.ts'
 import { startGateway } from '../../../src/proxy/mesh-gateway.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { names } from '../../../src/mesh/plan/snapshot.ts'
-import { meshGatewayId, serviceId } from '../../../src/mesh/spiffe.ts'
+import { names } from '../../../src/mesh/snapshot/snapshot.ts'
+import { meshGatewayId, serviceId } from '../../../src/mesh/names/spiffe.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { X509Certificate } from 'node:crypto'
 import t from 'tap'
-import { serviceId } from '../../../src/mesh/spiffe.ts'
+import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import type { Minted } from '../../support/mint.ts'
 import { apiInternalSni, apiSni, endAtGateway, sidecarSelf, source, startScene, until } from '../../support/proxy-scene.ts'

@@ -2,7 +2,7 @@
 import { generateKeyPairSync, sign } from 'node:crypto'
 import { connect, type Socket } from 'node:net'
 import t, { type Test } from 'tap'
-import { internalSni } from '../../../src/mesh/sni.ts'
+import { internalSni } from '../../../src/mesh/names/sni.ts'
 import {
   apiId,
   call,

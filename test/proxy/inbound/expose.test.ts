@@ -4,12 +4,12 @@ import { connect, createServer as createTcpServer, type AddressInfo, type Server
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Expose } from '../../../src/proxy/inbound/expose.ts'
-import { CpuShare } from '../../../src/proxy/io/cpu-share.ts'
+import { CpuBudget } from '../../../src/proxy/io/cpu-budget.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, converse, sidecarSelf, startHttpApp, until } from '../../support/proxy-scene.ts'
 
-async function start(t: Test, appPort: number, { path = '/health', headersMs = 5000 } = {}, cpuShare?: CpuShare) {
-  const expose = new Expose(silentLogger(), undefined, { headersMs, checkMs: 10 }, cpuShare)
+async function start(t: Test, appPort: number, { path = '/health', headersMs = 5000 } = {}, cpuBudget?: CpuBudget) {
+  const expose = new Expose(silentLogger(), undefined, { headersMs, checkMs: 10 }, cpuBudget)
   t.teardown(() => expose.close())
   const [listenerPort] = (await freePorts(1)) as [number]
   const self = sidecarSelf('west', 'api', 'http', appPort, { expose: [{ listenerPort, path, localPathPort: appPort, protocol: 'http' }] })
@@ -51,10 +51,10 @@ t.test('the exact path is served, with any query; everything else is 404 and doe
   t.equal(app.seen.length, 1)
 })
 
-async function checkWebSockets(t: Test, cpuShare?: CpuShare) {
+async function checkWebSockets(t: Test, cpuBudget?: CpuBudget) {
   const app = await startHttpApp()
   t.teardown(() => app.close())
-  const { listenerPort } = await start(t, app.port, {}, cpuShare)
+  const { listenerPort } = await start(t, app.port, {}, cpuBudget)
   const upgrade = (path: string) =>
     new Promise<string>(resolve => {
       let heard = ''
@@ -76,9 +76,9 @@ async function checkWebSockets(t: Test, cpuShare?: CpuShare) {
 t.test('a websocket passes on the exact path only', t => checkWebSockets(t))
 
 t.test('in a shared process, a websocket waits for its turn', async t => {
-  const cpuShare = new CpuShare()
-  const turns = t.capture(cpuShare, 'awaitTurn', cpuShare.awaitTurn.bind(cpuShare))
-  await checkWebSockets(t, cpuShare)
+  const cpuBudget = new CpuBudget()
+  const turns = t.capture(cpuBudget, 'awaitTurn', cpuBudget.awaitTurn.bind(cpuBudget))
+  await checkWebSockets(t, cpuBudget)
   t.equal(turns().length, 2)
 })
 

@@ -4,7 +4,7 @@ import { createSecureContext, createServer, type TlsOptions, type TLSSocket } fr
 import { callbackify } from 'node:util'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
-import { names } from '../../../src/mesh/plan/snapshot.ts'
+import { names } from '../../../src/mesh/snapshot/snapshot.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 import { AgentStandIn } from '../../support/agent-stand-in.ts'
 import { Mint, type Minted } from '../../support/mint.ts'

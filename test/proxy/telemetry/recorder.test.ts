@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { byteString } from '../../../src/mesh/match/path.ts'
-import type { Self } from '../../../src/mesh/plan/snapshot.ts'
+import type { Self } from '../../../src/mesh/snapshot/snapshot.ts'
 import { startCollector } from '../../support/collector.ts'
 import {
   apiId,

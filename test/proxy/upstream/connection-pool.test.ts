@@ -2,7 +2,7 @@
 import { PassThrough } from 'node:stream'
 import t from 'tap'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
-import type { Endpoint } from '../../../src/mesh/plan/snapshot.ts'
+import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
 import type { UpstreamStream } from '../../../src/proxy/http1/request-handler.ts'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'

@@ -4,8 +4,8 @@ import { connect, type AddressInfo } from 'node:net'
 import { createServer } from 'node:tls'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
-import type { Self, UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
-import { internalSni } from '../../../src/mesh/sni.ts'
+import type { Self, UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { internalSni } from '../../../src/mesh/names/sni.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import {
   converse,

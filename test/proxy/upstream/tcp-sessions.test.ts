@@ -3,8 +3,8 @@ import { once } from 'node:events'
 import { connect, type AddressInfo } from 'node:net'
 import { createServer } from 'node:tls'
 import t, { type Test } from 'tap'
-import { defaultCircuitLimits } from '../../../src/mesh/balance/config.ts'
-import type { UpstreamResource } from '../../../src/mesh/plan/snapshot.ts'
+import { defaultCircuitLimits } from '../../../src/mesh/routing/balance-settings.ts'
+import type { UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import {
   converse,
   dbId,

@@ -5,7 +5,7 @@ import { isIPv6 } from 'node:net'
 import t from 'tap'
 import { readQuery, type Query } from '../../../src/wire/dns/query.ts'
 import { rcodes, type DnsRecord } from '../../../src/wire/dns/records.ts'
-import { addressBytes, addressText } from '../../../src/lib/address-bytes.ts'
+import { addressBytes, addressText } from '../../../src/lib/net/address-bytes.ts'
 import { questionBytes, writeQuery, writeRefusal, writeReply, type Reply } from '../../../src/wire/dns/writer.ts'
 
 function queryFor(name: string, type = 1): Query {

@@ -3,7 +3,7 @@
  * agent, so that a start without servers does not open it.
  */
 import type { Clock } from '../../../lib/clock.ts'
-import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { DefaultPolicy } from '../../../mesh/acl/compile-rules.ts'
@@ -23,7 +23,7 @@ import type { Topics } from '../../catalog/topics.ts'
 import type { TokenCache } from './token-cache.ts'
 import { RemoteResolver } from './remote-resolver.ts'
 import type { ServerLink } from '../link/server-link.ts'
-import type { CheckDefinition } from '../../../mesh/check.ts'
+import type { CheckDefinition } from '../../../mesh/catalog/check.ts'
 import type { NodeSet } from '../../../wire/node-link.ts'
 import { isCoveredByService } from '../../local/token-catalog.ts'
 

@@ -3,7 +3,7 @@
  * decides from memory. While no server answers, `down_policy` says what counts: what was decided before, for `maxExtendedMs` at most, or nothing.
  */
 import type { Clock } from '../../../lib/clock.ts'
-import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { anonymousAccessorId, managementAuthorizer } from '../../../mesh/acl/authorizer.ts'

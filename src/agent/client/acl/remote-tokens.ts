@@ -3,10 +3,10 @@
  * counts here at once; each answer confirms them. A token that was not confirmed for longer than the ttl is asked for again.
  */
 import { LRUCache } from 'lru-cache'
-import { pause } from '../../../lib/abort.ts'
-import { Backoff } from '../../../lib/backoff.ts'
+import { pause } from '../../../lib/time/abort.ts'
+import { Backoff } from '../../../lib/time/backoff.ts'
 import type { Clock } from '../../../lib/clock.ts'
-import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { nodeApi } from '../../../wire/node-link.ts'

@@ -4,8 +4,8 @@
  */
 import { MeshError } from '../../../lib/errors.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
-import { unknownFreshness, type Freshness } from '../../../mesh/freshness.ts'
-import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { unknownFreshness, type Freshness } from '../../../mesh/peering/freshness.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import {
   nameKeyOf,
   volatileKinds,

@@ -3,7 +3,7 @@
  * session begins with the names of the cache, and the server sends only those that differ. Without a server the cache stays as it is.
  */
 import { randomUUID } from 'node:crypto'
-import { Backoff } from '../../../lib/backoff.ts'
+import { Backoff } from '../../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'

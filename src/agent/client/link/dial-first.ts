@@ -1,7 +1,7 @@
 /** Connects to the first of several servers that answers. A frozen server accepts the connection and stays silent, so the next one is dialled beside it. */
 import type { TLSSocket } from 'node:tls'
 import { systemClock } from '../../../lib/clock.ts'
-import { pause } from '../../../lib/abort.ts'
+import { pause } from '../../../lib/time/abort.ts'
 import { dial, firstHeadStartMs, type ServerAddress, type ServerTrust } from './dial.ts'
 
 export interface DialledServer {

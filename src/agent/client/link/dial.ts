@@ -8,9 +8,9 @@ import { connect, type PeerCertificate, type TLSSocket } from 'node:tls'
 import { systemClock } from '../../../lib/clock.ts'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { patience } from '../../../lib/patience.ts'
-import { trustOnly } from '../../../lib/tls-trust.ts'
-import { serverId } from '../../../mesh/spiffe.ts'
+import { patience } from './patience.ts'
+import { trustOnly } from '../../../lib/tls/tls-trust.ts'
+import { serverId } from '../../../mesh/names/spiffe.ts'
 import { nodeProtocol } from '../../../wire/node-link.ts'
 
 export interface ServerAddress {

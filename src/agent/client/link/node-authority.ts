@@ -1,5 +1,5 @@
 /** What the HTTPS listener of a client agent needs of a CA. The certificate is that of the node, which the servers sign and renew. */
-import type { Validity } from '../../../lib/validity.ts'
+import type { Validity } from '../../../lib/time/validity.ts'
 import { validityOf, type Identity } from './identity.ts'
 
 type ServerCertificate = Pick<Identity, 'certPem' | 'privateKeyPem'> & Validity

@@ -2,7 +2,7 @@
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Clock, Timer } from '../../../lib/clock.ts'
-import { patience } from '../../../lib/patience.ts'
+import { patience } from './patience.ts'
 import { progressProbe } from '../../../lib/node-internals/socket-progress.ts'
 
 export const pingEveryMs = 2000

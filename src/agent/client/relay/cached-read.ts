@@ -2,10 +2,10 @@
  * One response of the server's HTTP API, kept up to date by a blocking query while clients ask for it. Without a server it stays as it is, and
  * tells its age.
  */
-import { pause } from '../../../lib/abort.ts'
-import { Backoff } from '../../../lib/backoff.ts'
+import { pause } from '../../../lib/time/abort.ts'
+import { Backoff } from '../../../lib/time/backoff.ts'
 import type { Clock } from '../../../lib/clock.ts'
-import { ChangeSignal } from '../../../lib/change-signal.ts'
+import { ChangeSignal } from '../../lib/change-signal.ts'
 
 export interface ServerAnswer {
   status: number

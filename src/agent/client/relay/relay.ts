@@ -13,9 +13,9 @@ import {
 import type { Duplex } from 'node:stream'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { proxyNode } from '../../../wire/internal-api.ts'
-import { endAnswer } from '../../../lib/whole-request.ts'
+import { endAnswer } from '../../../lib/net/whole-request.ts'
 import type { ServerLink } from '../link/server-link.ts'
 
 export interface RelayOptions {

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import type { IncomingMessage } from 'node:http'
-import { readLimited } from '../../../lib/read-limited.ts'
+import { readLimited } from '../../../lib/net/read-limited.ts'
 import { applyNameChange, NameChange, nameLimits } from '../../../wire/name-subscriptions.ts'
 
 interface Stream {

@@ -10,9 +10,9 @@ import type { Logger } from '../../../lib/log.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
 import { isGranted, refusalOf, type Permission } from '../../../mesh/acl/permission.ts'
 import { maxExtendedMs } from '../../../mesh/acl/settings.ts'
-import { clientOnlyService } from '../../../mesh/client-only.ts'
-import { defaultPartition, otherPartition } from '../../../mesh/partition-name.ts'
-import { isSameName } from '../../../mesh/service-name.ts'
+import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
+import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import {
   confirmsHeader,
   appSettingsHeader,
@@ -32,7 +32,7 @@ import { ownerKey, type SnapshotCache, type SnapshotOwner } from './snapshot-cac
 import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
-import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 
 const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader]
 

@@ -3,20 +3,20 @@
  * the server: they get what has changed since, and the age of what they have. The first snapshot is the kept one if no server sends another.
  */
 import type { ClientRequest, IncomingMessage } from 'node:http'
-import { Backoff } from '../../../lib/backoff.ts'
-import { ChangeSignal } from '../../../lib/change-signal.ts'
+import { Backoff } from '../../../lib/time/backoff.ts'
+import { ChangeSignal } from '../../lib/change-signal.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { isSameJson } from '../../../lib/same-json.ts'
-import { names as resourceNames, type Asks } from '../../../mesh/plan/snapshot.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { names as resourceNames, type Asks } from '../../../mesh/snapshot/snapshot.ts'
 import { nextHeartbeatMs, snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
 import { nameChange, withinNameLimits, type NameChange } from '../../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
 import type { SnapshotCache, SnapshotOwner } from './snapshot-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import { difference, hasNewRules, isSame, isUsable, syncText, textReader, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
-import type { ClusterClock } from '../../../lib/cluster-clock.ts'
+import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 
 /** What this agent knows better than a server. */
 export interface Corrections {

@@ -2,7 +2,7 @@
  * Reads the snapshot of a proxy as text, whether it comes from a server or from a file. Only what identifies a resource is parsed, so that this agent
  * passes on what a newer server says to a newer proxy.
  */
-import type { SyncMarker } from '../../../mesh/plan/snapshot.ts'
+import type { SyncMarker } from '../../../mesh/snapshot/snapshot.ts'
 import { SnapshotReader, type SnapshotReaderOptions } from '../../../wire/snapshot-reader.ts'
 
 export interface SnapshotText {

@@ -1,15 +1,15 @@
 /** What stays open when a token, a join token or a node is removed: certificates cannot be revoked, and what a join token has issued outlives it. */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { compileRules } from '../../../mesh/acl/compile-rules.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
 import { parseRules } from '../../../mesh/acl/rules.ts'
 import { templateRules } from '../../../mesh/acl/templates.ts'
-import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/config/open-access.ts'
+import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { accessorOfNode } from '../../agentless/lost-proxies.ts'
 import { isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'
-import { aclOf } from '../endpoints/acl-access.ts'
+import { aclOf } from '../endpoints/acl/acl-access.ts'
 import type { Call } from '../route.ts'
 import type { Unconfirmed } from './enforcement.ts'
 

@@ -1,11 +1,11 @@
 /** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
-import type { OpenAccess } from '../../../mesh/config/open-access.ts'
-import { coversService, serviceOfHost } from '../../../mesh/imported-hosts.ts'
-import { importCommand, importedHosts, importEntryOf, mayImport } from '../../../mesh/imports.ts'
-import { shown } from '../../../mesh/service-name.ts'
+import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
+import { coversService, serviceOfHost } from '../../../mesh/names/imported-hosts.ts'
+import { importCommand, importedHosts, importEntryOf, mayImport } from '../../../mesh/authorization/imports.ts'
+import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
 
 export interface ChangedImports {

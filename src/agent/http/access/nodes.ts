@@ -1,7 +1,7 @@
 /** What stays open when a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
-import { shellWord } from '../../../lib/shell-word.ts'
-import type { OpenAccess } from '../../../mesh/config/open-access.ts'
-import { isSameName } from '../../../mesh/service-name.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import { proxyNames } from '../../traffic/registered-proxies.ts'
 import type { Call } from '../route.ts'
 import { agentlessNodes, certificateAccess } from './credentials.ts'

@@ -2,7 +2,7 @@
  * Makes the access report of a request from the changes that it has committed. The audit writer collects these for every route (attributed.ts), so a
  * new way to change intentions, exports, peerings or tokens gets a report without any code of its own.
  */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
@@ -20,9 +20,9 @@ import {
   rulesOf,
   type AccessRules,
   type OpenAccess,
-} from '../../../mesh/config/open-access.ts'
-import { partitionOf } from '../../../mesh/partition-name.ts'
-import type { StoredPeering } from '../../../mesh/peering.ts'
+} from '../../../mesh/validation/open-access.ts'
+import { partitionOf } from '../../../mesh/names/partition-name.ts'
+import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'

@@ -1,9 +1,9 @@
 /** The access that a restore brings back, in every partition, and the proxies that do not enforce the restored rules. */
-import { isSameJson } from '../../../lib/same-json.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
-import { configEntryName } from '../../../mesh/config/config-entry-check.ts'
-import { returnedAccess, type OpenAccess } from '../../../mesh/config/open-access.ts'
-import { defaultPartition } from '../../../mesh/partition-name.ts'
+import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
+import { returnedAccess, type OpenAccess } from '../../../mesh/validation/open-access.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { accessLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { AgentParts } from '../parts.ts'

@@ -1,6 +1,6 @@
-/** Reads the rules of a partition for mesh/config/open-access.ts. The result does not follow later changes. */
+/** Reads the rules of a partition for mesh/validation/open-access.ts. The result does not follow later changes. */
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { isLocal, type AccessRules, type Origin } from '../../../mesh/config/open-access.ts'
+import { isLocal, type AccessRules, type Origin } from '../../../mesh/validation/open-access.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { consumersIn, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'

@@ -2,7 +2,7 @@
 import { allowsImported } from '../../../mesh/acl/authorizer.ts'
 import { targetName } from '../../../mesh/explain/why-route.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
-import { otherPartition } from '../../../mesh/partition-name.ts'
+import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import type { ChainTarget } from '../../../mesh/routing/discovery-chain.ts'
 import { readChain } from '../../catalog/chains.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'

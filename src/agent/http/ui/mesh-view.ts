@@ -2,9 +2,9 @@
  * The graph of the mesh, from registered upstreams, exports and measured calls. A peer or partition is two nodes, a caller and an upstream.
  * Of a large mesh it has the part that matters most, or the neighbourhood of a search, so its size does not depend on that of the mesh.
  */
-import { compareText } from '../../../lib/order.ts'
+import { compareText } from '../../../lib/collections/order.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
-import { nameKey } from '../../../mesh/service-name.ts'
+import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { CallRate, MeshEdge, MeshNode, MeshView } from '../../../wire/ui-views.ts'
 import { mayReadImported } from '../../catalog/visible-tables.ts'
 import { readRegistrations } from './registrations.ts'

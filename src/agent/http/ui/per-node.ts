@@ -1,5 +1,5 @@
 /** Lets a view of the whole catalog compute again only the nodes whose checks have changed. A change of a registration computes all again. */
-import type { HealthCheck } from '../../../mesh/check.ts'
+import type { HealthCheck } from '../../../mesh/catalog/check.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
 import type { Reading } from '../../catalog/tables.ts'
 import { readRegistrations } from './registrations.ts'

@@ -1,8 +1,8 @@
 /** An index of all local registrations, without their health, so that changes of checks do not rebuild it. It is not filtered by permissions. */
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
-import { otherPartition } from '../../../mesh/partition-name.ts'
-import { nameKey, shown } from '../../../mesh/service-name.ts'
-import { leadsToService, type NodeService } from '../../../mesh/service.ts'
+import { otherPartition } from '../../../mesh/names/partition-name.ts'
+import { nameKey, shown } from '../../../mesh/names/service-name.ts'
+import { leadsToService, type NodeService } from '../../../mesh/catalog/service.ts'
 import { readTogether } from '../../catalog/read-set.ts'
 import type { Reading, Tables } from '../../catalog/tables.ts'
 

@@ -2,7 +2,7 @@
  * Confirms that this process has seen every write. Each transaction writes `head`, so a linearizable read of that one key, which costs no disk write,
  * tells the newest revision; then the watch has to reach it.
  */
-import { inTime, pause } from '../../../lib/abort.ts'
+import { inTime, pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { etcdApi } from '../../../wire/etcd-api.ts'

@@ -3,7 +3,7 @@
  * and the first that can is used from then on. A call is never repeated here, unless it was refused before it had any effect.
  */
 import { Metadata, status, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
-import { pause } from '../../../lib/abort.ts'
+import { pause } from '../../../lib/time/abort.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'

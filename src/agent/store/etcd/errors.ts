@@ -1,7 +1,7 @@
 /** What errors of etcd mean: whether the call may have had an effect, whether another member could answer it, and what the operator can do. */
 import { status, type ServiceError } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
-import { grpcReason } from '../../../lib/grpc-reason.ts'
+import { grpcReason } from '../../lib/grpc-reason.ts'
 
 /** etcd answered, and did not do it. Another member would say the same. */
 export class Refusal extends Error {

@@ -2,11 +2,11 @@
  * The engine for several servers, which keeps the store in etcd. Reads are answered from a mirror in memory, which one watch feeds; see `feed.ts`. Writes
  * are computed on the mirror and made on the condition that it was up to date; see `writer.ts`.
  */
-import { pause } from '../../../lib/abort.ts'
+import { pause } from '../../../lib/time/abort.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { mapInSlices } from '../../../lib/slices.ts'
+import { mapInSlices } from '../../../lib/time/slices.ts'
 import type { Entry, FloorRule, Lease, Store, StoreMember, Txn, TxnResult, Watch, WatchHandler } from '../store.ts'
 import { checkTxn } from '../txn-limits.ts'
 import { historyLimits, type HistoryLimits } from '../watch-hub.ts'

@@ -4,7 +4,7 @@
  * that revision, it has told everything.
  */
 import { randomBytes } from 'node:crypto'
-import { inTime, pause } from '../../../lib/abort.ts'
+import { inTime, pause } from '../../../lib/time/abort.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { etcdApi } from '../../../wire/etcd-api.ts'
 import { MeshError } from '../../../lib/errors.ts'

@@ -1,5 +1,5 @@
 /** Which keys transactions read and write, so that those which do not touch each other can share one transaction of etcd. */
-import { compareUtf8 } from '../../../lib/order.ts'
+import { compareUtf8 } from '../../../lib/collections/order.ts'
 
 /** All keys from `from` to `to`, both included; without `to`, all that start with `from`. */
 export interface Span {

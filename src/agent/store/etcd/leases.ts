@@ -2,7 +2,7 @@
  * Leases of etcd. The process that took a lease ends it on time: it deletes the keys with their floors in one transaction, then revokes the lease. etcd
  * itself, whose leases last at least two seconds, deletes what a process leaves behind that ended without doing so.
  */
-import { pause } from '../../../lib/abort.ts'
+import { pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'

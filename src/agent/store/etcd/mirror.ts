@@ -2,9 +2,9 @@
  * The records of the store in this process, as of the newest revision that etcd has told. All reads are answered from here. Values are kept once: watches
  * and lists share them.
  */
-import { compareUtf8 } from '../../../lib/order.ts'
+import { compareUtf8 } from '../../../lib/collections/order.ts'
 import type { Entry } from '../store.ts'
-import { SortedKeys } from '../../../lib/sorted-keys.ts'
+import { SortedKeys } from '../../lib/sorted-keys.ts'
 
 export interface MirroredEntry extends Entry {
   /** 0 for none. */

@@ -10,7 +10,7 @@ import {
   type RequestOp,
   type TxnRequest,
 } from '../../../wire/gen/etcd.ts'
-import { compareUtf8 } from '../../../lib/order.ts'
+import { compareUtf8 } from '../../../lib/collections/order.ts'
 import { floorValue } from '../store.ts'
 import type { KeySpace } from './key-space.ts'
 import type { Change, Guard, Plan } from './plan.ts'

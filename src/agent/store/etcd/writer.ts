@@ -3,7 +3,7 @@
  * another reads or writes. A write is answered once the watches of this process have its revision. If an answer of etcd was lost, the writer finds out
  * whether the write was made (`fence.ts`), so that none is made twice, or reported as failed although it was made.
  */
-import { inTime, pause } from '../../../lib/abort.ts'
+import { inTime, pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'

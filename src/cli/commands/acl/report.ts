@@ -1,6 +1,6 @@
 /** Text of `isthmus acl report`: what ACLs deny or would deny, by client, with the rules and intentions that allow it. */
 import { formatDuration } from '../../../lib/duration.ts'
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 
 interface DenialView {
   From: string

@@ -1,8 +1,8 @@
 /** `isthmus agent --save-snapshot` and `--restore-snapshot`: work on the data of a stopped server, and end. */
 import type { ConfigSources } from '../../../agent/config/load.ts'
 import { restoreOffline, saveOffline } from '../../../agent/offline-backup.ts'
-import { replaceFile } from '../../../lib/replace-file.ts'
-import { readFile } from '../../../lib/user-input.ts'
+import { replaceFile } from '../../../lib/host/replace-file.ts'
+import { readFile } from '../../../lib/host/user-input.ts'
 import { say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 

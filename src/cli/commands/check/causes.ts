@@ -1,6 +1,6 @@
 /** Reports each cause once: what fails because of a reported problem is listed with it, and gets no line of its own. */
-import { isSameName } from '../../../mesh/service-name.ts'
-import type { Problem } from '../../../mesh/traffic-summary.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
+import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import { groupsOf, listed, resultOf, type Result } from './result.ts'
 
 const downKinds = new Set(['app-down', 'proxy-down', 'agent-lost', 'token-refused'])

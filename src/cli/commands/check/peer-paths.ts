@@ -1,7 +1,7 @@
 /** Turns the handshakes with a peer's gateways into lines of `check`: one for each fault, however many services it concerns. */
 import { setTimeout as delay } from 'node:timers/promises'
-import type { WhyCode } from '../../../mesh/failure-reasons.ts'
-import type { TrafficSummary } from '../../../mesh/traffic-summary.ts'
+import type { WhyCode } from '../../../mesh/records/failure-reasons.ts'
+import type { TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
 import { trafficWindowMs } from '../../../wire/traffic-report.ts'
 import type { EndpointProbe } from '../why/endpoint-probe.ts'
 import type { Causes } from './causes.ts'

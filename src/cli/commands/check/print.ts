@@ -1,5 +1,5 @@
 /** Prints the results of `check` and `preflight` by subject, and fails the command if one has failed. */
-import { visible } from '../../../lib/escaped-text.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { checkFormat, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'

@@ -1,5 +1,5 @@
 /** A line of `isthmus check`. */
-import type { Problem } from '../../../mesh/traffic-summary.ts'
+import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 
 export interface Result {
   State: 'ok' | 'warning' | 'failed'

@@ -1,9 +1,9 @@
 /** Reads config entries from several files or lists, in an order in which an agent accepts them. */
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { readText } from '../../../lib/user-input.ts'
+import { readText } from '../../../lib/host/user-input.ts'
 import type { CliContext } from '../../context.ts'
-import { field, parseDocument } from '../../../lib/document.ts'
+import { field, parseDocument } from '../../../lib/text/document.ts'
 
 type Document = Record<string, unknown>
 

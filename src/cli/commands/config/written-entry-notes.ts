@@ -1,5 +1,5 @@
 /** Notes of `isthmus config write` for intentions and exports: the rules that the new entry has removed, and names that may be mistyped. */
-import { nameKey, shown } from '../../../mesh/service-name.ts'
+import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { KnownNames } from '../../known-names.ts'

@@ -2,14 +2,14 @@
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Command } from 'commander'
-import { hostOfUrl } from '../../../lib/address.ts'
+import { hostOfUrl } from '../../../lib/net/address.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { parseHostPort } from '../../address.ts'
 import type { Child } from '../../process/child.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { CliContext } from '../../context.ts'
-import { certificateBlocks } from '../../../lib/pem.ts'
+import { certificateBlocks } from '../../../lib/tls/pem.ts'
 
 export interface GrpcFlags {
   grpcAddr?: string

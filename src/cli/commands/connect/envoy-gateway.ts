@@ -1,12 +1,12 @@
 /** The flags of `connect envoy` for gateways, and the registration that they stand for. */
 import { Option, type Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
-import { hostPort, splitHostPort, type HostPort } from '../../../lib/address.ts'
+import { hostPort, splitHostPort, type HostPort } from '../../../lib/net/address.ts'
 import { parseDuration } from '../../../lib/duration.ts'
 import { encode } from '../../../lib/shape.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { isAnyAddress } from '../../../mesh/registration.ts'
-import { ServiceDefinition } from '../../../mesh/service.ts'
+import { isAnyAddress } from '../../../mesh/catalog/registration.ts'
+import { ServiceDefinition } from '../../../mesh/catalog/service.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { gatewayDefinition, gatewayKinds } from '../gateway.ts'
 

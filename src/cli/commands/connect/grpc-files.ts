@@ -3,17 +3,17 @@
  * vouch for the services of another.
  */
 import { join } from 'node:path'
-import { hostPort } from '../../../lib/address.ts'
-import type { AgentAddress } from '../../../lib/agent-address.ts'
+import { hostPort } from '../../../lib/net/address.ts'
+import type { AgentAddress } from '../../../lib/net/agent-address.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { replaceFile } from '../../../lib/replace-file.ts'
+import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { grpcProviders } from '../../../mesh/envoy/grpc-clients.ts'
 import { compile, type Plan } from '../../../mesh/plan/plan.ts'
 import { InternalClient } from '../../../api-client/internal-client.ts'
 import { Leaf } from '../../../proxy/control/leaf.ts'
 import { SnapshotClient } from '../../../proxy/control/snapshot-client.ts'
-import { joinedPems } from '../../../lib/pem.ts'
+import { joinedPems } from '../../../lib/tls/pem.ts'
 
 export interface GrpcFilesOptions {
   directory: string

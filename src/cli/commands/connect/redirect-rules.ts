@@ -2,8 +2,8 @@
  * The nftables rules of `connect redirect-traffic`. Each set is one table, which is replaced or deleted in one transaction, so no other rule is touched.
  * All values were parsed as numbers or addresses.
  */
-import { hostPort, type HostPort } from '../../../lib/address.ts'
-import { capturePorts, virtualNetwork } from '../../../mesh/transparent.ts'
+import { hostPort, type HostPort } from '../../../lib/net/address.ts'
+import { capturePorts, virtualNetwork } from '../../../mesh/plan/transparent.ts'
 
 export interface Redirection {
   /** On a shared host: only this user's connections are captured, at `address`. Otherwise all TCP of the network namespace. */

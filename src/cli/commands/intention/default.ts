@@ -2,10 +2,10 @@
  * Prints the default intention policy to stderr after a list of intentions, because the list alone does not tell who may call. Standard output remains
  * unchanged for scripts.
  */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { AgentCall } from '../../command.ts'
-import { defaultPartition, partitionOf } from '../../../mesh/partition-name.ts'
+import { defaultPartition, partitionOf } from '../../../mesh/names/partition-name.ts'
 import type { IntentionView } from './intention-view.ts'
 
 interface Listed {

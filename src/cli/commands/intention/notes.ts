@@ -1,7 +1,7 @@
 /** Tells on standard error what a list of intentions hides: audit mode, and permissions. Standard output stays as in Consul, for scripts. */
-import { shellWord } from '../../../lib/shell-word.ts'
-import { auditMeta, auditNote } from '../../../mesh/intention-sources.ts'
-import { isSameName } from '../../../mesh/service-name.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import { auditMeta, auditNote } from '../../../mesh/authorization/intention-sources.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { AgentCall } from '../../command.ts'
 
 interface EntryView {

@@ -1,5 +1,5 @@
 /** `PARTITION/default/NAME` in the arguments of `isthmus intention`. An intention is stored in the partition of its destination. */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { AgentCall } from '../../command.ts'
 

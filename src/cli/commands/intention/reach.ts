@@ -2,7 +2,7 @@
  * Tells on standard error where a list of intentions misleads about who can reach a service: exposed paths are open without an intention, and an
  * intention for a peering that does not exist matches no caller. Says nothing about records that cannot be read.
  */
-import { isSameName } from '../../../mesh/service-name.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentCall } from '../../command.ts'
 

@@ -1,7 +1,7 @@
 /** An intention for a local service does not apply to a peer's service with the same name. Warns of that on stderr, after one was created. */
-import { shellWord } from '../../../lib/shell-word.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
-import { isSameName } from '../../../mesh/service-name.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentCall } from '../../command.ts'
 

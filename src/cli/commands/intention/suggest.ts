@@ -1,8 +1,8 @@
 /** `isthmus intention suggest`: prints the intentions for the recorded calls. Standard output has only them, so that it can be piped. */
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
-import { visible } from '../../../lib/escaped-text.ts'
-import { loadYaml } from '../../../lib/yaml-on-demand.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
 import { suggestionsPath, type Suggestions } from '../../../wire/observed.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'

@@ -1,8 +1,8 @@
 /** `isthmus intention test`: tests intentions and routes in CI. Exit code 0 if all cases pass, else 1. */
 import type { Command } from 'commander'
 import { UserError } from '../../../lib/user-error.ts'
-import { readText } from '../../../lib/user-input.ts'
-import { EntrySet } from '../../../mesh/explain/entry-set.ts'
+import { readText } from '../../../lib/host/user-input.ts'
+import { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { callOf, differences, parseCases, titleOf, type CaseFile, type IntentionCase } from '../../../mesh/explain/intention-cases.ts'
 import { providerResource } from '../../../mesh/config/jwt-provider.ts'
 import { Outcomes, type Outcome } from '../../../mesh/explain/outcome.ts'
@@ -12,7 +12,7 @@ import type { AgentClient } from '../../../api-client/client.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
-import { parseDocument } from '../../../lib/document.ts'
+import { parseDocument } from '../../../lib/text/document.ts'
 
 export function registerIntentionTest(intention: Command, context: CliContext): void {
   const what = 'Test the decisions of intentions and routes: exit code 0 if all cases pass, else 1'

@@ -5,7 +5,7 @@
 import type { Command } from 'commander'
 import { setTimeout as delay } from 'node:timers/promises'
 import { doing } from '../../../api-client/errors.ts'
-import { abortAfter } from '../../../lib/abort.ts'
+import { abortAfter } from '../../../lib/time/abort.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { Child } from '../../process/child.ts'

@@ -1,6 +1,6 @@
 /** The session that holds a lock. It is renewed while open, and destroyed at the end, so that others need not wait for its TTL. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { abortAfter } from '../../../lib/abort.ts'
+import { abortAfter } from '../../../lib/time/abort.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 

@@ -1,8 +1,8 @@
 /** The lines of `isthmus top`. All text from the agent passes through `visible` here. */
-import { compareText } from '../../../lib/order.ts'
-import { visible } from '../../../lib/escaped-text.ts'
-import { shown } from '../../../mesh/service-name.ts'
-import { shortTime, type Rates, type ServiceTraffic, type TrafficSummary, type UsageRates } from '../../../mesh/traffic-summary.ts'
+import { compareText } from '../../../lib/collections/order.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import { shown } from '../../../mesh/names/service-name.ts'
+import { shortTime, type Rates, type ServiceTraffic, type TrafficSummary, type UsageRates } from '../../../mesh/records/traffic-summary.ts'
 
 export interface Line {
   text: string

@@ -5,9 +5,9 @@
 import { once } from 'node:events'
 import { connect, type TLSSocket } from 'node:tls'
 import type { AgentClient } from '../../../api-client/client.ts'
-import { hostPort } from '../../../lib/address.ts'
+import { hostPort } from '../../../lib/net/address.ts'
 import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
-import { isHttp2, isHttpLike } from '../../../mesh/protocol.ts'
+import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
 import { dialTcp } from '../../../proxy/upstream/dial.ts'
 
 /** Needs `service:write` on the caller. Returns undefined without a healthy endpoint, and throws if the handshake fails. */

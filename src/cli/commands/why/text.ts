@@ -1,6 +1,6 @@
 /** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
-import { visible } from '../../../lib/escaped-text.ts'
-import type { Problem } from '../../../mesh/traffic-summary.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
 import { withFlags } from '../../with-flags.ts'
 import type { ProbeReport } from './probe.ts'

@@ -4,7 +4,7 @@
  */
 import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
-import { hostPort } from '../../../lib/address.ts'
+import { hostPort } from '../../../lib/net/address.ts'
 import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'

@@ -2,7 +2,7 @@
  * Finds out which way the calls to one peer have to take, and tells the agent, which sends the sidecars that way. The direct way is open if a gateway
  * of the peer proves its identity at one of its own addresses. Without a session, a closed direct way changes nothing: the peer may be down.
  */
-import type { PeerWay } from '../../../mesh/peer-way.ts'
+import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
 

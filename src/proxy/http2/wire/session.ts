@@ -5,7 +5,7 @@
  */
 import type { Duplex } from 'node:stream'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
-import { TokenBucket } from '../../../lib/token-bucket.ts'
+import { TokenBucket } from '../../../lib/time/token-bucket.ts'
 import type { SharedBufferReader } from '../../../lib/node-internals/read-buffer.ts'
 import { readUint32 } from '../../io/uint32.ts'
 import { LinkMonitor } from '../../link/link-monitor.ts'

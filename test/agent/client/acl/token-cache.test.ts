@@ -9,7 +9,7 @@ import { MeshError } from '../../../../src/lib/errors.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { eventually } from '../../../support/until.ts'
 import { accessScene } from '../access-scene.ts'
-import { ClusterClock } from '../../../../src/lib/cluster-clock.ts'
+import { ClusterClock } from '../../../../src/lib/time/cluster-clock.ts'
 
 const logger = silentLogger()
 

@@ -11,12 +11,12 @@ import { systemClock, type Clock } from '../../../../src/lib/clock.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { createRegistry } from '../../../../src/lib/metrics.ts'
-import { NodeService } from '../../../../src/mesh/service.ts'
+import { NodeService } from '../../../../src/mesh/catalog/service.ts'
 import { heldSnapshotHeader, snapshotDigest } from '../../../../src/wire/snapshot-digest.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { TestLink } from '../../../support/server-link.ts'
 import { eventually } from '../../../support/until.ts'
-import { ClusterClock } from '../../../../src/lib/cluster-clock.ts'
+import { ClusterClock } from '../../../../src/lib/time/cluster-clock.ts'
 
 interface Line {
   kind: string

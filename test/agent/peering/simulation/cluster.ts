@@ -2,8 +2,8 @@
  * One simulated cluster: the tables, catalog and peerings of an agent as in production, over a store in memory, a simulated clock and a
  * simulated network. A crash keeps what was written and loses everything else. It has one server, or several that share a store.
  */
-import type { Peering } from '../../../../src/mesh/peering.ts'
-import { peeringServerName } from '../../../../src/mesh/sni.ts'
+import type { Peering } from '../../../../src/mesh/peering/peering.ts'
+import { peeringServerName } from '../../../../src/mesh/names/sni.ts'
 import type { CertificateAuthority } from '../../../../src/agent/ca/authority.ts'
 import { Catalog } from '../../../../src/agent/catalog/catalog.ts'
 import { putRecord } from '../../../../src/agent/catalog/commit.ts'

@@ -1,5 +1,5 @@
 /** What one of several simulated servers has besides: its place among the others, the election, and the duties of the one that leads. */
-import { splitHostPort } from '../../../../src/lib/address.ts'
+import { splitHostPort } from '../../../../src/lib/net/address.ts'
 import type { Clock } from '../../../../src/lib/clock.ts'
 import type { Logger } from '../../../../src/lib/log.ts'
 import type { Catalog } from '../../../../src/agent/catalog/catalog.ts'

@@ -2,7 +2,7 @@
  * The events of a simulation: changes by operators and services, and faults of disks and networks, each with a weight. Names and states
  * come from small pools, so that the same things change repeatedly.
  */
-import type { CheckServiceNode } from '../../../../src/mesh/service.ts'
+import type { CheckServiceNode } from '../../../../src/mesh/catalog/service.ts'
 import type { Cluster } from './cluster.ts'
 import type { Dice } from './dice.ts'
 import type { Network } from './network.ts'

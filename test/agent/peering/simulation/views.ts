@@ -2,8 +2,8 @@
  * The exported services according to the catalog, and the imported ones, as text that can be compared. The first is computed by the rules
  * of docs/consul.md, independently of the exporter under test.
  */
-import { aggregateStatus } from '../../../../src/mesh/check.ts'
-import { isTypical, type CheckServiceNode } from '../../../../src/mesh/service.ts'
+import { aggregateStatus } from '../../../../src/mesh/catalog/check.ts'
+import { isTypical, type CheckServiceNode } from '../../../../src/mesh/catalog/service.ts'
 import type { Tables } from '../../../../src/agent/catalog/tables.ts'
 import { trustDomainFor } from './cluster.ts'
 

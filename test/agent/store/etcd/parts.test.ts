@@ -3,8 +3,8 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import { Footprint } from '../../../../src/agent/store/etcd/footprint.ts'
 import { Revisions } from '../../../../src/agent/store/etcd/revisions.ts'
-import { SortedKeys } from '../../../../src/lib/sorted-keys.ts'
-import { compareUtf8 } from '../../../../src/lib/order.ts'
+import { SortedKeys } from '../../../../src/agent/lib/sorted-keys.ts'
+import { compareUtf8 } from '../../../../src/lib/collections/order.ts'
 
 const numRuns = process.env['ISTHMUS_DEEP'] === '1' ? 5000 : 200
 

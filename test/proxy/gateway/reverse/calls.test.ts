@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:tls'
 import t from 'tap'
-import { meshGatewayId } from '../../../../src/mesh/spiffe.ts'
+import { meshGatewayId } from '../../../../src/mesh/names/spiffe.ts'
 import { reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
 import { freePorts } from '../../../support/free-ports.ts'
 import {

@@ -1,0 +1,171 @@
+/** /v1/acl/policy and /v1/acl/role. */
+import { MeshError } from '../../../../lib/errors.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { AclPolicy, AclRole } from '../../../../mesh/acl/records.ts'
+import type { Reading } from '../../../catalog/tables.ts'
+import { badRequest } from '../../errors.ts'
+import { blockingRead } from '../../blocking.ts'
+import { LazyList } from '../../json-text.ts'
+import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
+import { decodeBody, uintParam } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
+import { parseRules } from '../../../../mesh/acl/rules.ts'
+
+/** In lists, policies have no rules, and missing datacenters are null. */
+function inList(policy: AclPolicy): object {
+  const { Rules: _rules, ...wire } = encode(AclPolicy, policy) as Record<string, unknown>
+  return { ...wire, Datacenters: wire['Datacenters'] ?? null }
+}
+
+async function listPolicies(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const reading = await blockingRead(call, () => acl.policies.policies())
+  return json(new LazyList(reading.value, inList), metaHeaders(reading))
+}
+
+async function listRoles(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const reading = await blockingRead(call, () => acl.policies.roles(call.query.get('policy')))
+  return json(new LazyList(reading.value, each => encode(AclRole, each)), metaHeaders(reading))
+}
+
+/** The id or name at the end of the path. */
+function named(call: Call, what: string): string {
+  if (call.rest === '') throw badRequest(`Missing ${what}`)
+  return call.rest
+}
+
+async function one<T>(
+  call: Call,
+  kind: 'policy' | 'role',
+  read: () => Reading<T | undefined>,
+): Promise<{ value: T; headers: Record<string, string> }> {
+  const reading = await blockingRead(call, read)
+  const { value } = reading
+  if (value === undefined) throw new MeshError('not-found', `Requested ${kind} does not exist: ACL not found`)
+  return { value, headers: metaHeaders(reading) }
+}
+
+async function readPolicy(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const id = named(call, 'policy ID')
+  const { value, headers } = await one(call, 'policy', () => acl.policies.policy(id))
+  return json(encode(AclPolicy, value), headers)
+}
+
+async function readPolicyNamed(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const name = named(call, 'policy Name')
+  const { value, headers } = await one(call, 'policy', () => acl.policies.policyNamed(name))
+  return json(encode(AclPolicy, value), headers)
+}
+
+async function readRole(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const id = named(call, 'role ID')
+  const { value, headers } = await one(call, 'role', () => acl.policies.role(id))
+  return json(encode(AclRole, value), headers)
+}
+
+async function readRoleNamed(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const name = named(call, 'role Name')
+  const { value, headers } = await one(call, 'role', () => acl.policies.roleNamed(name))
+  return json(encode(AclRole, value), headers)
+}
+
+/** A rule without effect may be a denial. */
+function written(policy: AclPolicy): Reply {
+  const parsed = parseRules(policy.rules)
+  return json(encode(AclPolicy, policy), noteHeader(parsed.ok ? parsed.ignored.slice(0, maxNotes).map(each => each.slice(0, 400)) : []))
+}
+
+const maxNotes = 5
+
+async function createPolicy(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
+  if (request.id !== '') throw badRequest('Cannot specify the ID when creating a new policy')
+  return written(await acl.policies.writePolicy(request))
+}
+
+async function updatePolicy(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
+  if (request.id !== '' && request.id !== call.rest) throw badRequest('Policy ID in URL and payload do not match')
+  return written(await acl.policies.writePolicy({ ...request, id: call.rest }, uintParam(call.query, 'cas')))
+}
+
+/** Creates a role without an id in the path, updates it with one. */
+async function writeRole(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const request = decodeBody(call.body, AclRole, { prefix: 'Role decoding failed', namespaceHint: true })
+  if (request.id !== '' && request.id !== call.rest) throw badRequest('Role ID in URL and payload do not match')
+  return json(encode(AclRole, await acl.policies.writeRole({ ...request, id: call.rest })))
+}
+
+async function deletePolicy(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const id = named(call, 'policy ID')
+  if (!(await acl.policies.deletePolicy(id))) throw new MeshError('not-found', 'Cannot find policy to delete')
+  return json(true)
+}
+
+async function deleteRole(call: Call): Promise<Reply> {
+  const acl = aclOf(call)
+  const id = named(call, 'role ID')
+  if (!(await acl.policies.deleteRole(id))) throw new MeshError('not-found', 'Cannot find role to delete')
+  return json(true)
+}
+
+export const aclPolicyRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/acl/policies',
+    takes: ['index', 'wait'],
+    needs: readsAcl,
+    what: 'lists policies without their rules',
+    handler: listPolicies,
+  },
+  { method: 'PUT', path: '/v1/acl/policy', body: AclPolicy, needs: writesAcl, what: 'creates a policy', handler: createPolicy },
+  {
+    method: 'GET',
+    path: '/v1/acl/policy/name/*',
+    takes: ['index', 'wait'],
+    needs: readsAcl,
+    what: 'returns a policy by name',
+    handler: readPolicyNamed,
+  },
+  {
+    method: 'GET',
+    path: '/v1/acl/policy/*',
+    takes: ['index', 'wait'],
+    needs: readsAcl,
+    what: 'returns a policy by id',
+    handler: readPolicy,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/acl/policy/*',
+    body: AclPolicy,
+    needs: writesAcl,
+    takes: ['cas'],
+    what: 'updates a policy; ?cas= only if its index is unchanged, else status 409',
+    handler: updatePolicy,
+  },
+  { method: 'DELETE', path: '/v1/acl/policy/*', needs: writesAcl, what: 'deletes a policy', handler: deletePolicy },
+  { method: 'GET', path: '/v1/acl/roles', takes: ['index', 'wait', 'policy'], needs: readsAcl, what: 'lists roles', handler: listRoles },
+  { method: 'PUT', path: '/v1/acl/role', body: AclRole, needs: writesAcl, what: 'creates a role', handler: writeRole },
+  {
+    method: 'GET',
+    path: '/v1/acl/role/name/*',
+    takes: ['index', 'wait'],
+    needs: readsAcl,
+    what: 'returns a role by name',
+    handler: readRoleNamed,
+  },
+  { method: 'GET', path: '/v1/acl/role/*', takes: ['index', 'wait'], needs: readsAcl, what: 'returns a role by id', handler: readRole },
+  { method: 'PUT', path: '/v1/acl/role/*', body: AclRole, needs: writesAcl, what: 'updates a role', handler: writeRole },
+  { method: 'DELETE', path: '/v1/acl/role/*', needs: writesAcl, what: 'deletes a role', handler: deleteRole },
+]

@@ -1,0 +1,141 @@
+/** /v1/acl: bootstrap, the tokens of the agent itself, and permission checks for tools. While access control lists are off, all of it is refused. */
+import * as z from 'zod'
+import { MeshError } from '../../../../lib/errors.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { resources, type Access, type Authorizer, type Resource } from '../../../../mesh/acl/authorizer.ts'
+import { AclToken } from '../../../../mesh/acl/records.ts'
+import { badRequest } from '../../errors.ts'
+import { empty, json, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Method, Route } from '../../route.ts'
+import { handlerDemands, needsNothing, permissions } from '../../needs.ts'
+import { aclOf, enabledAcl, readsAcl, serverAcl, writesAcl } from './acl-access.ts'
+import { aclModeRoutes, isFromHere } from './acl-mode.ts'
+import { aclLoginRoutes } from './acl-logins.ts'
+import { aclPolicyRoutes } from './acl-policies.ts'
+import { aclTemplateRoutes } from './acl-templates.ts'
+import { aclTokenRoutes } from './acl-tokens.ts'
+
+const BootstrapRequest = z.object({ bootstrapSecret: z.string().default('') })
+const AgentToken = z.object({ token: z.string().default('') })
+const Question = z.object({ resource: z.string().default(''), access: z.string().default(''), segment: z.string().optional() })
+const maxQuestions = 64
+
+/** Creates the first management token, for a client on this machine or one that brings the secret of the new token. */
+async function bootstrap(call: Call): Promise<Reply> {
+  // Once there is a management token, the reset file allows another bootstrap in every mode, even while ACLs are off.
+  const acl = serverAcl(call)
+  if (!acl.isBootstrapped) enabledAcl(call)
+  const { bootstrapSecret } =
+    call.body.length === 0 ? { bootstrapSecret: '' } : decodeBody(call.body, BootstrapRequest, { prefix: 'Request decoding failed' })
+  if (bootstrapSecret === '' && !isFromHere(call)) {
+    throw new MeshError(
+      'permission-denied',
+      'Permission denied: ACL bootstrap from another machine needs a BootstrapSecret, the UUID that becomes the secret of the new token: write it to a file and run "acl bootstrap FILE", or use a loopback address of the agent',
+    )
+  }
+  const token = await acl.bootstrap(bootstrapSecret)
+  return json({ ID: token.secretId, ...(encode(AclToken, token) as object) })
+}
+
+/** ACLs are never replicated from another cluster; the answer has the shape that tools expect. */
+function replication(call: Call): Reply {
+  aclOf(call)
+  const never = '0001-01-01T00:00:00Z'
+  return json({
+    Enabled: false,
+    Running: false,
+    SourceDatacenter: '',
+    ReplicationType: '',
+    ReplicatedIndex: 0,
+    ReplicatedRoleIndex: 0,
+    ReplicatedTokenIndex: 0,
+    LastSuccess: never,
+    LastError: never,
+    LastErrorMessage: '',
+  })
+}
+
+async function setAgentToken(call: Call): Promise<Reply> {
+  const acl = enabledAcl(call)
+  acl.setAgentToken(call.rest, decodeBody(call.body, AgentToken, { prefix: 'Request decode failed' }).token)
+  // Registers service definitions that the former token was not allowed to register.
+  await call.agent.localAgent.repair()
+  return empty()
+}
+
+function authorize(call: Call): Reply {
+  aclOf(call)
+  const questions = decodeBody(call.body, z.array(Question), { prefix: 'Failed to decode request body' })
+  if (questions.length > maxQuestions) throw badRequest(`Refusing to process more than ${maxQuestions} authorizations at once`)
+  if (questions.length === 0) return json([])
+  const { authorizer } = call.caller
+  return json(questions.map(each => ({ ...(encode(Question, each) as object), Allow: isAllowed(authorizer, each) })))
+}
+
+function isAllowed(authorizer: Authorizer, { resource, access, segment = '' }: z.infer<typeof Question>): boolean {
+  const known = resources.find(each => each === resource)
+  if (known === undefined) throw badRequest(`Invalid ACL resource requested: ${JSON.stringify(resource)}`)
+  const asked = access.toLowerCase()
+  if (known === 'key' && asked === 'write-prefix') return authorizer.allowsAll('key', 'write', segment)
+  if (!isAccess(known, asked)) throw badRequest(`Invalid access level for ${resource} resource: ${access}`)
+  return authorizer.allows(known, asked, segment)
+}
+
+function isAccess(resource: Resource, access: string): access is Access {
+  return access === 'read' || access === 'write' || (access === 'list' && resource === 'key')
+}
+
+function unknown(call: Call): never {
+  aclOf(call)
+  throw new MeshError('not-found', `there is no endpoint ${call.path}; docs/api.md lists those of /v1/acl`)
+}
+
+const methods: Method[] = ['GET', 'PUT', 'POST', 'DELETE']
+
+export const aclRoutes: Route[] = [
+  {
+    method: 'PUT',
+    path: '/v1/acl/bootstrap',
+    body: BootstrapRequest,
+    needs: needsNothing('there is no token before the first one'),
+    what: 'creates the first management token, once',
+    handler: bootstrap,
+  },
+  ...aclModeRoutes,
+  ...aclTokenRoutes,
+  ...aclPolicyRoutes,
+  ...aclTemplateRoutes,
+  ...aclLoginRoutes,
+  {
+    method: 'GET',
+    path: '/v1/acl/replication',
+    needs: needsNothing('the answer is the same for every caller'),
+    what: 'the state of ACL replication, which is always disabled',
+    handler: replication,
+  },
+  ...methods.map((method): Route => ({
+    method,
+    path: '/v1/acl/*',
+    needs: method === 'GET' ? readsAcl : writesAcl,
+    what: 'refused: no such ACL endpoint',
+    handler: unknown,
+  })),
+  {
+    method: 'PUT',
+    path: '/v1/agent/token/*',
+    body: AgentToken,
+    needs: permissions(({ agent }) => [{ resource: 'agent', access: 'write', name: agent.config.nodeName, always: true }]),
+    what: 'sets a token that the agent itself uses',
+    handler: setAgentToken,
+    agentLocal: true,
+  },
+  {
+    method: 'POST',
+    path: '/v1/internal/acl/authorize',
+    body: z.array(Question),
+    needs: handlerDemands('a valid token, whose permissions are the answer'),
+    what: 'returns the permissions of the request token',
+    handler: authorize,
+  },
+]

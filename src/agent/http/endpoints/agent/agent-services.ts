@@ -1,0 +1,160 @@
+/** /v1/agent/service(s): the services registered with this agent. */
+import { localService, registerServicePermissions } from '../catalog/registration-permissions.ts'
+import { demandAgentRoom } from '../catalog/registration-quota.ts'
+import { confineInstance } from '../catalog/remote-registration.ts'
+import { serviceCheckId } from '../../../../mesh/catalog/registration.ts'
+import type { Sidecar } from '../../../../mesh/catalog/sidecar-service.ts'
+import { MeshError } from '../../../../lib/errors.ts'
+import { NodeService, ServiceDefinition } from '../../../../mesh/catalog/service.ts'
+import type { Reading } from '../../../catalog/tables.ts'
+import { enableParam } from './agent.ts'
+import { encodeAgentService, encodeAgentServiceWithHash } from './agent-service.ts'
+import { blockUntil, hashParams } from '../../blocking.ts'
+import { badRequest } from '../../errors.ts'
+import { applyFilter } from '../../filter.ts'
+import { LazyList } from '../../json-text.ts'
+import { empty, json, noteHeader, type Reply, text } from '../../reply.ts'
+import { registrationNotes } from '../../../../mesh/validation/registration-notes.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { filtered, handlerDemands, permission } from '../../needs.ts'
+
+async function services(call: Call): Promise<Reply> {
+  const { localAgent, config } = call.agent
+  const readable = call.caller.only([...localAgent.services().values()], each => call.caller.may('service', 'read', each.service))
+  const selected = await applyFilter(call.query, NodeService, readable)
+  return json(
+    new LazyList(
+      selected,
+      service => encodeAgentService(service, config),
+      service => service.id,
+    ),
+  )
+}
+
+/** With `?hash=`, waits until the ContentHash differs from it. */
+async function service(call: Call): Promise<Reply> {
+  const { localAgent, config } = call.agent
+  const tables = call.unfiltered
+  const { hash, waitMs } = hashParams(call)
+  const read = (): Reading<ReturnType<typeof encodeAgentServiceWithHash> | undefined> => {
+    const found = localAgent.service(call.rest)
+    if (found) call.caller.demand('service', 'read', found.service)
+    return { ...tables.nodeServices(config.nodeName), value: found && encodeAgentServiceWithHash(found, config) }
+  }
+  const changed = (reading: ReturnType<typeof read>) => hash === '' || reading.value?.hash !== hash
+  const reading = await blockUntil(call, read, changed, waitMs)
+  if (!reading.value) return text(`unknown service ID: ${call.rest}`, 404)
+  return json(await withEnvoyKeys(reading.value.wire, call), { 'X-Consul-Contenthash': reading.value.hash })
+}
+
+interface Registered {
+  Kind?: string
+  Proxy?: { Config?: object }
+}
+
+/** `consul connect envoy` makes its bootstrap from this answer, so a proxy gets the keys `envoy_*` of proxy-defaults. */
+async function withEnvoyKeys(service: Registered, call: Call): Promise<Registered> {
+  const central = service.Kind ? Object.entries((await call.agent.centralConfig(call.token)) ?? {}) : []
+  const keys = central.filter(([name]) => name.startsWith('envoy_'))
+  return keys.length === 0
+    ? service
+    : { ...service, Proxy: { ...service.Proxy, Config: { ...Object.fromEntries(keys), ...service.Proxy?.Config } } }
+}
+
+async function register(call: Call): Promise<Reply> {
+  const definition = decodeBody(call.body, ServiceDefinition, { prefix: 'Request decode failed' })
+  const { localAgent, config } = call.agent
+  const authorize = () => call.caller.demandAll(registerServicePermissions(definition, localAgent, config.nodeName))
+  authorize()
+  const replace = call.query.get('replace-existing-checks')
+  const replaceExistingChecks = call.query.has('replace-existing-checks') && (replace === '' || replace === 'true')
+  const leftNotes: string[] = []
+  const onLeftChecks = (ids: string[]) => leftNotes.push(...ids.slice(0, maxLeftChecks).map(leftCheckNote))
+  const confine = (instance: Sidecar) => {
+    const { service: own, checks } = instance
+    demandAgentRoom(
+      call,
+      own,
+      checks.map((_, i) => serviceCheckId(own.id, checks, i)),
+    )
+    return confineInstance(call, instance)
+  }
+  await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize, confine, onLeftChecks })
+  return empty(noteHeader([...registrationNotes(definition, config.datacenter), ...leftNotes]))
+}
+
+const maxLeftChecks = 3
+
+function leftCheckNote(id: string): string {
+  return `its earlier check ${JSON.stringify(id)} remains and affects its health; to remove it, deregister the service first, or use ?replace-existing-checks`
+}
+
+function known(call: Call): string {
+  if (call.rest === '') throw badRequest('Missing service ID')
+  if (call.agent.localAgent.service(call.rest)) return call.rest
+  const id = JSON.stringify(call.rest)
+  throw new MeshError('not-found', `Unknown service ID ${id}. Ensure that the service ID is passed, not the service name.`)
+}
+
+async function deregister(call: Call): Promise<Reply> {
+  await call.agent.localAgent.deregisterService(known(call))
+  return empty()
+}
+
+async function maintenance(call: Call): Promise<Reply> {
+  if (call.rest === '') throw badRequest('Missing service ID')
+  const enable = enableParam(call.query)
+  await call.agent.localAgent.setServiceMaintenance(known(call), enable, call.query.get('reason') || undefined)
+  return empty()
+}
+
+export const agentServiceRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/agent/services',
+    needs: filtered,
+    takes: ['filter'],
+    what: 'returns the services of this agent by id',
+    handler: services,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/agent/service/*',
+    needs: permission('service', 'read', localService),
+    takes: ['hash', 'wait'],
+    what: 'returns a service of this agent; ?hash= waits for a change',
+    handler: service,
+    agentLocal: true,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/agent/service/register',
+    needs: handlerDemands(
+      'service:write for the service, for the one it replaces, and for the one it is a proxy of; write for the owner of each check that it replaces',
+    ),
+    takes: ['replace-existing-checks'],
+    body: ServiceDefinition,
+    what: 'registers a service with its sidecar and checks',
+    handler: register,
+    agentLocal: true,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/agent/service/deregister/*',
+    needs: permission('service', 'write', localService),
+    what: 'deregisters a service',
+    handler: deregister,
+    agentLocal: true,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/agent/service/maintenance/*',
+    needs: permission('service', 'write', localService),
+    takes: ['enable', 'reason'],
+    what: 'switches the maintenance mode of a service',
+    handler: maintenance,
+    agentLocal: true,
+  },
+]

@@ -1,0 +1,210 @@
+/** /v1/agent: information about this agent. Responses contain no secrets. */
+import { arch, cpus, platform } from 'node:os'
+import { badRequest } from '../../errors.ts'
+import { partitionMember } from './agent-service.ts'
+import { clientMember, Member, members, ownMember } from '../operator/members.ts'
+import { metrics, metricsStream } from './metrics.ts'
+import { consulVersion } from '../../parts.ts'
+import { empty, json, type Reply } from '../../reply.ts'
+import { parseBool, type Query } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { ownCoordinate } from '../catalog/coordinate.ts'
+import { addressOf, leaderAddress, serverAddress, serverPort } from '../operator/status.ts'
+import { filtered, needsNothing, ownNode, permission } from '../../needs.ts'
+
+/** Consul's placeholder for an unknown build date. */
+const buildDate = '1970-01-01T00:00:01Z'
+function self(call: Call): Reply {
+  const { config, localAgent } = call.agent
+  const { isServer } = config
+  const ports = config.ports
+  const checks = [...localAgent.checks().values()]
+  // `consul connect envoy` prefers the port with TLS, which at a server serves Envoys only under ACLs.
+  const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined || !isServer ? (ports.grpcTls ?? -1) : -1 }
+  const hasGrpc = ports.grpc !== undefined || ports.grpcTls !== undefined
+  return json({
+    Config: {
+      Datacenter: config.datacenter,
+      PrimaryDatacenter: config.datacenter,
+      NodeName: config.nodeName,
+      NodeID: config.nodeId,
+      ...partitionMember(config),
+      Revision: '',
+      Server: isServer,
+      Version: consulVersion,
+      BuildDate: buildDate,
+    },
+    DebugConfig: debugConfig(call),
+    Coord: ownCoordinate(call),
+    Member: encode(Member, isServer ? ownMember(call) : clientMember(call)),
+    Stats: {
+      agent: {
+        check_monitors: String(checks.filter(check => check.type !== 'ttl' && check.type !== '').length),
+        check_ttls: String(checks.filter(check => check.type === 'ttl').length),
+        checks: String(checks.length),
+        services: String(localAgent.services().size),
+      },
+      build: { prerelease: '', revision: '', version: consulVersion, version_metadata: `isthmus ${config.version}` },
+      runtime: { arch: arch(), cpu_count: String(cpus().length), os: platform(), version: `node ${process.version}` },
+      ...(isServer ? serverStats(call) : clientStats(call)),
+    },
+    Meta: { 'consul-network-segment': '', 'consul-version': consulVersion, ...config.nodeMeta },
+    ...(hasGrpc
+      ? {
+          xDS: {
+            SupportedProxies: { envoy: ['1.26.6', '1.25.11', '1.24.12', '1.23.12'] },
+            Port: ports.grpc ?? ports.grpcTls,
+            Ports: grpc,
+          },
+        }
+      : {}),
+  })
+}
+
+function serverStats(call: Call): object {
+  const { acl, tables, roster, servers } = call.agent
+  const list = servers.list().value
+  const configuration = list.map(each => `{Suffrage:Voter ID:${each.id} Address:${addressOf(call, each)}}`).join(' ')
+  return {
+    consul: {
+      acl: acl.mode === 'off' ? 'disabled' : 'enabled',
+      bootstrap: String(servers.isAlone),
+      known_datacenters: '1',
+      leader: String(servers.isLeading),
+      leader_addr: leaderAddress(call),
+      server: 'true',
+    },
+    raft: {
+      applied_index: String(tables.revision),
+      commit_index: String(tables.revision),
+      num_peers: String(list.length - 1),
+      state: servers.isLeading ? 'Leader' : 'Follower',
+      ...(!servers.isAlone && {
+        last_contact: servers.isLeading ? '0' : `${Math.round(servers.lagMs)}ms`,
+        latest_configuration: `[${configuration}]`,
+      }),
+    },
+    serf_lan: { members: String(1 + roster.list().length) },
+    serf_wan: { members: String(list.length) },
+  }
+}
+
+/** An agent on another host knows its servers, and no other members. */
+function clientStats({ agent }: Call): object {
+  const problem = agent.storeProblem?.()
+  return {
+    consul: { acl: agent.acl.mode === 'off' ? 'disabled' : 'enabled', known_servers: '1', server: 'false' },
+    ...(problem !== undefined && { store: { problem } }),
+  }
+}
+
+/** Only settings that known clients read. Never add directories, keys or tokens. */
+function debugConfig(call: Call): unknown {
+  const { config, acl } = call.agent
+  const { ports, advertiseAddr } = config
+  return {
+    ACLsEnabled: acl.mode !== 'off',
+    ACLResolverSettings: {
+      ACLDefaultPolicy: acl.defaultPolicy,
+      ACLsEnabled: acl.mode !== 'off',
+      Datacenter: config.datacenter,
+      NodeName: config.nodeName,
+    },
+    AdvertiseAddrLAN: advertiseAddr,
+    ConnectEnabled: config.connectEnabled,
+    Datacenter: config.datacenter,
+    DefaultIntentionPolicy: acl.defaultIntentionPolicy,
+    DevMode: config.dev,
+    // `consul debug` wants to know whether it may ask for profiles of Go.
+    EnableDebug: false,
+    DNSDomain: `${config.domain}.`,
+    DNSPort: ports.dns ?? -1,
+    GRPCPort: ports.grpc ?? -1,
+    GRPCTLSPort: ports.grpcTls ?? -1,
+    HTTPPort: ports.http ?? -1,
+    NodeID: config.nodeId,
+    NodeMeta: config.nodeMeta,
+    NodeName: config.nodeName,
+    PeeringEnabled: config.peeringEnabled,
+    PrimaryDatacenter: config.datacenter,
+    SerfAdvertiseAddrLAN: `tcp://${serverAddress(call)}`,
+    SerfAdvertiseAddrWAN: `tcp://${serverAddress(call)}`,
+    ServerMode: config.isServer,
+    ServerPort: serverPort(call),
+    Version: consulVersion,
+  }
+}
+
+function version(): Reply {
+  return json({ SHA: '', BuildDate: buildDate, HumanVersion: consulVersion, FIPS: '' })
+}
+
+/** The required boolean `?enable=`. */
+export function enableParam(query: Query): boolean {
+  if (query.get('enable') === '') throw badRequest('Missing value for enable')
+  const enable = parseBool(query.get('enable'))
+  if (enable === undefined) throw badRequest(`Invalid value for enable: ${JSON.stringify(query.get('enable'))}`)
+  return enable
+}
+
+async function maintenance(call: Call): Promise<Reply> {
+  await call.agent.localAgent.setNodeMaintenance(enableParam(call.query), call.query.get('reason') || undefined)
+  return empty()
+}
+
+export const agentRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/agent/self',
+    needs: permission('agent', 'read', ownNode),
+    what: 'returns the configuration and state of this agent',
+    handler: self,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/agent/version',
+    needs: needsNothing('the version is public'),
+    what: 'returns the version of the API',
+    handler: version,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/agent/members',
+    needs: filtered,
+    takes: ['wan', 'segment', 'filter'],
+    what: 'lists the members of the cluster: the servers, and the nodes whose agents joined it',
+    handler: members,
+    agentLocal: true,
+    relayed: true,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/agent/maintenance',
+    needs: permission('node', 'write', ownNode),
+    takes: ['enable', 'reason'],
+    what: 'switches the maintenance mode of this node',
+    handler: maintenance,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/agent/metrics',
+    needs: permission('agent', 'read', ownNode),
+    takes: ['format'],
+    what: 'returns metrics as JSON; ?format=prometheus for Prometheus text',
+    handler: metrics,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/agent/metrics/stream',
+    needs: permission('agent', 'read', ownNode),
+    what: 'returns metrics as JSON every ten seconds',
+    handler: metricsStream,
+    agentLocal: true,
+    plain: true,
+  },
+]

@@ -1,0 +1,79 @@
+/**
+ * Confines what another host registers at this agent without `node:write`. The agent and the proxies of its host can reach apps on loopback, and
+ * must not do so on the registrant's behalf: they may connect only to the address that the request came from.
+ */
+import { isIP } from 'node:net'
+import { hostOfUrl, splitHostPort } from '../../../../lib/net/address.ts'
+import { MeshError } from '../../../../lib/errors.ts'
+import { isOwnAddress, isSameAddress } from '../../../../lib/net/own-addresses.ts'
+import { isObject } from '../../../../lib/shape.ts'
+import type { CheckDefinition } from '../../../../mesh/catalog/check.ts'
+import { isScriptCheck } from '../../../../mesh/catalog/registration.ts'
+import type { NodeService } from '../../../../mesh/catalog/service.ts'
+import { dialAddress, type Sidecar } from '../../../../mesh/catalog/sidecar-service.ts'
+import { registrantOf, withAddressMark, type Registrant } from '../../registrant.ts'
+import type { Call } from '../../route.ts'
+import { writeNode } from './registration-permissions.ts'
+
+/** Returns what is stored of an instance and its checks. Throws `permission-denied` for one that would reach beyond the registrant. */
+export function confineInstance(call: Call, { service: given, checks }: Sidecar): Sidecar {
+  const { nodeName, advertiseAddr } = call.agent.config
+  const registrant = registrantOf(call, nodeName)
+  const service = withAddressMark(given, advertiseAddr, registrant)
+  if (registrant.hasNodeWrite || registrant.isLocal) return { service, checks }
+  const isHere = service.kind === 'connect-proxy' && (service.address === '' || isOwnAddress(service.address))
+  const problem = isHere && problemOfSidecar(service, registrant, call)
+  if (problem) refuse(call, registrant, `its sidecar would run on the agent's host with ${problem}; set Address to where the sidecar runs`)
+  // The agent has chosen the port of such a sidecar.
+  const isOfListener = (check: CheckDefinition) =>
+    isHere && check.tcp === dialAddress(service, advertiseAddr) && hasOnly(check, ['name', 'tcp', 'intervalMs'])
+  return {
+    service: service.kind && !isHere ? { ...service, runsElsewhere: true } : service,
+    checks: checks.map(check => (isOfListener(check) ? check : confineCheck(call, check))),
+  }
+}
+
+/** Host names and redirects are checked at each run (checks/confinement.ts). */
+export function confineCheck(call: Call, check: CheckDefinition): CheckDefinition {
+  const registrant = registrantOf(call, call.agent.config.nodeName)
+  if (registrant.hasNodeWrite || registrant.isLocal) return check
+  if (isScriptCheck(check)) refuse(call, registrant, "its check would run a program on the agent's host; use an HTTP or TTL check")
+  for (const host of hostsOf(check)) {
+    const mayLeadThere =
+      isIP(host) === 0 ? !['', 'localhost'].includes(host) && registrant.address !== '' : isSameAddress(host, registrant.address)
+    if (!mayLeadThere)
+      refuse(
+        call,
+        registrant,
+        `its check would connect to ${host || 'localhost'}; use the address that the request comes from, or a TTL check`,
+      )
+  }
+  return { ...check, confinedTo: registrant.address }
+}
+
+function hostsOf({ http, tcp, udp, grpc, h2ping }: CheckDefinition): string[] {
+  const hosts = [tcp, udp, grpc?.split('/')[0], h2ping].flatMap(each => splitHostPort(each ?? '')?.host ?? [])
+  return http && URL.canParse(http) ? [hostOfUrl(http), ...hosts] : hosts
+}
+
+/** Lists the fields that are harmless, so that a new one is refused by default. */
+function problemOfSidecar({ proxy, port = 0, socketPath }: NodeService, { address }: Registrant, { agent }: Call): string | undefined {
+  const { localServiceAddress = '127.0.0.1', mode, ...rest } = proxy
+  if (!isSameAddress(localServiceAddress, address)) return `the app at ${localServiceAddress}`
+  if (socketPath || !agent.localAgent.isSidecarPort(port)) return 'a port or socket that the agent has not chosen'
+  const isPlain =
+    mode !== 'transparent' && hasOnly(rest, ['destinationServiceName', 'destinationServiceId', 'localServicePort', 'meshGateway'])
+  return isPlain ? undefined : 'upstreams, exposed paths or other settings'
+}
+
+/** Consul's clients send empty values for what is not set. */
+function hasOnly(members: object, allowed: readonly string[]): boolean {
+  const isEmpty = (value: unknown): boolean => !value || (Array.isArray(value) ? value.length === 0 : isObject(value) && hasOnly(value, []))
+  return Object.entries(members).every(([name, value]) => allowed.includes(name) || isEmpty(value))
+}
+
+function refuse({ caller, agent }: Call, { address }: Registrant, problem: string): never {
+  const { message } = caller.refusal([writeNode(agent.config.nodeName)])!
+  const from = address ? `another host (${address})` : 'a proxy, which hides its address'
+  throw new MeshError('permission-denied', `${message}, which this registration needs: it comes from ${from}, and ${problem}`)
+}

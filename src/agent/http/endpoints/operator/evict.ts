@@ -1,0 +1,233 @@
+/** POST /v1/isthmus/evict: removes a stray workload or host, with the tokens that would let it return. Its certificates stay valid, and the report says until when. */
+import { MeshError } from '../../../../lib/errors.ts'
+import { shellWord } from '../../../../lib/text/shell-word.ts'
+import type { AclToken } from '../../../../mesh/acl/records.ts'
+import type { OpenAccess } from '../../../../mesh/validation/open-access.ts'
+import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
+import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
+import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../catalog/liveness-check.ts'
+import { currentActor } from '../../../audit/actor.ts'
+import {
+  admittedBy,
+  agentlessNodes,
+  certificateAccess,
+  enrolledDescription,
+  identitiesOf,
+  unreachedAgents,
+} from '../../access/credentials.ts'
+import { confirmChange, proxyStreams } from '../../access/enforcement.ts'
+import { servicesOn } from '../../access/nodes.ts'
+import { partsOf, reportOf, viewerOf } from '../../access/report.ts'
+import { accessRules } from '../../access/rules.ts'
+import { badRequest } from '../../errors.ts'
+import { permissions } from '../../needs.ts'
+import { json, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { aclOf } from '../acl/acl-access.ts'
+
+/** A token in use on a node. */
+interface Use {
+  node: string
+  accessorId: string
+  service?: string
+}
+
+interface Eviction {
+  joinToken?: string | undefined
+  tokens: AclToken[]
+  nodes: string[]
+}
+
+const envoyConnections = {
+  Text: 'an Envoy keeps the connections that it has to an evicted workload.',
+  Advice: 'To end them, restart that Envoy.',
+}
+
+async function evict(call: Call): Promise<Reply> {
+  const { name, dryRun } = decodeBody(call.body, EvictRequest, { prefix: 'Request decode failed' })
+  const { agent, unfiltered: tables } = call
+  if (!agent.resolver.deniesByDefault)
+    throw badRequest('an evicted workload could register again at once, because ACLs do not deny by default; see isthmus acl mode')
+  const { streams } = await proxyStreams(partsOf(call), { revision: 0, services: ['*'], meshGateways: true })
+  const agentless = await agentlessNodes(call)
+  const uses: Use[] = [...agentless, ...streams]
+  const { joinToken, tokens, nodes } = await evictionOf(call, name, agentless, uses)
+  if (tokens.some(each => each.accessorId === call.caller.accessorId))
+    throw badRequest('this would delete the token of the request; use another one')
+  const Removed = [
+    ...(joinToken ? [`join token ${joinToken}`] : []),
+    ...tokens.map(each => `token ${each.accessorId}${identitiesOf(each).length > 0 ? ` (service ${identitiesOf(each).join(', ')})` : ''}`),
+    ...nodes.map(node => `node ${node}`),
+  ]
+  if (dryRun) return json({ Removed } satisfies Removal)
+
+  const registered = (await Promise.all(nodes.map(node => servicesOn(call, node)))).flat()
+  const members = [...agent.roster.list(), ...agent.roster.absent()].filter(each => nodes.includes(each.name))
+  const by = viewerOf(call)
+  const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
+  // The evicted proxies themselves are refused, as intended.
+  const concerned = { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 }
+  const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
+  // Credentials first, or the workload would register again.
+  if (joinToken) await agent.nodes.joinTokens.revoke(joinToken)
+  for (const { accessorId } of tokens) await aclOf(call).tokens.delete(accessorId)
+  // Callers drain the connections to a removed instance, unless they have seen it as lost.
+  const lost = { ...livenessCheck(false), name: proxyLivenessName, output: 'The node is being evicted' }
+  const present = nodes.filter(node => tables.node(node).value)
+  if (present.length > 0) await agent.catalog.change({ register: present.map(node => ({ node, skipNodeUpdate: true, check: lost })) })
+  const marked = await confirm()
+  for (const { id } of members) await agent.roster.forceLeave(id, true)
+  for (const node of nodes) {
+    await agent.catalog.deregister({ node })
+    await agent.lostProxies.forget(node)
+  }
+  // The report below replaces the general one.
+  currentActor()?.changes?.splice(0)
+
+  const isDeleted = (accessorId: string) => tokens.some(each => each.accessorId === accessorId)
+  const ways = await waysBack(
+    call,
+    uses.filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
+    members,
+  )
+  const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
+  const open = [
+    ...ways,
+    ...idleEnrolments(call, tokens, uses),
+    ...stranded.map(({ node, service, proxyId }) => ({
+      Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
+      Advice: `Give it another token, or run there: isthmus services deregister --id ${shellWord(tables.serviceOf(node, proxyId)?.proxy.destinationServiceId || proxyId)}`,
+    })),
+    ...(await certificateAccess(call, 'it', [...registered, ...tokens.flatMap(identitiesOf)], accessRules(tables, agent.acl, by))),
+  ]
+  const removed = await confirm()
+  const report = reportOf(
+    removed.confirmed,
+    [...marked.unconfirmed, ...removed.unconfirmed, ...unreachedAgents(call)],
+    [...open, ...(removed.envoys.length > 0 ? [envoyConnections] : [])],
+  )
+  // A peer sends new requests over the connections that a gateway keeps.
+  const isReached = stranded.length > 0 || (registered.length > 0 && removed.envoys.some(each => each.kind === 'mesh-gateway'))
+  const IsEnforced = report.IsEnforced && !isReached && !ways.some(each => each.isCertain)
+  return json({ Removed, Access: { ...report, IsEnforced } } satisfies Removal)
+}
+
+async function evictionOf(call: Call, name: string, agentless: readonly Use[], uses: readonly Use[]): Promise<Eviction> {
+  const { agent, unfiltered: tables } = call
+  const { tokens } = aclOf(call)
+  const nodesOf = (accessors: readonly string[]) => agentless.filter(each => accessors.includes(each.accessorId)).map(each => each.node)
+  const member = [...agent.roster.list(), ...agent.roster.absent()].find(
+    each => isSameName(each.name, name) || each.id === name.toLowerCase(),
+  )
+  if (member?.isServer || isSameName(name, agent.config.nodeName)) throw badRequest(`${name} is a server; to remove one, see isthmus leave`)
+  const inCatalog = tables.node(name).value
+  const node =
+    member?.name ?? (inCatalog && isProxyNode(inCatalog) ? inCatalog.node : agentless.find(each => isSameName(each.node, name))?.node)
+  if (node !== undefined) return { tokens: tokensOfNodes(call, [node], uses), nodes: [node] }
+  const token = name.length === 36 ? tokens.read(name).value : undefined
+  if (token || nodesOf([name]).length > 0) return { tokens: token ? [token] : [], nodes: nodesOf([token?.accessorId ?? name]) }
+  const joinToken = (await agent.nodes.joinTokens.list()).find(each => each.id === name)?.id
+  const admitted = admittedBy(call, name)
+  const hosts = admitted.nodes.map(each => each.name)
+  if (joinToken || admitted.tokens.length + hosts.length > 0)
+    return {
+      joinToken,
+      tokens: [...admitted.tokens, ...tokensOfNodes(call, hosts, uses)],
+      nodes: [...hosts, ...nodesOf(admitted.tokens.map(each => each.accessorId))],
+    }
+  throw new MeshError(
+    'not-found',
+    `${name} is no node with an agent or a proxy, no accessor of a token, and no join token; see isthmus catalog nodes`,
+  )
+}
+
+/** Only tokens that have nothing but identities: one with policies may be an operator's. Throws if another node uses one of them. */
+function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[]): AclToken[] {
+  const names = new Set(nodes.map(nameKey))
+  const used = new Set(uses.filter(each => names.has(nameKey(each.node))).map(each => each.accessorId))
+  const isOfNodes = ({ accessorId, nodeIdentities = [] }: AclToken) =>
+    used.has(accessorId) || nodeIdentities.some(each => names.has(nameKey(each.nodeName)))
+  const hasOnlyIdentities = (token: AclToken) =>
+    !token.policies?.length &&
+    !token.roles?.length &&
+    (token.templatedPolicies ?? []).every(each => each.templateName === 'builtin/service') &&
+    identitiesOf(token).length + (token.nodeIdentities?.length ?? 0) > 0
+  const found = aclOf(call)
+    .tokens.list({})
+    .value.filter(each => isOfNodes(each) && hasOnlyIdentities(each))
+  for (const { accessorId, nodeIdentities = [] } of found) {
+    const others = [
+      ...uses.filter(each => each.accessorId === accessorId).map(each => each.node),
+      ...nodeIdentities.map(each => each.nodeName),
+    ].filter(each => !names.has(nameKey(each)))
+    if (others.length > 0)
+      throw new MeshError(
+        'conflict',
+        `the token ${accessorId} is also used on ${[...new Set(others)].slice(0, 10).join(', ')}. Give these a token of their own first, or evict all that use it: isthmus evict ${accessorId}`,
+      )
+  }
+  return found
+}
+
+/** A workload that has enrolled more than once keeps its earlier tokens, and nothing ties them to its node. */
+function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly Use[]): OpenAccess[] {
+  const services = new Set(deleted.flatMap(identitiesOf))
+  const used = new Set(uses.map(each => each.accessorId))
+  return aclOf(call)
+    .tokens.list({})
+    .value.filter(each => each.description.startsWith(enrolledDescription('')) && !used.has(each.accessorId))
+    .flatMap(token => {
+      const same = identitiesOf(token).filter(each => services.has(each))
+      const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
+      return same.length > 0 ? [{ Text, Advice: `To end it: isthmus evict ${token.accessorId}` }] : []
+    })
+}
+
+/** The credentials that stay with an evicted node. `isCertain`: it has them. */
+async function waysBack(
+  call: Call,
+  kept: readonly Use[],
+  members: readonly { name: string; joinToken?: string | undefined }[],
+): Promise<(OpenAccess & { isCertain: boolean })[]> {
+  const valid = kept.filter(each => each.accessorId.length === 36 && aclOf(call).tokens.read(each.accessorId).value)
+  const usable =
+    members.length > 0
+      ? (await call.agent.nodes.joinTokens.list()).filter(each => each.used < each.uses && each.expiresAt > Date.now())
+      : []
+  return [
+    ...valid.map(({ node, accessorId }) => ({
+      Text: `${node} has the token ${accessorId}, and can register again with it. It was not deleted, because it has policies or roles.`,
+      Advice: `To end it: isthmus evict ${accessorId}`,
+      isCertain: true,
+    })),
+    ...members.flatMap(({ name, joinToken }) => [
+      ...(usable.some(each => each.id === joinToken)
+        ? [
+            {
+              Text: `${name} can join again with the join token ${joinToken}.`,
+              Advice: `To end it: isthmus join-token revoke ${joinToken}`,
+              isCertain: true,
+            },
+          ]
+        : []),
+      {
+        Text: `${name} may store tokens that no connected proxy used${joinToken ? '' : ', and the key or token with which it joined'}.`,
+        Advice: `Find those of its services with isthmus acl token list, and evict each accessor${joinToken ? '' : '; change encrypt if it had that key'}.`,
+        isCertain: false,
+      },
+    ]),
+  ]
+}
+
+export const evictRoute: Route = {
+  method: 'POST',
+  path: evictPath,
+  needs: permissions(() => [
+    { resource: 'acl', access: 'write', always: true },
+    { resource: 'operator', access: 'write' },
+  ]),
+  body: EvictRequest,
+  what: 'removes a workload or host with its tokens, and reports until when its certificates stay valid',
+  handler: evict,
+}

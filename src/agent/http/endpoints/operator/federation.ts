@@ -1,0 +1,61 @@
+/** Federation states, with which Consul connects datacenters. Here there is only the agent's own; peerings are separate. */
+import { blockingRead } from '../../blocking.ts'
+import { json, metaHeaders, type Reply, text } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+import { queryMeta } from '../kv/txn.ts'
+import { filtered, permission } from '../../needs.ts'
+
+/** Federation states never change. */
+const index = 1
+
+function stateOf(call: Call): unknown {
+  const { datacenter, startedAt } = call.agent.config
+  return { Datacenter: datacenter, UpdatedAt: startedAt, PrimaryModifyIndex: index, CreateIndex: index, ModifyIndex: index }
+}
+
+/** A blocking query waits for its full time. */
+async function headers(call: Call): Promise<Record<string, string>> {
+  return metaHeaders(await blockingRead(call, () => ({ value: undefined, index, topics: [] })))
+}
+
+async function one(call: Call): Promise<Reply> {
+  if (call.rest === '') return text('Missing datacenter name', 400)
+  const meta = await headers(call)
+  if (call.rest !== call.agent.config.datacenter) return text('', 404, meta)
+  return json({ State: stateOf(call), ...queryMeta('', index) }, meta)
+}
+
+async function all(call: Call): Promise<Reply> {
+  return json([stateOf(call)], await headers(call))
+}
+
+async function meshGateways(call: Call): Promise<Reply> {
+  return json({}, await headers(call))
+}
+
+export const federationRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/internal/federation-states',
+    needs: permission('operator', 'read'),
+    takes: ['index', 'wait'],
+    what: 'lists federated datacenters: only this one',
+    handler: all,
+  },
+  {
+    method: 'GET',
+    path: '/v1/internal/federation-states/mesh-gateways',
+    needs: filtered,
+    takes: ['index', 'wait'],
+    what: 'lists gateways between federated datacenters: always empty',
+    handler: meshGateways,
+  },
+  {
+    method: 'GET',
+    path: '/v1/internal/federation-state/*',
+    needs: permission('operator', 'read'),
+    takes: ['index', 'wait'],
+    what: 'returns a federated datacenter',
+    handler: one,
+  },
+]

@@ -1,0 +1,114 @@
+/** /v1/operator/join-token: tokens with which agents of other hosts join this cluster, or workloads enrol. Only the answer to a creation contains a secret. */
+import * as z from 'zod'
+import { isEarly } from '../../../../lib/time/expiry.ts'
+import { duration } from '../../../../lib/shape.ts'
+import { AclToken } from '../../../../mesh/acl/records.ts'
+import { storedIdentities } from '../../../acl/grants.ts'
+import type { JoinToken } from '../../../members/join-tokens.ts'
+import { badRequest } from '../../errors.ts'
+import { permission } from '../../needs.ts'
+import { empty, json, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { partitionMember } from '../agent/agent-service.ts'
+import { enrolRoute } from '../proxies/enrolment.ts'
+
+const CreateRequest = z.object({
+  ttlMs: duration('TTL').optional(),
+  uses: z.number().int().optional(),
+  node: z.string().max(256).optional(),
+  services: z.array(z.string()).max(64).optional(),
+})
+
+/** The join token of a workload is exchanged for an ACL token. */
+const writeAcl = { resource: 'acl', access: 'write', always: true } as const
+
+async function create(call: Call): Promise<Reply> {
+  const request = decodeBody(call.body, CreateRequest, { prefix: 'Request decode failed' })
+  const { nodes } = call.agent
+  const workload = request.services && workloadOf(request.services, call)
+  if (workload === undefined) await nodes.open()
+  const { text, token } = await nodes.joinTokens.create({ ...request, workload })
+  return json({ JoinToken: text, ...shown(token, call) })
+}
+
+function workloadOf(services: string[], { agent, caller }: Call): { services: string[]; address: string } {
+  caller.demandAll([writeAcl])
+  if (services.length === 0) throw badRequest('Services is empty: name a service, or leave it out for a token that admits an agent')
+  storedIdentities(AclToken.parse({ serviceIdentities: services.map(serviceName => ({ serviceName })) }), 'token', false)
+  const address = agent.config.httpsAddress
+  if (address === undefined || agent.acl.mode === 'off')
+    throw badRequest('enrolment needs ACLs and the HTTPS API: start the server with --secure --client ADDRESS')
+  return { services, address }
+}
+
+async function list(call: Call): Promise<Reply> {
+  return json((await call.agent.nodes.joinTokens.list()).map(token => shown(token, call)))
+}
+
+async function revoke(call: Call): Promise<Reply> {
+  await call.agent.nodes.joinTokens.revoke(call.params['id'] ?? '')
+  return empty()
+}
+
+async function reinstate(call: Call): Promise<Reply> {
+  const { nodes } = call.agent
+  const token = await nodes.joinTokens.reinstate(call.params['id'] ?? '', ({ services }) => services && call.caller.demandAll([writeAcl]))
+  await nodes.openIfNeeded()
+  return json(shown(token, call))
+}
+
+function shown({ id, node, services, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): object {
+  const date = (ms: number) => new Date(ms).toISOString()
+  return {
+    ID: id,
+    Node: services ? '' : node,
+    ...(services && { Services: services }),
+    Uses: uses,
+    Used: used,
+    CreateTime: date(createdAt),
+    ExpirationTime: date(expiresAt),
+    ...(hasExpired && isEarly(expiresAt, Date.now()) && { ExpiredEarly: true }),
+    ...partitionMember(agent.config),
+  }
+}
+
+/** Otherwise one who has taken over a node could let more agents join, and keep them when that node is removed. */
+const localOnly = 'Permission denied: unless ACLs deny by default, join tokens are managed on a server; run this command there'
+
+export const joinTokenRoutes: Route[] = [
+  enrolRoute,
+  {
+    method: 'POST',
+    path: '/v1/operator/join-token',
+    needs: permission('operator', 'write'),
+    body: CreateRequest,
+    what: 'creates a token with which agents of other hosts join this cluster',
+    handler: create,
+    localOnly,
+    plain: true,
+  },
+  {
+    method: 'GET',
+    path: '/v1/operator/join-tokens',
+    needs: permission('operator', 'read'),
+    what: 'lists the join tokens, without their secrets',
+    handler: list,
+  },
+  {
+    method: 'DELETE',
+    path: '/v1/operator/join-token/:id',
+    needs: permission('operator', 'write'),
+    what: 'revokes a join token, and reports the nodes and tokens that it has admitted',
+    handler: revoke,
+    localOnly,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/operator/join-token/:id/reinstate',
+    needs: permission('operator', 'write'),
+    what: 'makes a join token that a wrong clock expired valid again; that of a workload also needs acl:write',
+    handler: reinstate,
+    localOnly,
+  },
+]

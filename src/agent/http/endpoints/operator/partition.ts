@@ -1,0 +1,108 @@
+/** /v1/partition(s): the admin partitions of the cluster. A token without operator:read sees only those in which it has rights. */
+import * as z from 'zod'
+import { MeshError } from '../../../../lib/errors.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { Partition } from '../../../../mesh/names/partition.ts'
+import { missingPartition, type PartitionRecords } from '../../../catalog/partition-records.ts'
+import type { Reading } from '../../../catalog/tables.ts'
+import { blockingRead } from '../../blocking.ts'
+import { badRequest } from '../../errors.ts'
+import { filtered, handlerDemands, permission } from '../../needs.ts'
+import { mayEnter } from '../../partition-choice.ts'
+import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+
+/** Clients send back what they have read. There is no gossip to disable. */
+const Request = Partition.extend({ deletedAt: z.string().nullable().optional(), disableGossip: z.boolean().optional() })
+const decoding = { prefix: 'Partition decoding failed' } as const
+
+function recordsOf(call: Call): PartitionRecords {
+  return call.agent.partitions!.records
+}
+
+function seesAll({ caller }: Call): boolean {
+  return caller.overlooks || caller.may('operator', 'read')
+}
+
+/** For a caller who sees only some, the index does not show changes of others. */
+function visible(call: Call): Reading<Partition[]> {
+  const reading = recordsOf(call).list()
+  if (seesAll(call)) return reading
+  const value = reading.value.filter(({ name }) => mayEnter(call, name))
+  return { ...reading, value, index: Math.max(1, ...value.map(each => each.modifyIndex)) }
+}
+
+async function list(call: Call): Promise<Reply> {
+  const reading = await blockingRead(call, () => visible(call))
+  return json(
+    reading.value.map(each => encode(Partition, each)),
+    metaHeaders(reading),
+  )
+}
+
+async function read(call: Call): Promise<Reply> {
+  const name = nameOf(call)
+  const hasContents = call.query.has('contents')
+  if (hasContents || !mayEnter(call, name)) call.caller.demand('operator', 'read')
+  const { value, index } = recordsOf(call).read(name)
+  if (!value) throw new MeshError('not-found', missingPartition(name))
+  const wire = encode(Partition, value) as object
+  if (!hasContents) return json(wire, metaHeaders({ index }))
+  return json({ ...wire, Contents: await recordsOf(call).contents(name) }, metaHeaders({ index }))
+}
+
+async function create(call: Call): Promise<Reply> {
+  const { name, description } = decodeBody(call.body, Request, decoding)
+  if (name === '') throw badRequest('Must specify a Name for the partition')
+  return json(encode(Partition, await recordsOf(call).create(name, description)))
+}
+
+async function update(call: Call): Promise<Reply> {
+  const { name, description } = decodeBody(call.body, Request, decoding)
+  if (name !== '' && name !== call.rest) throw badRequest('Partition Name in URL and payload do not match; a partition cannot be renamed')
+  return json(encode(Partition, await recordsOf(call).update(nameOf(call), description)))
+}
+
+async function remove(call: Call): Promise<Reply> {
+  await recordsOf(call).delete(nameOf(call), call.query.has('force') && call.query.get('force') !== 'false')
+  return empty()
+}
+
+function nameOf({ rest }: Call): string {
+  if (rest === '') throw badRequest('Missing partition name')
+  return rest.toLowerCase()
+}
+
+const writes = permission('operator', 'write')
+
+export const partitionRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/partitions',
+    scope: 'own',
+    needs: filtered,
+    takes: ['index', 'wait'],
+    what: 'lists admin partitions',
+    handler: list,
+  },
+  { method: 'PUT', path: '/v1/partition', needs: writes, body: Request, what: 'creates an admin partition', handler: create },
+  {
+    method: 'GET',
+    path: '/v1/partition/*',
+    scope: 'own',
+    needs: handlerDemands('operator:read, or any right in the partition'),
+    takes: ['contents'],
+    what: 'returns an admin partition; ?contents with counts of its contents',
+    handler: read,
+  },
+  { method: 'PUT', path: '/v1/partition/*', needs: writes, body: Request, what: 'changes the description of a partition', handler: update },
+  {
+    method: 'DELETE',
+    path: '/v1/partition/*',
+    needs: writes,
+    takes: ['force'],
+    what: 'deletes an empty partition; ?force also deletes its contents',
+    handler: remove,
+  },
+]

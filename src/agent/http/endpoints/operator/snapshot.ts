@@ -1,0 +1,110 @@
+/**
+ * /v1/snapshot: saves all data of this cluster to one archive and restores it. With a management token both are complete. Without one,
+ * secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
+ */
+import { pipeline } from 'node:stream'
+import { watchRestore } from '../../access/restore.ts'
+import { isEarlierCommand } from '../../earlier-command.ts'
+import { empty, json, metaHeaders, text, type Reply } from '../../reply.ts'
+import { refusePeer } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { permission } from '../../needs.ts'
+
+const localOnly =
+  'Permission denied: a snapshot contains all data of the cluster; without ACLs it is saved and restored over loopback or a unix socket only, without a proxy in between'
+const shared = 'a snapshot covers only one cluster'
+
+/** Unless ACLs are enforced, the routes admit other local callers, too. */
+function isManagement({ agent, caller }: Call): boolean {
+  return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
+}
+
+async function save(call: Call): Promise<Reply> {
+  refusePeer(call, shared)
+  const secrets = call.query.has('without-key')
+    ? 'sealed'
+    : isManagement(call) && !isEarlierCommand(call.rawHeaders, call.origin)
+      ? 'opened'
+      : 'withheld'
+  const { archive, revision } = await call.agent.backup.save(secrets)
+  return {
+    kind: 'stream',
+    status: 200,
+    headers: { 'Content-Type': 'application/x-gzip', ...metaHeaders({ index: revision }), 'Cache-Control': 'no-store' },
+    // A failure breaks the connection, so that the client does not take a part of the archive for all of it.
+    start: response => pipeline(archive, response, () => {}),
+  }
+}
+
+async function restore(call: Call): Promise<Reply> {
+  refusePeer(call, shared)
+  const accessNotes = watchRestore(call)
+  const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
+  notes.push(...(await accessNotes()))
+  return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
+}
+
+async function latest({ agent }: Call): Promise<Reply> {
+  const { latestBackup } = await agent.backup.status()
+  return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString() })
+}
+
+function key(call: Call): Reply {
+  refusePeer(call, shared)
+  const { file, id } = call.agent.backup.key
+  return json({ File: file, ID: id })
+}
+
+/** Any caller may ask for it: only a user who can write the file of the key can replace the key. */
+async function sealAgain(call: Call): Promise<Reply> {
+  refusePeer(call, shared)
+  const { backup } = call.agent
+  const records = await backup.sealAgain()
+  return json({ File: backup.key.file, ID: backup.key.id, Records: records })
+}
+
+export const snapshotRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/operator/backup',
+    needs: permission('operator', 'read'),
+    what: 'returns the time of the latest backup',
+    handler: latest,
+  },
+  {
+    method: 'GET',
+    path: '/v1/snapshot',
+    needs: permission('acl', 'write'),
+    takes: ['without-key'],
+    what: 'saves everything; secrets stay sealed without a management token (loopback or ACLs)',
+    handler: save,
+    plain: true,
+    localOnly,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/snapshot',
+    needs: permission('acl', 'write'),
+    takes: ['key-proof'],
+    body: 'upload',
+    what: 'restores a snapshot, and reports what was omitted and which access returns (loopback or ACLs)',
+    handler: restore,
+    localOnly,
+  },
+  {
+    method: 'GET',
+    path: '/v1/snapshot/key',
+    needs: permission('acl', 'write'),
+    what: 'returns the path of the cluster key file (loopback or ACLs)',
+    handler: key,
+    localOnly,
+  },
+  {
+    method: 'PUT',
+    path: '/v1/snapshot/key',
+    needs: permission('acl', 'write'),
+    what: 'loads a new cluster key from that file, and re-encrypts the secrets (loopback or ACLs)',
+    handler: sealAgain,
+    localOnly,
+  },
+]

@@ -1,0 +1,60 @@
+/** /v1/status: the leader and the servers. */
+import { hostPort } from '../../../../lib/net/address.ts'
+import type { ServerRecord } from '../../../servers/server-table.ts'
+import { cutOffMs } from '../../../catalog/table-feed.ts'
+import { json } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+import { needsNothing } from '../../needs.ts'
+
+type Asked = Pick<Call, 'agent'>
+
+/**
+ * The port at which other machines reach this server: that of the gRPC server, or 0 without one. Consul reports its Raft or gossip port here;
+ * isthmus has neither.
+ */
+export function serverPort({ agent }: Asked): number {
+  const { servers } = agent
+  // A client agent has no servers.
+  if (servers && !servers.isAlone) return portOf(servers.own)
+  const { grpcTls, grpc } = agent.config.ports
+  return grpcTls ?? grpc ?? 0
+}
+
+/** Of several servers. Their port for each other is always open. */
+export function portOf({ grpcTlsPort, nodePort }: ServerRecord): number {
+  return grpcTlsPort || nodePort
+}
+
+export function serverAddress(call: Asked): string {
+  return hostPort(call.agent.config.advertiseAddr, serverPort(call))
+}
+
+/** The address of one of several servers. */
+export function addressOf(call: Asked, server: ServerRecord): string {
+  return call.agent.servers.isAlone ? serverAddress(call) : hostPort(server.address, portOf(server))
+}
+
+/** Empty while there is none, or this server is cut off from the others, as in Consul. */
+export function leaderAddress(call: Asked): string {
+  const { leader, lagMs } = call.agent.servers
+  return leader && lagMs < cutOffMs ? addressOf(call, leader) : ''
+}
+
+export const statusRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/status/leader',
+    mayLag: true,
+    needs: needsNothing('clients ask for the leader before they have a token'),
+    what: 'returns the address of the leader',
+    handler: call => json(leaderAddress(call)),
+  },
+  {
+    method: 'GET',
+    path: '/v1/status/peers',
+    mayLag: true,
+    needs: needsNothing('clients ask for the leader before they have a token'),
+    what: 'lists the addresses of the servers',
+    handler: call => json(call.agent.servers.list().value.map(each => addressOf(call, each))),
+  },
+]

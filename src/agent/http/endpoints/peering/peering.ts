@@ -1,0 +1,137 @@
+/** /v1/peering(s): generates and redeems peering tokens, and lists peerings. No other response contains secrets. */
+import * as z from 'zod'
+import { MeshError } from '../../../../lib/errors.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { Peering } from '../../../../mesh/peering/peering.ts'
+import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
+import { dialledAddresses } from '../../../peering/redeem-token.ts'
+import { tokenNotes } from '../../../peering/ways.ts'
+import { blockingRead } from '../../blocking.ts'
+import { badRequest } from '../../errors.ts'
+import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { permission } from '../../needs.ts'
+
+const shared = {
+  peerName: z.string().default(''),
+  meta: z.record(z.string(), z.string()).nullable().optional(),
+  partition: z.string().optional(),
+}
+const TokenRequest = z.object({ ...shared, serverExternalAddresses: z.array(z.string()).nullable().optional() })
+const EstablishRequest = z.object({ ...shared, peeringToken: z.string().default('') })
+const decodeTexts = { prefix: 'Body decoding failed' } as const
+
+function requirePeering(call: Call): void {
+  if (!call.agent.config.peeringEnabled) throw new MeshError('invalid', 'peering must be enabled to use this endpoint')
+}
+
+async function token(call: Call): Promise<Reply> {
+  requirePeering(call)
+  const request = decodeBody(call.body, TokenRequest, decodeTexts)
+  if (request.peerName === '') throw badRequest('PeerName is required in the payload when generating a new peering token.')
+  const peeringToken = await call.agent.peerings.generateToken({
+    peerName: request.peerName,
+    meta: request.meta ?? undefined,
+    serverExternalAddresses: request.serverExternalAddresses ?? undefined,
+  })
+  const decoded = decodeToken(peeringToken)
+  const notes = [
+    ...inUseNotes(call.agent.peerings.read(request.peerName).value),
+    ...(decoded.ok ? tokenNotes(dialledAddresses(decoded.token)) : []),
+  ]
+  return json({ PeeringToken: peeringToken }, noteHeader(notes))
+}
+
+/** A token for a peering that has a peer renews it, for any cluster that has the token. */
+function inUseNotes(peering: Peering | undefined): string[] {
+  if (peering?.state !== 'ACTIVE' && peering?.state !== 'FAILING') return []
+  return [
+    `this peering is ${peering.state} already, and the token renews it. Another cluster that establishes with the token takes the place of the peer, with its exports and intentions: for another cluster, choose another name`,
+  ]
+}
+
+async function establish(call: Call): Promise<Reply> {
+  requirePeering(call)
+  const request = decodeBody(call.body, EstablishRequest, decodeTexts)
+  if (request.peerName === '') throw badRequest('PeerName is required in the payload when establishing a peering.')
+  if (request.peeringToken === '') throw badRequest('PeeringToken is required in the payload when establishing a peering.')
+  await call.agent.peerings.establish({
+    peerName: request.peerName,
+    peeringToken: request.peeringToken,
+    meta: request.meta ?? undefined,
+  })
+  return json({})
+}
+
+async function read(call: Call): Promise<Reply> {
+  requirePeering(call)
+  if (call.rest === '') throw badRequest('Must specify a name to fetch.')
+  const reading = await blockingRead(call, () => call.agent.peerings.read(call.rest.toLowerCase()))
+  if (!reading.value) throw new MeshError('not-found', `Peering not found for ${JSON.stringify(call.rest)}`)
+  return json(encode(Peering, reading.value), metaHeaders(reading))
+}
+
+async function list(call: Call): Promise<Reply> {
+  requirePeering(call)
+  const reading = await blockingRead(call, () => call.agent.peerings.list())
+  return json(
+    reading.value.map(each => encode(Peering, each)),
+    metaHeaders(reading),
+  )
+}
+
+async function remove(call: Call): Promise<Reply> {
+  requirePeering(call)
+  if (call.rest === '') throw badRequest('Must specify a name to delete.')
+  await call.agent.peerings.delete(call.rest.toLowerCase())
+  return empty()
+}
+
+export const peeringRoutes: Route[] = [
+  {
+    method: 'POST',
+    path: '/v1/peering/token',
+    atLeader: true,
+    needs: permission('peering', 'write'),
+    body: TokenRequest,
+    what: 'generates a peering token for another cluster',
+    handler: token,
+    plain: true,
+  },
+  {
+    method: 'POST',
+    path: '/v1/peering/establish',
+    atLeader: true,
+    needs: permission('peering', 'write'),
+    body: EstablishRequest,
+    what: 'establishes a peering with the cluster that generated a token',
+    handler: establish,
+  },
+  {
+    method: 'GET',
+    path: '/v1/peerings',
+    atLeader: true,
+    needs: permission('peering', 'read'),
+    takes: ['index', 'wait'],
+    what: 'lists peerings',
+    handler: list,
+  },
+  {
+    method: 'GET',
+    path: '/v1/peering/*',
+    atLeader: true,
+    needs: permission('peering', 'read'),
+    takes: ['index', 'wait'],
+    what: 'returns a peering',
+    handler: read,
+  },
+  {
+    method: 'DELETE',
+    path: '/v1/peering/*',
+    atLeader: true,
+    needs: permission('peering', 'write'),
+    what: 'deletes a peering and its imported services',
+    handler: remove,
+  },
+]

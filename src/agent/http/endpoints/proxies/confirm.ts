@@ -1,0 +1,23 @@
+/** A proxy confirms that it has applied a change (traffic/confirmations.ts). The ask is a secret of its stream, so a deregistered proxy can answer, too. */
+import { serverApi } from '../../../../wire/server-link.ts'
+import { permissions } from '../../needs.ts'
+import { json, type Reply } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+
+async function confirm({ agent, params }: Call): Promise<Reply> {
+  const ask = params['ask'] ?? ''
+  // Behind a load balancer, another server may have the stream.
+  if (!agent.traffic.confirmations.answer(ask)) await agent.others?.ask(serverApi.confirmation, { parse: () => undefined }, { ask })
+  return json({})
+}
+
+export const confirmRoute: Route = {
+  method: 'PUT',
+  path: '/v1/internal/isthmus/confirm/:ask/:process/:proxy',
+  needs: permissions(() => [{ resource: 'service', access: 'write', of: 'any' }]),
+  takes: ['proxy-node'],
+  what: 'a proxy confirms that it enforces a change',
+  handler: confirm,
+  agentLocal: true,
+  relayed: true,
+}

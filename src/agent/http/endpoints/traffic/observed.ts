@@ -1,0 +1,67 @@
+/** The callers that sidecars have seen (agent/observed), and the intentions that would allow them. */
+import { encode } from '../../../../lib/shape.ts'
+import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
+import { entryWithSource, type IntentionsEntry } from '../../../../mesh/explain/entry-with-source.ts'
+import { ObservedReport, suggestionsPath, type Suggestions } from '../../../../wire/observed.ts'
+import { proxyNode } from '../../../../wire/internal-api.ts'
+import type { Tables } from '../../../catalog/tables.ts'
+import { missingSources } from '../../../observed/missing-sources.ts'
+import type { ObservedService } from '../../../observed/observations.ts'
+import { badRequest } from '../../errors.ts'
+import { filtered, permission } from '../../needs.ts'
+import { json, type Reply } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+import { directOnly, localCaller, proxyOf, reportOf, serviceOfProxy } from '../proxies/internal.ts'
+
+async function report(call: Call): Promise<Reply> {
+  const { sightings } = reportOf(call, ObservedReport)
+  const { platform } = call.agent.observations
+  const { proxyId, node } = proxyOf(call)
+  const meta = call.unfiltered.serviceOf(node, proxyId)?.meta ?? {}
+  const named = sightings.map(each => (each.kind === 'call' ? { ...each, caller: localCaller(call, each.caller) ?? '' } : each))
+  return json({ again: (await platform?.report(serviceOfProxy(call)!, meta, named)) ?? [] })
+}
+
+async function suggestions({ agent: { observations }, caller, query, unfiltered }: Call): Promise<Reply> {
+  const mayRead = (service: string) =>
+    caller.overlooks || (caller.authorizer.allows('service', 'read', service) && caller.authorizer.allows('intention', 'read', service))
+  const observed = (await observations.list()).filter(each => mayRead(each.service))
+  const [namespace, withDenied] = [query.get('k8s-namespace') ?? '', query.has('denied')]
+  if (observations.platform) return json(observations.platform.suggest(observed, { namespace, withDenied }))
+  if (namespace !== '') throw badRequest('this cluster does not run on Kubernetes, so it has no namespaces; omit the namespace')
+  return json(suggestEntries(unfiltered, observed, withDenied))
+}
+
+function suggestEntries(tables: Tables, observed: readonly ObservedService[], withDenied: boolean): Suggestions {
+  const found = observed.map(each => ({ service: each.service, ...missingSources(tables, each, withDenied) }))
+  const Entries = found.flatMap(({ service, callers }) => {
+    const stored = tables.configEntry('service-intentions', service).value
+    let entry = stored && (encode(ServiceIntentions, stored) as IntentionsEntry)
+    for (const Name of callers) entry = JSON.parse(entryWithSource(entry, service, { Name, Action: 'allow' })) as IntentionsEntry
+    return callers.length > 0 ? [entry!] : []
+  })
+  return { Entries, Notes: found.flatMap(each => each.notes) }
+}
+
+export const observedRoutes: Route[] = [
+  {
+    method: 'PUT',
+    path: '/v1/internal/isthmus/observed/:proxy',
+    needs: permission('service', 'write', serviceOfProxy),
+    body: 'bytes',
+    what: 'the sidecar of a pod reports its callers, plaintext connections and a lost drain',
+    handler: report,
+    takes: [proxyNode],
+    agentLocal: true,
+    relayed: true,
+    directOnly,
+  },
+  {
+    method: 'GET',
+    path: suggestionsPath,
+    needs: filtered,
+    what: 'returns the intentions that allow the recorded calls, and lists plaintext callers',
+    handler: suggestions,
+    takes: ['k8s-namespace', 'denied'],
+  },
+]

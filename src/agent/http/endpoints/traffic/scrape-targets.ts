@@ -1,0 +1,29 @@
+/** GET /v1/isthmus/scrape-targets: the metrics ports of all proxies, for `http_sd_configs` of Prometheus. */
+import { hostPort } from '../../../../lib/net/address.ts'
+import { metricsSettings } from '../../../../mesh/config/metrics-settings.ts'
+import { podMeta, podStatusPort } from '../../../../mesh/catalog/kubernetes.ts'
+import { defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
+import { isAnyAddress } from '../../../../mesh/catalog/registration.ts'
+import { lanAddress } from '../../../../mesh/catalog/service.ts'
+import { registeredProxies } from '../../../traffic/registered-proxies.ts'
+import { json, type Reply } from '../../reply.ts'
+import type { Call } from '../../route.ts'
+
+export function scrapeTargets({ agent, unfiltered }: Call): Reply {
+  const defaults = unfiltered.configEntry('proxy-defaults', 'global').value?.config
+  // Of proxies with the same address only one listens, and it must not be counted twice. It names its service itself.
+  const targets = new Map<string, object>()
+  for (const instance of registeredProxies(agent.tables)) {
+    const { node, address } = instance.node
+    const { meta, proxy } = instance.service
+    const at = metricsSettings(proxy.config, defaults)?.scrape
+    if (meta?.[podMeta.uid])
+      targets.set(hostPort(address, podStatusPort), { node, namespace: meta[podMeta.namespace], pod: meta[podMeta.name] })
+    else if (at) targets.set(hostPort(at.host === '' || isAnyAddress(at.host) ? lanAddress(instance).address : at.host, at.port), { node })
+  }
+  const { datacenter } = agent.config
+  const partition = otherPartition(unfiltered.partitionName, defaultPartition)
+  return json(
+    [...targets].map(([target, labels]) => ({ targets: [target], labels: { datacenter, ...labels, ...(partition && { partition }) } })),
+  )
+}

@@ -1,0 +1,42 @@
+/** GET /v1/isthmus/traffic: the traffic of the last seconds and the present problems (mesh/records/traffic-summary.ts). It does not block: clients ask again. */
+import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
+import { badRequest } from '../../errors.ts'
+import { filtered, permissions } from '../../needs.ts'
+import { encodedJson, type Reply } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+import { scrapeTargets } from './scrape-targets.ts'
+
+const rows = { usual: 200, most: 10_000 } as const
+
+async function traffic({ agent, caller, query }: Call): Promise<Reply> {
+  const limit = query.get('limit') || '0'
+  if (!/^\d+$/.test(limit)) throw badRequest(`${JSON.stringify(limit)} is not a valid limit: give a number of rows up to ${rows.most}`)
+  const selection = { names: query.all('name').filter(name => name !== ''), limit: Math.min(Number(limit) || rows.usual, rows.most) }
+  const text = await agent.traffic.summary(caller.overlooks ? managementAuthorizer : caller.authorizer, selection)
+  return encodedJson(text, { 'Cache-Control': 'no-store' })
+}
+
+export const trafficRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: '/v1/isthmus/traffic',
+    // It knows the state of the peerings.
+    atLeader: true,
+    mayLag: true,
+    needs: filtered,
+    what: 'returns recent rates, errors, denials and latency, and current problems',
+    handler: traffic,
+    takes: ['name', 'limit'],
+  },
+  {
+    method: 'GET',
+    path: '/v1/isthmus/scrape-targets',
+    // Prometheus takes an empty list for success, and reports only a refusal.
+    needs: permissions(() => [
+      { resource: 'service', access: 'read', of: 'any' },
+      { resource: 'node', access: 'read', of: 'any' },
+    ]),
+    what: 'lists the metrics ports of all proxies, for http_sd_configs of Prometheus',
+    handler: scrapeTargets,
+  },
+]

@@ -1,0 +1,156 @@
+/**
+ * Agents with `secure = true` leave here what programs of the same user need to reach them: for each a folder `~/.isthmus/PORT` with its
+ * address, its CA and a management token, while it runs. Only that user can read the folder. One of another user, or of an agent that no longer
+ * runs, is ignored.
+ */
+import type { X509Certificate } from 'node:crypto'
+import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import { isLoopbackHost } from '../net/address.ts'
+import { tlsConnectionOptions, type ClientTls } from '../tls/client-tls.ts'
+import { nodeCrypto } from '../node-on-demand.ts'
+import { certificateBlocks } from '../tls/pem.ts'
+import { pidRealm, processExists, startOfProcess } from './process-identity.ts'
+import { replaceFile } from './replace-file.ts'
+
+export interface OwnAgent {
+  url: string
+  /** Undefined if the system roots, or those in a directory that the user named, have to verify the agent. */
+  caFile: string | undefined
+  tokenFile: string
+  /** Of an agent that verifies its clients. */
+  pair: { certFile: string; keyFile: string } | undefined
+  /** The certificate that the agent serves, if its configuration names one. Its CA may be unknown to the agent. */
+  servedFile?: string | undefined
+}
+
+/** The content of `agent.json`. The process is identified by its start, too, because another one may get its pid after a crash. */
+interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> {
+  pid: number
+  realm: string
+  start: string
+}
+
+export class OwnAgentFolder {
+  readonly #path: string
+  readonly #description: string
+
+  /** Throws where the home directory cannot be written to. */
+  constructor(home: string, agent: Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> & { ca: string; token: string }) {
+    this.#path = folderOf(home, Number(new URL(agent.url).port))
+    mkdirSync(this.#path, { recursive: true, mode: 0o700 })
+    for (const path of [join(home, '.isthmus'), this.#path]) chmodSync(path, 0o700)
+    this.writeCa(agent.ca)
+    this.#write('token', agent.token)
+    const { url, pair, servedFile } = agent
+    const description: Description = { url, pair, servedFile, pid: process.pid, realm: pidRealm(), start: startOfProcess('self') }
+    this.#description = JSON.stringify(description)
+    this.#write('agent.json', this.#description)
+  }
+
+  get caFile(): string {
+    return join(this.#path, 'ca.pem')
+  }
+
+  get tokenFile(): string {
+    return join(this.#path, 'token')
+  }
+
+  writeCa(pem: string): void {
+    this.#write('ca.pem', pem)
+  }
+
+  /** Keeps the folder if another agent has taken it over: agents in different network namespaces can have the same port. */
+  remove(): void {
+    if (readText(join(this.#path, 'agent.json'))?.trimEnd() !== this.#description) return
+    rmSync(this.#path, { recursive: true, force: true })
+  }
+
+  #write(name: string, content: string): void {
+    replaceFile(join(this.#path, name), `${content.trimEnd()}\n`, 0o600)
+  }
+}
+
+/** The running agent of this user at an address `host:port` or `https://host:port`. Undefined for plain HTTP. */
+export function findOwnAgent(home: string | undefined, address: string | undefined): OwnAgent | undefined {
+  const [, host, port] = /^(?:https:\/\/)?(\[[^\]]*\]|[^:/]*):(\d+)\/?$/i.exec(address ?? '') ?? []
+  if (!home || host === undefined) return undefined
+  const agent = readFolder(folderOf(home, Number(port)))
+  return agent && isSameHost(host, new URL(agent.url).hostname) ? agent : undefined
+}
+
+/** All running agents of this user. */
+export function ownAgents(home: string | undefined): OwnAgent[] {
+  return home ? foldersIn(home).flatMap(name => readFolder(join(home, '.isthmus', name)) ?? []) : []
+}
+
+/**
+ * The agent with the CA that the user named, provided that each certificate of it belongs to the agent: it is in the agent's CA, or issued the
+ * certificate that the agent serves. Undefined otherwise: another server could be trusted at the address, and must not get the token.
+ */
+export function withCaOfUser(agent: OwnAgent, { caFile, caPath }: Pick<ClientTls, 'caFile' | 'caPath'>): OwnAgent | undefined {
+  if (caFile === undefined && caPath === undefined) return agent
+  const given = certificatesIn(String(tlsConnectionOptions({ caFile, caPath }).ca))
+  const known = new Set(certificatesOf(agent.caFile).map(each => each.fingerprint256))
+  const issued = [...certificatesOf(agent.servedFile), ...given]
+  const belongs = given.length > 0 && given.every(each => known.has(each.fingerprint256) || issued.some(other => hasIssued(each, other)))
+  return belongs ? { ...agent, caFile } : undefined
+}
+
+function hasIssued(issuer: X509Certificate, certificate: X509Certificate): boolean {
+  if (issuer.fingerprint256 === certificate.fingerprint256) return false
+  return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey)
+}
+
+function isVerifiedBy(authorities: X509Certificate[], served: X509Certificate[]): boolean {
+  return served.some(each => authorities.some(ca => ca.fingerprint256 === each.fingerprint256 || hasIssued(ca, each)))
+}
+
+function certificatesOf(file: string | undefined): X509Certificate[] {
+  return file === undefined ? [] : certificatesIn(readText(file) ?? '')
+}
+
+function certificatesIn(pem: string): X509Certificate[] {
+  return certificateBlocks(pem).map(each => new (nodeCrypto().X509Certificate)(each))
+}
+
+function isSameHost(one: string, other: string): boolean {
+  const [a, b] = [one, other].map(host => host.toLowerCase().replace(/^\[(.+)\]$/, '$1')) as [string, string]
+  return a === b || (isLoopbackHost(a) && isLoopbackHost(b))
+}
+
+function folderOf(home: string, port: number): string {
+  return join(home, '.isthmus', String(port))
+}
+
+function foldersIn(home: string): string[] {
+  try {
+    return readdirSync(join(home, '.isthmus'))
+      .filter(name => /^\d+$/.test(name))
+      .sort((a, b) => Number(a) - Number(b))
+  } catch {
+    return []
+  }
+}
+
+function readFolder(path: string): OwnAgent | undefined {
+  try {
+    if (statSync(path).uid !== process.getuid?.()) return undefined
+    const { url, pair, servedFile, pid, realm, start } = JSON.parse(readFileSync(join(path, 'agent.json'), 'utf8')) as Description
+    const isRunning = realm === pidRealm() && processExists(pid) && start === startOfProcess(pid)
+    if (!isRunning) return undefined
+    const caFile = join(path, 'ca.pem')
+    const verifies = servedFile === undefined || isVerifiedBy(certificatesOf(caFile), certificatesOf(servedFile))
+    return { url, pair, servedFile, caFile: verifies ? caFile : undefined, tokenFile: join(path, 'token') }
+  } catch {
+    return undefined
+  }
+}
+
+function readText(path: string): string | undefined {
+  try {
+    return readFileSync(path, 'utf8')
+  } catch {
+    return undefined
+  }
+}

@@ -1,0 +1,45 @@
+/** Time limits for calls that something else can end, too. */
+import type { Clock, Timer } from '../clock.ts'
+import { timerDelay } from '../duration.ts'
+
+/**
+ * Aborted with `signal`, and after `ms`. `AbortSignal.any([signal, AbortSignal.timeout(ms)])` may never time out: Node collects a time-out that
+ * nothing else refers to.
+ */
+export function abortAfter(signal: AbortSignal, ms: number): AbortSignal {
+  const controller = new AbortController()
+  const abort = () => {
+    clearTimeout(timer)
+    signal.removeEventListener('abort', abort)
+    controller.abort(signal.aborted ? signal.reason : new DOMException('The operation was aborted due to timeout', 'TimeoutError'))
+  }
+  const timer = setTimeout(abort, timerDelay(ms))
+  timer.unref()
+  if (signal.aborted) abort()
+  else signal.addEventListener('abort', abort)
+  return controller.signal
+}
+
+/** Ends after `ms`, or when `signal` is aborted. */
+export function pause(clock: Clock, ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise(resolve => {
+    const end = () => {
+      timer.cancel()
+      signal?.removeEventListener('abort', end)
+      resolve()
+    }
+    const timer = clock.after(ms, end)
+    signal?.addEventListener('abort', end)
+  })
+}
+
+/** Fails with the error that `late` makes if the promise takes longer. */
+export async function inTime<T>(clock: Clock, ms: number, promise: Promise<T>, late: () => Error): Promise<T> {
+  let timer: Timer | undefined
+  const limit = new Promise<never>((_, reject) => (timer = clock.after(Math.max(0, ms), () => reject(late()))))
+  try {
+    return await Promise.race([promise, limit])
+  } finally {
+    timer?.cancel()
+  }
+}

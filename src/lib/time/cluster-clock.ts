@@ -1,0 +1,73 @@
+/**
+ * The time of a cluster's servers, as another host estimates it. Shares and tokens expire by this clock, so a host with a skewed clock ends them neither
+ * early nor late. While no server answers it never goes back, whatever the clock of the host does. A server can set it back only as far as the wall
+ * clock or the monotonic clock of this host confirms, so no single clock that is set back revives what has expired.
+ */
+import * as z from 'zod'
+import type { Clock } from '../clock.ts'
+
+/** A smaller difference from the host's clock may be the delay of a message. */
+export const negligibleSkewMs = 2000
+/** A larger difference means that one of the clocks is wrong, and the later one counts. */
+const maxSkewMs = 3_600_000
+/** The clocks of two hosts may run at slightly different rates. */
+const slowestRate = 0.999
+
+export const SavedClock = z.object({ nowMs: z.number(), offsetMs: z.number() })
+export type SavedClock = z.infer<typeof SavedClock>
+
+export class ClusterClock {
+  readonly #host: Clock
+  /** The estimate minus the monotonic clock. */
+  #baseMs = -Infinity
+  /** The servers' clock minus the wall clock of the host. */
+  #offsetMs = 0
+  #reading: { ms: number; monotonicMs: number } | undefined
+  /** `earliestMs` minus the monotonic clock. */
+  #earliestBaseMs = -Infinity
+
+  constructor(host: Clock) {
+    this.#host = host
+  }
+
+  /** Follows the wall clock forwards, because the monotonic clock stops while the host is suspended. */
+  nowMs(): number {
+    const monotonicMs = this.#host.monotonicMs()
+    this.#baseMs = Math.max(this.#baseMs, this.#host.nowMs() + this.#offsetMs - monotonicMs)
+    return Math.floor(this.#baseMs + monotonicMs)
+  }
+
+  /** A time that has passed by the servers' clock and by this host's, even if the host's was set back since. One clock that is ahead does not raise it. */
+  earliestMs(): number {
+    return this.#earliestBaseMs + this.#host.monotonicMs()
+  }
+
+  /** Call with each message of a server. Earlier releases send no time. */
+  set(serverMs = this.#host.nowMs()): void {
+    const [hostMs, monotonicMs] = [this.#host.nowMs(), this.#host.monotonicMs()]
+    const last = this.#reading
+    const countedMs = last ? last.ms + (monotonicMs - last.monotonicMs) * slowestRate : -Infinity
+    const ms = Math.max(serverMs, Math.min(hostMs, countedMs))
+    const skewMs = Math.abs(ms - hostMs)
+    this.#reading = { ms, monotonicMs }
+    this.#earliestBaseMs = Math.min(serverMs, Math.max(hostMs, this.earliestMs())) - monotonicMs
+    this.#offsetMs = skewMs < negligibleSkewMs || skewMs > maxSkewMs ? 0 : Math.round(ms - hostMs)
+    this.#baseMs = (skewMs < negligibleSkewMs ? hostMs : ms) - monotonicMs
+  }
+
+  /** Accepts the estimate of another process, which reaches no server either. */
+  advance(estimateMs: number): void {
+    if (this.#reading === undefined) this.set(estimateMs)
+    else this.#baseMs = Math.max(this.#baseMs, estimateMs - this.#host.monotonicMs())
+  }
+
+  save(): SavedClock {
+    return { nowMs: this.nowMs(), offsetMs: this.#offsetMs }
+  }
+
+  restore({ nowMs, offsetMs }: SavedClock): void {
+    this.set(this.#host.nowMs() + offsetMs)
+    this.#earliestBaseMs = -Infinity
+    this.advance(nowMs)
+  }
+}

@@ -1,0 +1,101 @@
+/**
+ * Divides the event loop among groups of work, by deficit round robin. Each group gets `turnMs` in every turn, and one that took longer sits out
+ * until it has made up for that. The loop never sleeps while work is waiting, so a group that is alone loses only some empty turns.
+ */
+
+export const timeShareLimits = {
+  turnMs: 0.25,
+  /** So much may be used at once. */
+  burstMs: 1,
+  /** A long delay is more likely a garbage collection or a descheduled process than the group's own work. */
+  maxChargeMs: 5,
+  /** Time is added up across turns until a pause of this length. A quiet group thus never has to observe the end of a turn. */
+  pauseMs: 5,
+} as const
+
+export interface Work {
+  readonly hasStep: boolean
+  step(): void
+  /** The duration of the last step. */
+  took?(ms: number): void
+}
+
+export class FairScheduler {
+  readonly now: () => number
+  private readonly waiting = new Set<Work>()
+  private spentMs = 0
+  private lastWorkMs = 0
+  private isScheduled = false
+
+  constructor(now = () => performance.now()) {
+    this.now = now
+  }
+
+  /** Work may be done at once, and is then reported to `charge`. */
+  get hasTime(): boolean {
+    return this.spentMs < timeShareLimits.burstMs && this.waiting.size === 0
+  }
+
+  /** Returns the time since `startMs`. */
+  charge(startMs: number): number {
+    const { pauseMs, maxChargeMs, burstMs } = timeShareLimits
+    if (startMs - this.lastWorkMs > pauseMs && !this.isScheduled) this.spentMs = 0
+    this.lastWorkMs = this.now()
+    this.spentMs += Math.min(this.lastWorkMs - startMs, maxChargeMs)
+    if (this.spentMs >= burstMs) this.schedule()
+    return this.lastWorkMs - startMs
+  }
+
+  /** Runs its steps until it has none left, after the work that is already waiting. */
+  enqueue(work: Work): void {
+    this.waiting.add(work)
+    this.schedule()
+  }
+
+  /** Resolves when work may begin whose duration can only be estimated. */
+  reserve(estimateMs: number): Promise<void> {
+    return new Promise(resolve => {
+      const step = () => {
+        work.hasStep = false
+        this.charge(this.now() - estimateMs)
+        resolve()
+      }
+      const work = { hasStep: true, step }
+      this.enqueue(work)
+    })
+  }
+
+  private schedule(): void {
+    if (!this.isScheduled) setImmediate(this.beginTurn)
+    this.isScheduled = true
+  }
+
+  private readonly beginTurn = (): void => {
+    this.spentMs -= timeShareLimits.turnMs
+    this.runNext()
+  }
+
+  private runNext(): void {
+    if (this.spentMs >= timeShareLimits.burstMs) return void setImmediate(this.beginTurn)
+    for (const work of this.waiting) {
+      if (work.hasStep) return this.run(work)
+      this.waiting.delete(work)
+    }
+    if (this.spentMs > 0) return void setImmediate(this.beginTurn)
+    this.spentMs = 0
+    this.isScheduled = false
+  }
+
+  /** As with any callback of the loop, the ticks and promises that a step causes run before the next one. They count as its time. */
+  private run(work: Work): void {
+    const startMs = this.now()
+    const done = () => {
+      const ms = this.charge(startMs)
+      work.took?.(ms)
+      if (!work.hasStep) this.waiting.delete(work)
+      this.runNext()
+    }
+    queueMicrotask(() => process.nextTick(done))
+    work.step()
+  }
+}

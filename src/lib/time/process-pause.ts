@@ -1,0 +1,31 @@
+/**
+ * The rule of failure detectors for pauses of their own process (a VM snapshot, SIGSTOP, swapping). A paused process receives nothing, and
+ * afterwards its timers fire before it reads what has arrived. So a late timer proves no failure of another process.
+ */
+import type { Clock, Timer } from '../clock.ts'
+
+/** How long other processes get to reconnect after a start, a failover or a pause of a server. */
+export const reconnectGraceMs = 30_000
+
+/** Input may be unread: the timer must decide nothing. */
+export const isStall = (lateMs: number) => lateMs > 1000
+
+/** Other processes may have given up their connections: a grace period begins. */
+export const isPause = (lateMs: number) => lateMs > 2500
+
+const steps = 4
+
+/** A timeout that is counted in steps. A step with a stall is repeated. */
+export function afterRunningFor(clock: Clock, ms: number, callback: () => void): Timer {
+  let timer: Timer
+  const wait = (leftMs: number) => {
+    const [sinceMs, stepMs] = [clock.monotonicMs(), Math.min(leftMs, Math.ceil(ms / steps))]
+    timer = clock.after(stepMs, () => {
+      if (isStall(clock.monotonicMs() - sinceMs - stepMs)) wait(leftMs)
+      else if (leftMs > stepMs) wait(leftMs - stepMs)
+      else callback()
+    })
+  }
+  wait(ms)
+  return { cancel: () => timer.cancel() }
+}

@@ -1,0 +1,70 @@
+/**
+ * Decides by the wall clock when a certificate must be replaced. A single long timer is not enough: timers stop while the machine sleeps,
+ * and the clock may be set. So the clock is checked repeatedly. A certificate that is not valid yet, because it was made while the clock
+ * was ahead, counts as expired.
+ */
+import type { Clock, Timer } from '../clock.ts'
+
+export interface Validity {
+  validAfterMs: number
+  validBeforeMs: number
+}
+
+export const lookEveryMs = 15_000
+
+/** Certificates are valid from this long before they are issued, so that machines whose clock is behind accept them. */
+export const backdateMs = 3_600_000
+/** Certificates are renewed at least this long before they expire, so that machines whose clock is 30 minutes ahead never see them expire. */
+const renewalLeadMs = 35 * 60_000
+const shortestUseMs = 120_000
+/** How long a peer or host may be absent and still return by itself: a year, with time to spare. */
+export const absenceLimitMs = 400 * 86_400_000
+
+/** What is wrong with the certificate, to append to its name, such as `expired at 2026-…`; undefined while it is valid. */
+export function outOfDate({ validAfterMs, validBeforeMs }: Validity, nowMs: number): string | undefined {
+  if (nowMs >= validBeforeMs) return `expired at ${new Date(validBeforeMs).toISOString()}`
+  return nowMs < validAfterMs ? `is not valid before ${new Date(validAfterMs).toISOString()}` : undefined
+}
+
+/** Time until it must be replaced: at `renewAtMs`, or at once if it is not valid. */
+export function untilRenewal(validity: Validity, renewAtMs: number, nowMs: number): number {
+  return outOfDate(validity, nowMs) === undefined ? Math.max(0, renewAtMs - nowMs) : 0
+}
+
+/**
+ * When to renew a certificate: after `share` of its lifetime, or earlier if it is short. Pass `receivedMs` for one that was just issued. It is then used
+ * for a while in any case, or a host whose clock is ahead would renew without pause.
+ */
+export function renewalTime({ validAfterMs, validBeforeMs }: Validity, share: number, receivedMs?: number): number {
+  const dueMs = Math.min(validAfterMs + (validBeforeMs - validAfterMs) * share, validBeforeMs - renewalLeadMs)
+  return receivedMs === undefined ? dueMs : Math.max(dueMs, receivedMs + Math.min(shortestUseMs, (validBeforeMs - receivedMs) / 4))
+}
+
+export interface DueTimer extends Timer {
+  /** Checks the clock now. */
+  look(): void
+}
+
+/** Calls back once when `leftMs` returns 0 or less, which is checked at least every `everyMs`. */
+export function whenDue(clock: Clock, leftMs: () => number, callback: () => void, everyMs: number = lookEveryMs): DueTimer {
+  let timer: Timer | undefined
+  let isOver = false
+  const finish = () => {
+    isOver = true
+    callback()
+  }
+  const look = () => {
+    if (isOver) return
+    timer?.cancel()
+    const left = leftMs()
+    timer = clock.after(Math.min(left, everyMs), left > 0 ? look : finish)
+  }
+  look()
+  return {
+    look,
+    cancel() {
+      isOver = true
+      timer?.cancel()
+    },
+  }
+}

@@ -1,0 +1,103 @@
+/**
+ * Decides which CAs a TLS connection trusts. Configured CAs are the only trust anchors, whether roots or intermediates. Without any, a server outside
+ * the mesh is verified with the system roots. Mesh identities are verified with `trustOnly`, which never falls back to them.
+ */
+import { readdirSync, readFileSync, statSync } from 'node:fs'
+import { isIP } from 'node:net'
+import { delimiter, join } from 'node:path'
+import type { ConnectionOptions, SecureContext, SecureContextOptions, Server } from 'node:tls'
+import { nodeTls } from '../node-on-demand.ts'
+import { certificateBlocks } from './pem.ts'
+
+type Pem = string | Buffer
+
+/** Debian and Alpine; Red Hat (two); SUSE; macOS and the BSDs. The first that exists is used. */
+const hostBundles = [
+  '/etc/ssl/certs/ca-certificates.crt',
+  '/etc/pki/tls/certs/ca-bundle.crt',
+  '/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem',
+  '/etc/ssl/ca-bundle.pem',
+  '/etc/ssl/cert.pem',
+]
+const hostDirectory = '/etc/ssl/certs'
+const maxSystemContexts = 8
+
+let roots: string[] | undefined
+/** By client certificate and key. Creating one takes about 30 ms. */
+const systemContexts = new Map<string, SecureContext>()
+
+/** Always a list, because Node replaces an empty string by its own roots. */
+export function trustOnly(anchors: Pem | readonly Pem[]): SecureContextOptions {
+  return { ca: [anchors].flat(), allowPartialTrustChain: true }
+}
+
+/**
+ * Node's servers ignore `allowPartialTrustChain`, so call this whenever one that verifies clients gets a context. If the inner context is not found,
+ * only chains up to a root are trusted.
+ */
+export function trustIntermediates(server: Server): void {
+  const { _sharedCreds: shared } = server as { _sharedCreds?: { context?: { setAllowPartialTrustChain?: () => void } } }
+  shared?.context?.setAllowPartialTrustChain?.()
+}
+
+/** For a server outside the mesh: trusts `ca`, or without it the system roots. */
+export function clientContext({ ca, cert, key }: Pick<SecureContextOptions, 'ca' | 'cert' | 'key'>): SecureContext {
+  const create = () => nodeTls().createSecureContext({ ...trustOnly(ca ?? systemRoots()), cert, key })
+  if (ca !== undefined) return create()
+  const pair = JSON.stringify([cert, key])
+  const context = systemContexts.get(pair) ?? create()
+  if (systemContexts.size >= maxSystemContexts) systemContexts.clear()
+  systemContexts.set(pair, context)
+  return context
+}
+
+/** Completes the options of `tls.connect` for a server outside the mesh. Its certificate must name `servername`, or else `host`; either may be an IP address. */
+export function withTrust(options: ConnectionOptions): ConnectionOptions {
+  const { rejectUnauthorized = true } = options
+  const name = options.servername || options.host || 'localhost'
+  return {
+    ...options,
+    secureContext: clientContext(rejectUnauthorized ? options : { ...options, ca: [] }),
+    rejectUnauthorized,
+    // RFC 6066 3 allows no address in SNI, and newer Nodes throw.
+    servername: isIP(name) === 0 ? name : '',
+    checkServerIdentity: (_host, certificate) => nodeTls().checkServerIdentity(name, certificate),
+  }
+}
+
+/** The host's trust store and Node's CAs, in PEM. Read once. */
+export function systemRoots(): readonly string[] {
+  if (roots) return roots
+  const { SSL_CERT_FILE: file, SSL_CERT_DIR: directories } = process.env
+  const files = [file || hostBundles.find(isFile), ...(directories || hostDirectory).split(delimiter).flatMap(filesIn)]
+  const all = [...[...new Set(files)].flatMap(certificatesIn), ...rootsOfNode()]
+  roots = [...new Map(all.map(pem => [pem.replaceAll(/\s/g, ''), pem])).values()]
+  return roots
+}
+
+function rootsOfNode(): readonly string[] {
+  const tls = nodeTls() as { rootCertificates: readonly string[]; getCACertificates?: () => string[] }
+  if (tls.getCACertificates) return tls.getCACertificates()
+  const usesBundled = ![...process.execArgv, process.env['NODE_OPTIONS']].join(' ').includes('--use-openssl-ca')
+  return [...(usesBundled ? tls.rootCertificates : []), ...certificatesIn(process.env['NODE_EXTRA_CA_CERTS'])]
+}
+
+function isFile(path: string): boolean {
+  return ifReadable(() => statSync(path).isFile()) === true
+}
+
+function filesIn(directory: string): string[] {
+  return ifReadable(() => readdirSync(directory).map(name => join(directory, name))) ?? []
+}
+
+function certificatesIn(path: string | undefined): string[] {
+  return path && isFile(path) ? certificateBlocks(ifReadable(() => readFileSync(path, 'latin1')) ?? '') : []
+}
+
+function ifReadable<T>(read: () => T): T | undefined {
+  try {
+    return read()
+  } catch {
+    return undefined
+  }
+}

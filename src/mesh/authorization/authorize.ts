@@ -1,0 +1,411 @@
+/**
+ * Authorizes callers by intentions, compiled so that a decision costs the same for ten as for ten thousand of them. The matching source
+ * with the highest precedence decides; names are compared as in service-name.ts. A caller of a peer or of another partition that no source
+ * matches is denied, even if the default allows local callers. Identities that no intention can name (a gateway, a server, an unknown trust
+ * domain) get no access by themselves.
+ */
+import { expiryMsOf, type JwtRequirement } from '../config/intention-entry.ts'
+import { names, type Intentions } from '../snapshot/snapshot.ts'
+import { precedenceOf } from '../config/intention.ts'
+import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
+import { judgePath } from '../match/path.ts'
+import { defaultPartition, partitionOf } from '../names/partition-name.ts'
+import { decidingSource, nameKey, type NamedSource } from '../names/service-name.ts'
+import { Permissions, unmatched, unproven, type PermissionMatch } from './permission.ts'
+import type { HttpFacts } from '../match/http-facts.ts'
+import { parseSpiffeId, realmOf, type Identity } from '../names/spiffe.ts'
+
+export interface Principal {
+  uri: string
+  /** Local name of the peer with this trust domain and partition; empty for the local cluster. */
+  peer: string
+  /** Set for a caller in another partition of the local cluster. */
+  partition?: string
+  identity: Identity
+}
+
+export interface Decision {
+  allow: boolean
+  /** `identity`: the caller is not a service that an intention could name. `peer-default`: also for other partitions. */
+  reason: 'intention' | 'default' | 'peer-default' | 'identity'
+  /** `web => api`, `peer:east/web => api`, `partition:b/web => api`; empty if no source matched. */
+  rule: string
+  /** Index of the L7 permission that decided, if one did. */
+  permission?: number
+  /** The request would be allowed, but its path is malformed: answer 400. */
+  malformed?: boolean
+  /** The request would be denied, but the intention is in audit mode: it is counted, logged and allowed. */
+  audited?: boolean
+  /** The request lacks a required token. */
+  unproven?: boolean
+  /** The caller's certificate has expired since its connection was opened. */
+  expired?: boolean
+}
+
+export interface AuthorizeContext {
+  localTrustDomain: string
+  /** Absent for `default`. */
+  localPartition?: string | undefined
+  /** Other partitions of the local cluster whose callers may connect. Sources of the remaining ones never match. */
+  partitions?: readonly string[] | undefined
+  /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
+  peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
+  defaultAction: 'allow' | 'deny'
+  /** Local callers for which the default is `deny` in any case. */
+  deniedByDefault?: readonly string[] | undefined
+  /** The service's protocol has requests. Otherwise, a source with L7 permissions denies. */
+  httpLike: boolean
+}
+
+export interface Authorizer {
+  /** Authorizes one caller. Without `request`, it decides about a connection (L4), where L7 permissions deny. */
+  authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision
+  /** The identity in a verified URI; undefined if it may not connect. */
+  identify(uri: string): Principal | undefined
+  /**
+   * Authorizes a TLS peer that may act for another caller. Only a mesh gateway of the own partition may, and only for callers of a peer:
+   * the first element of `xfcc` (the first X-Forwarded-Client-Cert line) then names the caller. For all others, `xfcc` is ignored.
+   */
+  authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision
+  /** The source that decides about a caller; undefined if the default does. */
+  sourceOf(principal: Principal): Source | undefined
+  /** Explains how `authorize` decides about a request. For diagnostics. */
+  explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView
+  /** Which source decides about which caller, for a proxy that judges by itself. The own partition is first. */
+  callerRules(): CallerRules[]
+}
+
+/** For the callers of one partition of one trust domain. */
+export interface CallerRules {
+  trustDomain: string
+  peer: string
+  partition: string
+  /** For callers without a source, and for requests that no permission matches. */
+  defaultAllow: boolean
+  /** Names that differ only in case are one element. `others` decides about the spellings that no source has. */
+  named: { spellings: Map<string, Source>; others: Source | undefined }[]
+  otherwise: Source | undefined
+}
+
+/** The rule that applies to a caller. */
+export interface RuleView {
+  /** `web => api`: the first source that matches the caller; empty if none does. */
+  rule: string
+  /** A requirement for every caller that this one does not meet. */
+  unmet: string | undefined
+  /** Every permission; empty if there are none, or if the path is malformed. */
+  permissions: PermissionMatch[]
+}
+
+type Source = Intentions['sources'][number]
+
+/** A compiled source, or the default. */
+interface Rule {
+  name: string
+  source: Source | undefined
+  permissions: Permissions | undefined
+  /** Decision without permissions, or if none matched. */
+  decision: Decision
+  /** Decision for a connection without a request, to which permissions cannot be applied. */
+  connection: Decision
+  malformed: Decision
+  byPermission: readonly Decision[]
+  /** A token that every caller needs in addition. */
+  requires: JwtRequirement | undefined
+  /** Decision for callers without that token. */
+  unproven: Decision
+  /** A timer replaces an expired source with a denial. Until it has run, this denies the caller from `atMs` on (wall clock). */
+  expiry: { atMs: number; denial: Decision } | undefined
+}
+
+interface NamedRule extends NamedSource {
+  rule: Rule
+}
+
+/** The rules for callers of one partition of one trust domain. */
+interface Side {
+  trustDomain: string
+  peer: string
+  partition: string
+  defaultAllow: boolean
+  /** By folded name. */
+  named: Map<string, NamedRule[]>
+  /** Cached decisions by the exact name of the caller. */
+  known: Map<string, Rule>
+  otherwise: Rule
+  /** The rules for the callers that are denied by default, by their folded names. */
+  strict?: { callers: ReadonlySet<string>; side: Side }
+}
+
+const foreignDefault: Decision = { allow: false, reason: 'peer-default', rule: '' }
+const partitionPrefix = names.partitionSource('')
+
+export function compileIntentions(sources: readonly Source[], context: AuthorizeContext): Authorizer {
+  const { localTrustDomain, localPartition = defaultPartition } = context
+  /** By the `peer` of their sources. */
+  const sides = new Map<string, Side>()
+  const realms = new Set<string>()
+  const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
+  const add = (key: string, peer: string, trustDomain: string, partition: string, decision: Decision) => {
+    // Two peers with the same identities cannot be told apart. The first one keeps them.
+    const realm = realmOf(trustDomain, partition)
+    if (realms.has(realm)) return
+    realms.add(realm)
+    const side: Side = {
+      trustDomain,
+      peer,
+      partition,
+      defaultAllow: decision.allow,
+      named: new Map(),
+      known: new Map(),
+      otherwise: plainRule(decision),
+    }
+    sides.set(key, side)
+  }
+  add('', '', localTrustDomain, localPartition, localDefault)
+  for (const partition of context.partitions ?? []) add(names.partitionSource(partition), '', localTrustDomain, partition, foreignDefault)
+  for (const [peer, { trustDomain, exportedPartition }] of context.peers) {
+    if (peer !== '' && trustDomain !== localTrustDomain) add(peer, peer, trustDomain, partitionOf(exportedPartition), foreignDefault)
+  }
+  for (const [peer, list] of groupByPeer(sources)) {
+    const side = sides.get(peer)
+    if (side !== undefined) compileSide(side, list, context)
+  }
+  if (context.deniedByDefault) {
+    const own = sides.get('')!
+    const side: Side = { ...own, named: new Map(), known: new Map(), otherwise: plainRule({ ...localDefault, allow: false }) }
+    compileSide(
+      side,
+      sources.filter(each => !each.peer),
+      context,
+    )
+    own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side }
+  }
+  return new CompiledAuthorizer([...sides.values()])
+}
+
+function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
+  const groups = new Map<string, Source[]>()
+  for (const source of sources) {
+    const peer = source.peer ?? ''
+    const group = groups.get(peer)
+    if (group) group.push(source)
+    else groups.set(peer, [source])
+  }
+  return groups
+}
+
+/** Adds sources in order of precedence. After the first `*`, no further source can match. */
+function compileSide(side: Side, list: Source[], context: AuthorizeContext): void {
+  const precedence = (source: Source) => precedenceOf(source.name, source.destination)
+  for (const source of list.toSorted((a, b) => precedence(b) - precedence(a))) {
+    if (source.name === '*') {
+      side.otherwise = { ...compileSource(source, side.otherwise.decision, context.httpLike), source, expiry: expiryOf(source) }
+      return
+    }
+    const { name, action, permissions } = source
+    const group = side.named.get(nameKey(name)) ?? []
+    if (group.some(each => each.name === name)) continue
+    const rule = { ...compileSource(source, side.otherwise.decision, context.httpLike), source, expiry: expiryOf(source) }
+    side.named.set(nameKey(name), [...group, { name, precedence: precedence(source), action, permissions, rule }])
+  }
+}
+
+function expiryOf(source: Source): Rule['expiry'] {
+  return source.expiresAt ? { atMs: expiryMsOf(source), denial: { allow: false, reason: 'intention', rule: ruleOf(source) } } : undefined
+}
+
+function ruleFor(caller: string, side: Side): Rule {
+  const known = side.known.get(caller)
+  if (known !== undefined) return known
+  const rule = side.strict?.callers.has(nameKey(caller))
+    ? ruleFor(caller, side.strict.side)
+    : (namedRule(caller, side.named.get(nameKey(caller)) ?? [], side) ?? side.otherwise)
+  if (side.known.size >= authorizerLimits.maxKnownCallers) side.known.clear()
+  side.known.set(caller, rule)
+  return rule
+}
+
+function namedRule(caller: string, group: readonly NamedRule[], { otherwise }: Side): Rule | undefined {
+  return decidingSource(caller, group, otherwise.permissions === undefined && otherwise.connection.allow)?.rule
+}
+
+function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unproven: Decision = decision): Rule {
+  const malformed = { ...decision, allow: false, malformed: true }
+  const connection = requires === undefined ? decision : unproven
+  return {
+    name,
+    source: undefined,
+    permissions: undefined,
+    decision,
+    connection,
+    malformed,
+    byPermission: [],
+    requires,
+    unproven,
+    expiry: undefined,
+  }
+}
+
+/** The name of a source in decisions. */
+export function ruleOf({ peer, name, destination }: Source): string {
+  const origin = !peer ? '' : peer.startsWith(partitionPrefix) ? `${peer}/` : `peer:${peer}/`
+  return `${origin}${name} => ${destination}`
+}
+
+/** Creates all decision objects once, so that authorizing allocates nothing. */
+function compileSource(source: Source, fallback: Decision, httpLike: boolean): Rule {
+  const rule = ruleOf(source)
+  const deciding = (allow: boolean, more: Partial<Decision> = {}): Decision => {
+    const decision: Decision = { allow, reason: 'intention', rule, ...more }
+    // In audit mode, a source denies nothing.
+    return source.audit === true && !allow ? { ...decision, allow: true, audited: true } : decision
+  }
+  const denied = deciding(false)
+  const withoutToken = deciding(false, { unproven: true })
+  if (source.permissions === undefined || source.permissions.length === 0) {
+    return plainRule(source.action === 'allow' ? deciding(true) : denied, rule, source.jwt, withoutToken)
+  }
+  if (!httpLike) return plainRule(denied, rule)
+  const permissions = new Permissions(source.permissions, fallback.allow)
+  return {
+    name: rule,
+    source,
+    permissions,
+    decision: fallback,
+    connection: denied,
+    malformed: { allow: false, reason: 'intention', rule, malformed: true },
+    byPermission: permissions.allows.map((allow, permission) => deciding(allow, { permission })),
+    requires: source.jwt,
+    unproven: withoutToken,
+    expiry: undefined,
+  }
+}
+
+/** The reason sent with a denial. Only callers of the own partition get the rule. */
+export function toldOf({ reason, rule, permission, unproven: needsToken }: Decision): string | undefined {
+  if (reason === 'default') return 'no intention; default deny'
+  if (reason !== 'intention' || rule.startsWith('peer:') || rule.startsWith(partitionPrefix)) return undefined
+  const why = needsToken ? ', a token is needed' : permission === undefined ? '' : `, permission ${permission}`
+  // Used in a header, but service names may contain other characters than ASCII.
+  return `${rule}${why}`.replace(/[^ -~]/g, '?')
+}
+
+const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
+const forUnknownCaller = plainRule(unknownCaller)
+const forPeers = plainRule(foreignDefault)
+
+/** Callers that an authorizer caches by URI. The cache is cleared when it is full. */
+export const authorizerLimits = { maxKnownCallers: 1024 } as const
+
+class CompiledAuthorizer implements Authorizer {
+  /** The own partition is first. */
+  readonly #sides: readonly Side[]
+  /** By trust domain and partition. */
+  readonly #byRealm = new Map<string, Map<string, Side>>()
+  /** Parsing a URI costs more than deciding, and few callers send most requests. */
+  readonly #known = new Map<string, Principal>()
+
+  constructor(sides: readonly Side[]) {
+    this.#sides = sides
+    for (const side of sides) {
+      const partitions = this.#byRealm.get(side.trustDomain) ?? new Map<string, Side>()
+      this.#byRealm.set(side.trustDomain, partitions.set(side.partition, side))
+    }
+  }
+
+  authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
+    return decide(this.#ruleOf(principal), request, tokens)
+  }
+
+  explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView {
+    const { name, requires, permissions } = this.#ruleOf(principal)
+    const path = judgePath(request.path)
+    return {
+      rule: name,
+      unmet: requires && unmetRequirement(requires, tokens),
+      permissions: (path && permissions?.explain(request, path, tokens)) ?? [],
+    }
+  }
+
+  sourceOf(principal: Principal): Source | undefined {
+    return this.#ruleOf(principal).source
+  }
+
+  callerRules(): CallerRules[] {
+    return this.#sides.map(side => {
+      const named = [...side.named.values()].map(group => ({
+        spellings: new Map(group.map(({ name }) => [name, namedRule(name, group, side)!.source!])),
+        others: namedRule('', group, side)?.source,
+      }))
+      const { trustDomain, peer, partition, defaultAllow, otherwise } = side
+      return { trustDomain, peer, partition, defaultAllow, named, otherwise: otherwise.source }
+    })
+  }
+
+  #sideOf(identity: Identity): Side | undefined {
+    const partition = identity.kind === 'server' ? defaultPartition : identity.partition
+    const own = this.#sides[0]!
+    if (identity.trustDomain === own.trustDomain && partition === own.partition) return own
+    return this.#byRealm.get(identity.trustDomain)?.get(partition)
+  }
+
+  #ruleOf({ identity, peer }: Principal): Rule {
+    const side = this.#sideOf(identity)
+    if (side === undefined || side.peer !== peer || identity.kind !== 'service') return forUnknownCaller
+    if (identity.namespace !== 'default') return side.peer === '' ? forUnknownCaller : forPeers
+    return ruleFor(identity.service, side)
+  }
+
+  identify(uri: string): Principal | undefined {
+    const known = this.#known.get(uri)
+    if (known !== undefined) return known
+    const identity = parseSpiffeId(uri)
+    const side = identity && this.#sideOf(identity)
+    if (identity === undefined || side === undefined) return undefined
+    const principal: Principal = { uri, peer: side.peer, identity }
+    if (side.peer === '' && side !== this.#sides[0]) principal.partition = side.partition
+    if (this.#known.size >= authorizerLimits.maxKnownCallers) this.#known.clear()
+    this.#known.set(uri, principal)
+    return principal
+  }
+
+  authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
+    if (!isOwnGateway(tlsPeer)) return this.authorize(tlsPeer, request, tokens)
+    const uri = xfcc === undefined ? undefined : forwardedUri(xfcc)
+    const caller = uri === undefined ? undefined : this.identify(uri)
+    if (caller === undefined || caller.peer === '' || this.#sideOf(tlsPeer.identity) !== this.#sides[0]) return unknownCaller
+    return this.authorize(caller, request, tokens)
+  }
+}
+
+/** True for a mesh gateway of the proxy's own partition, the only caller whose X-Forwarded-Client-Cert is believed. */
+export function isOwnGateway({ identity, peer, partition }: Principal): boolean {
+  return identity.kind === 'mesh-gateway' && peer === '' && partition === undefined
+}
+
+function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader | undefined): Decision {
+  if (rule.expiry !== undefined && Date.now() >= rule.expiry.atMs) return rule.expiry.denial
+  if (request === undefined) return rule.connection
+  if (rule.requires !== undefined && !requirementHolds(rule.requires, tokens)) return rule.unproven
+  if (rule.permissions === undefined && !rule.decision.allow) return rule.decision
+  const path = judgePath(request.path)
+  if (path === undefined) return rule.malformed
+  if (rule.permissions === undefined) return rule.decision
+  const permission = rule.permissions.judge(request, path, tokens)
+  if (permission === unproven) return rule.unproven
+  return permission === unmatched ? rule.decision : rule.byPermission[permission]!
+}
+
+/**
+ * The URI of the first element of X-Forwarded-Client-Cert, by the rules of Consul's sidecars: `;URI=` must be last in the element,
+ * unquoted, with something before it. Otherwise there is no caller.
+ */
+export function forwardedUri(xfcc: string): string | undefined {
+  const comma = xfcc.indexOf(',')
+  const first = comma === -1 ? xfcc : xfcc.slice(0, comma)
+  const at = first.lastIndexOf(';URI=')
+  if (at <= 0) return undefined
+  const uri = first.slice(at + ';URI='.length)
+  return /^[^;"\s]+$/.test(uri) ? uri : undefined
+}

@@ -1,0 +1,213 @@
+/**
+ * Compiles the L7 permissions of an intention. All parts of a permission must match, and the first matching permission decides. Regexes run
+ * on a linear-time engine and match whole values. Errors deny access: a permission that cannot be compiled denies what it would have
+ * matched, and a request without the token that its matching permission requires is not checked against later ones.
+ */
+import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
+import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from '../match/header-match.ts'
+import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
+import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type JudgedPath } from '../match/path.ts'
+import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
+import type { HttpFacts } from '../match/http-facts.ts'
+
+/** `text` is the path as text in this form, `sent` the same as bytes. */
+type PathMatch = (text: string, form: keyof JudgedPath, sent: string) => boolean
+
+interface CompiledPermission {
+  allow: boolean
+  path: PathMatch | undefined
+  /** The path as lenient routers read it; only for a permission that can refuse. */
+  lenientPath: PathMatch | undefined
+  methods: ReadonlySet<string> | undefined
+  headers: readonly HeadersMatch[]
+  headerNames: readonly string[]
+  jwt: JwtRequirement | undefined
+}
+
+/** No permission matched: the default decides. */
+export const unmatched = -1
+/** The first matching permission requires a token that the request lacks. */
+export const unproven = -2
+
+/** Whether a permission matches, for diagnostics. */
+export interface PermissionMatch {
+  permission: number
+  allow: boolean
+  matches: boolean
+  /** What does not match: `method`, `path`, `header x-role`, or what the token lacks. */
+  why: string
+}
+
+export class Permissions {
+  /** By index: whether the permission allows matching requests. */
+  readonly allows: readonly boolean[]
+  readonly #list: readonly CompiledPermission[]
+  readonly #defaultAllow: boolean
+  readonly #restricts: boolean
+  /** Some pattern for paths is not plain ASCII. */
+  readonly #readsText: boolean
+
+  constructor(permissions: readonly Permission[], defaultAllow: boolean) {
+    this.#list = permissions.map(compilePermission)
+    this.allows = this.#list.map(permission => permission.allow)
+    this.#defaultAllow = defaultAllow
+    this.#readsText = permissions.some(({ http }) => http?.pathRegex || !isPlainPath(http?.pathExact || http?.pathPrefix || ''))
+    this.#restricts = this.#list.some(({ allow, jwt }) => !allow || jwt !== undefined)
+  }
+
+  /**
+   * The index of the permission that decides, or `unmatched` or `unproven`. All forms of the path are checked, and the strictest result
+   * counts.
+   */
+  judge(facts: HttpFacts, path: JudgedPath, tokens?: TokenReader): number {
+    const raw = this.#first(facts, path, 'raw', tokens)
+    if ((path.raw === path.decoded && path.raw === path.bare) || !this.#allowed(raw)) return raw
+    if (path.raw !== path.normalised) {
+      const normalised = this.#first(facts, path, 'normalised', tokens)
+      if (!this.#allowed(normalised)) return normalised
+    }
+    // The fully decoded path can only add denials, never permissions: for what is allowed, `a%2Fb` stays one segment.
+    if (this.#restricts && path.decoded !== path.normalised) {
+      const decoded = this.#first(facts, path, 'decoded', tokens)
+      if (decoded !== unmatched && !this.#allowed(decoded)) return decoded
+    }
+    if (this.#restricts && path.bare !== path.decoded) {
+      const bare = this.#first(facts, path, 'bare', tokens)
+      if (bare !== unmatched && !this.#allowed(bare)) return bare
+    }
+    return raw
+  }
+
+  /** For diagnostics: whether each permission matches, in which form of the path, and if not, which part fails. */
+  explain(facts: HttpFacts, path: JudgedPath, tokens?: TokenExplainer): PermissionMatch[] {
+    return this.#list.map((each, permission) => {
+      const { allow, jwt } = each
+      const form = formNames.find(name => mismatch(each, facts, pathText(path[name]), name, path[name]) === 0)
+      if (form === undefined) {
+        const lenient = formNames.some(name => refusesLeniently(each, facts, pathText(path[name]), name, path[name], tokens))
+        if (lenient) return { permission, allow, matches: !allow, why: (allow && unmetRequirement(jwt!, tokens)) || lenientReading }
+        const part = mismatch(each, facts, pathText(path.raw), 'raw', path.raw)
+        return {
+          permission,
+          allow,
+          matches: false,
+          why: part < firstHeader ? partNames[part]! : `header ${each.headerNames[part - firstHeader]}`,
+        }
+      }
+      const unmet = jwt === undefined ? undefined : unmetRequirement(jwt, tokens)
+      const read = form === 'raw' ? '' : `the path, ${form}, is ${path[form]}`
+      return { permission, allow, matches: unmet === undefined, why: unmet ?? read }
+    })
+  }
+
+  #allowed(index: number): boolean {
+    return index >= 0 ? this.allows[index]! : index === unmatched && this.#defaultAllow
+  }
+
+  #first(facts: HttpFacts, path: JudgedPath, form: keyof JudgedPath, tokens: TokenReader | undefined): number {
+    const text = this.#readsText ? pathText(path[form]) : path[form]
+    for (let i = 0; i < this.#list.length; i++) {
+      const permission = this.#list[i]!
+      if (mismatch(permission, facts, text, form, path[form]) !== 0) {
+        if (refusesLeniently(permission, facts, text, form, path[form], tokens)) return permission.allow ? unproven : i
+        continue
+      }
+      if (permission.jwt === undefined || requirementHolds(permission.jwt, tokens)) return i
+      // As in Consul, later permissions apply only to requests that this one would not match even with a token.
+      return permission.allow ? unproven : unmatched
+    }
+    return unmatched
+  }
+}
+
+/** Names of the results of `mismatch`; headers follow. */
+const partNames = ['', 'method', 'path'] as const
+const firstHeader = partNames.length
+const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
+const lenientReading = 'the path differs only in case or by a slash at its end, which apps may ignore'
+
+/** Express and others serve `/ADMIN` and `/admin/` as `/admin`. Such a spelling is refused where the permission would refuse, and gains nothing by it. */
+function refusesLeniently(
+  permission: CompiledPermission,
+  facts: HttpFacts,
+  text: string,
+  form: keyof JudgedPath,
+  sent: string,
+  tokens: TokenReader | undefined,
+): boolean {
+  const { lenientPath, allow, jwt } = permission
+  if (lenientPath === undefined || mismatch(permission, facts, text, form, sent, lenientPath) !== 0) return false
+  return jwt === undefined || requirementHolds(jwt, tokens) !== allow
+}
+
+/** The first part that does not match; 0 if all do. */
+function mismatch(
+  permission: CompiledPermission,
+  facts: HttpFacts,
+  text: string,
+  form: keyof JudgedPath,
+  sent: string,
+  path = permission.path,
+): number {
+  if (permission.methods !== undefined && !permission.methods.has(facts.method)) return 1
+  if (path !== undefined && !path(text, form, sent)) return 2
+  const { headers } = permission
+  for (let i = 0; i < headers.length; i++) if (!headers[i]!(facts.headers, facts.authority)) return firstHeader + i
+  return 0
+}
+
+function compilePermission(permission: Permission): CompiledPermission {
+  const http = permission.http
+  const path = compilePath(http)
+  const list = http?.header ?? []
+  const headers = list.map(compileHeader)
+  const broken = path === never || headers.includes(never)
+  const allow = permission.action === 'allow' && !broken
+  return {
+    allow,
+    path: path === never ? undefined : path,
+    lenientPath: allow && permission.jwt === undefined ? undefined : compileLenientPath(http),
+    methods: http?.methods?.length ? new Set(http.methods.map(method => method.toUpperCase())) : undefined,
+    headers: headers.filter(header => header !== never),
+    headerNames: list.filter((_, i) => headers[i] !== never).map(({ name }) => name),
+    jwt: permission.jwt,
+  }
+}
+
+function compilePath(http: Permission['http']): PathMatch | undefined | typeof never {
+  if (http?.pathExact) {
+    const wanted = formsOf(http.pathExact)
+    return (text, form) => text === wanted[form]
+  }
+  if (http?.pathPrefix) {
+    const wanted = formsOf(http.pathPrefix)
+    return (text, form) => text.startsWith(wanted[form])
+  }
+  if (http?.pathRegex) {
+    const regex = compileRegex(http.pathRegex)
+    return regex === undefined ? never : (text, _form, sent) => matchesPath(regex, sent, text)
+  }
+  return undefined
+}
+
+/** A regex says by itself whether case counts. */
+function compileLenientPath(http: Permission['http']): PathMatch | undefined {
+  const pattern = http?.pathExact || http?.pathPrefix
+  if (!pattern) return undefined
+  const forms = formsOf(pattern)
+  const wanted = new Map(formNames.map(form => [form, lowerAscii(forms[form])]))
+  if (!http.pathExact) return (text, form) => lowerAscii(text).startsWith(wanted.get(form)!)
+  const spellings = new Map([...wanted].map(([form, path]) => [form, withAndWithoutSlash(path)]))
+  return (text, form) => spellings.get(form)!.includes(lowerAscii(text))
+}
+
+export function withAndWithoutSlash(path: string): string[] {
+  return [path, path.endsWith('/') ? path.slice(0, -1) : `${path}/`]
+}
+
+/** Converts a pattern to each form of a path, so that escapes in it match. */
+export function formsOf(pattern: string): JudgedPath {
+  const raw = byteString(pattern)
+  const [decoded, bare] = [raw, withoutParameters(raw)].map(each => pathText(decodeEscapes(each))) as [string, string]
+  return { raw: pathText(raw), normalised: pathText(decodeUnreserved(raw)), decoded, bare }
+}

@@ -1,0 +1,131 @@
+/** Health checks: what an agent runs (CheckDefinition), what the catalog stores (HealthCheck), and how several checks become one status. */
+import * as z from 'zod'
+import { duration } from '../../lib/shape.ts'
+
+export type CheckStatus = 'passing' | 'warning' | 'critical'
+/** The status of a whole instance. Peers may also send `maintenance` as the status of a check. */
+export type AggregateStatus = CheckStatus | 'maintenance'
+
+const headers = z.record(z.string(), z.array(z.string()))
+
+/** How a check is made. The type follows from the member that names a target, a program or a TTL. */
+export const CheckDefinition = z.object({
+  id: z
+    .string()
+    .optional()
+    .meta({ wire: 'ID', aliases: ['CheckID'] }),
+  name: z.string().optional(),
+  notes: z.string().optional(),
+  serviceId: z.string().optional(),
+  status: z.string().optional(),
+  ttlMs: duration('TTL').optional(),
+  http: z.string().optional(),
+  method: z.string().optional(),
+  header: headers.optional(),
+  body: z.string().optional(),
+  tlsServerName: z.string().optional(),
+  tlsSkipVerify: z.boolean().optional(),
+  disableRedirects: z.boolean().optional(),
+  tcp: z.string().optional(),
+  tcpUseTls: z.boolean().optional(),
+  aliasNode: z.string().optional(),
+  aliasService: z.string().optional(),
+  intervalMs: duration('Interval').optional(),
+  timeoutMs: duration('Timeout').optional(),
+  successBeforePassing: z.number().int().optional(),
+  failuresBeforeWarning: z.number().int().optional(),
+  failuresBeforeCritical: z.number().int().optional(),
+  deregisterCriticalServiceAfterMs: duration('DeregisterCriticalServiceAfter').optional(),
+  outputMaxSize: z.number().int().optional(),
+  udp: z.string().optional(),
+  /** `host:port`, or `host:port/service`. */
+  grpc: z.string().optional(),
+  grpcUseTls: z.boolean().optional(),
+  h2ping: z.string().optional().meta({ wire: 'H2PING' }),
+  h2pingUseTls: z.boolean().optional().meta({ wire: 'H2PingUseTLS' }),
+  /** A program and its arguments. Run only if a configuration file contains it. */
+  args: z.array(z.string()).optional(),
+  scriptArgs: z.array(z.string()).optional(),
+  /** A shell command, as before Consul 1.0. */
+  script: z.string().optional(),
+  // Accepted only to refuse them by name.
+  shell: z.string().optional(),
+  dockerContainerId: z.string().optional(),
+  osService: z.string().optional(),
+  token: z.string().optional(),
+  /** Set if another host registered it without authority over the node: the only IP address that it may connect to. Empty for none. */
+  confinedTo: z.string().optional().meta({ internal: true }),
+})
+export type CheckDefinition = z.infer<typeof CheckDefinition>
+
+/** How a catalog check is made by an external program: stored and shown only. */
+export const HealthCheckDefinition = z.object({
+  http: z.string().optional(),
+  tlsSkipVerify: z.boolean().optional(),
+  tlsServerName: z.string().optional(),
+  header: headers.optional(),
+  method: z.string().optional(),
+  body: z.string().optional(),
+  tcp: z.string().optional(),
+  tcpUseTls: z.boolean().optional(),
+  intervalMs: duration('Interval').optional(),
+  timeoutMs: duration('Timeout').optional(),
+  deregisterCriticalServiceAfterMs: duration('DeregisterCriticalServiceAfter').optional(),
+  disableRedirects: z.boolean().optional(),
+  outputMaxSize: z.number().int().optional(),
+  ttlMs: duration('TTL').optional(),
+  udp: z.string().optional(),
+  grpc: z.string().optional(),
+  grpcUseTls: z.boolean().optional(),
+  h2ping: z.string().optional().meta({ wire: 'H2PING' }),
+  h2pingUseTls: z.boolean().optional().meta({ wire: 'H2PingUseTLS' }),
+  aliasNode: z.string().optional(),
+  aliasService: z.string().optional(),
+  osService: z.string().optional(),
+  scriptArgs: z.array(z.string()).optional(),
+  dockerContainerId: z.string().optional(),
+  shell: z.string().optional(),
+})
+
+export const HealthCheck = z.object({
+  node: z.string().default(''),
+  checkId: z.string().default(''),
+  name: z.string().default(''),
+  /** passing, warning or critical; from a peer also maintenance. */
+  status: z.string().default('critical'),
+  notes: z.string().default(''),
+  output: z.string().default(''),
+  serviceId: z.string().default(''),
+  serviceName: z.string().default(''),
+  serviceTags: z.array(z.string()).default([]),
+  type: z.string().default(''),
+  interval: z.string().default(''),
+  timeout: z.string().default(''),
+  exposedPort: z.number().default(0),
+  peerName: z.string().optional(),
+  definition: HealthCheckDefinition.default({}),
+  createIndex: z.number().default(0),
+  modifyIndex: z.number().default(0),
+})
+export type HealthCheck = z.infer<typeof HealthCheck>
+
+export const nodeMaintenanceId = '_node_maintenance'
+export const serviceMaintenancePrefix = '_service_maintenance:'
+
+/** The worst status of the checks, or maintenance if any check has it. Without checks: passing. */
+export function aggregateStatus(checks: Iterable<{ checkId: string; status: string }>): AggregateStatus {
+  let worst: CheckStatus = 'passing'
+  for (const { checkId, status } of checks) {
+    if (status === 'maintenance' || checkId === nodeMaintenanceId || checkId.startsWith(serviceMaintenancePrefix)) return 'maintenance'
+    if (status === 'warning') worst = worst === 'critical' ? 'critical' : 'warning'
+    else if (status !== 'passing') worst = 'critical'
+  }
+  return worst
+}
+
+/** How long a check may be critical before its service is deregistered: a minute at least, as in Consul. Infinity if it is not set. */
+export function deregisterAfterMs({
+  deregisterCriticalServiceAfterMs: ms = 0,
+}: Pick<CheckDefinition, 'deregisterCriticalServiceAfterMs'> = {}): number {
+  return ms > 0 ? Math.max(ms, 60_000) : Infinity
+}

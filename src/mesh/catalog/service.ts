@@ -1,0 +1,193 @@
+/**
+ * Services as registered with an agent (ServiceDefinition) and as instances in the catalog (NodeService), with the proxy settings that both
+ * contain.
+ */
+import * as z from 'zod'
+import { CheckDefinition, HealthCheck } from './check.ts'
+import { struct } from '../config/entry-members.ts'
+import { Locality, Node } from './node.ts'
+import { AccessLogs, Expose, MeshGatewayMode, numberOf, TransparentProxy } from '../config/proxy-settings.ts'
+
+export const ServiceAddress = z.object({ address: z.string().default(''), port: z.number().int().default(0) })
+export type ServiceAddress = z.infer<typeof ServiceAddress>
+
+export const Weights = z.object({ passing: z.number().int().default(1), warning: z.number().int().default(1) })
+
+const opaque = z.record(z.string(), z.unknown())
+
+export const Upstream = z.object({
+  destinationType: z.string().default('service'),
+  /** Absent for the partition of the proxy. */
+  destinationPartition: z.string().optional(),
+  destinationNamespace: z.string().optional(),
+  destinationPeer: z.string().optional(),
+  destinationName: z.string().default(''),
+  datacenter: z.string().optional(),
+  localBindAddress: z.string().optional(),
+  localBindPort: z.number().int().optional(),
+  localBindSocketPath: z.string().optional(),
+  localBindSocketMode: z.string().optional(),
+  config: opaque.optional(),
+  meshGateway: MeshGatewayMode.default({}),
+})
+export type Upstream = z.infer<typeof Upstream>
+
+export const ProxyConfig = z.object({
+  destinationServiceName: z.string().optional(),
+  destinationServiceId: z.string().optional(),
+  localServiceAddress: z.string().optional(),
+  localServicePort: z.number().int().optional(),
+  localServiceSocketPath: z.string().optional(),
+  mode: z.string().default(''),
+  config: opaque.optional(),
+  upstreams: z.array(Upstream).optional(),
+  meshGateway: MeshGatewayMode.default({}),
+  expose: Expose.default({}),
+  /** Consul's clients send this and the next, empty, with every proxy. */
+  transparentProxy: TransparentProxy.meta({ sparse: true }).optional(),
+  accessLogs: AccessLogs.meta({ sparse: true }).optional(),
+  /** For Envoy; stored and shown only. */
+  envoyExtensions: z.array(struct({ Name: '', Required: false, Arguments: null, ConsulVersion: '', EnvoyVersion: '' })).optional(),
+})
+export type ProxyConfig = z.infer<typeof ProxyConfig>
+
+/** What an importer needs to dial a service of a peer. */
+export const PeerMeta = z.object({
+  sni: z.array(z.string()).default([]).meta({ wire: 'SNI' }),
+  spiffeId: z.array(z.string()).default([]).meta({ wire: 'SpiffeID' }),
+  protocol: z.string().default('tcp'),
+})
+export type PeerMeta = z.infer<typeof PeerMeta>
+
+/** In the catalog, an upstream keeps the type of its registration, which may be empty. */
+const catalogUpstream = Upstream.extend({ destinationType: z.string().default('') })
+
+/** True for an upstream to a service, which is also the default type. */
+export function leadsToService({ destinationType }: Pick<Upstream, 'destinationType'>): boolean {
+  return destinationType === '' || destinationType === 'service'
+}
+
+export const NodeService = z.object({
+  kind: z.string().optional(),
+  id: z.string(),
+  service: z.string(),
+  tags: z.array(z.string()).default([]),
+  address: z.string().default(''),
+  taggedAddresses: z.record(z.string(), ServiceAddress).optional(),
+  meta: z.record(z.string(), z.string()).nullable().default(null),
+  port: z.number().int().optional(),
+  socketPath: z.string().optional(),
+  weights: Weights.default({ passing: 1, warning: 1 }),
+  enableTagOverride: z.boolean().default(false),
+  proxy: ProxyConfig.extend({ upstreams: z.array(catalogUpstream).optional() }).default({ mode: '', meshGateway: {}, expose: {} }),
+  connect: z.object({ native: z.boolean().optional(), peerMeta: PeerMeta.optional() }).default({}),
+  peerName: z.string().default(''),
+  locality: Locality.optional(),
+  /** The registrant had no authority over the node, and did not register from this address. Other services' connections to it are not captured. */
+  isAddressUnverified: z.boolean().optional().meta({ internal: true }),
+  /** A proxy that another host registered without authority over the node. No proxy on the agent's host may follow this registration. */
+  runsElsewhere: z.boolean().optional().meta({ internal: true }),
+  createIndex: z.number().default(0),
+  modifyIndex: z.number().default(0),
+})
+export type NodeService = z.infer<typeof NodeService>
+
+/** An instance with its node and all checks that apply to it. */
+export const CheckServiceNode = z.object({ node: Node, service: NodeService, checks: z.array(HealthCheck) })
+export type CheckServiceNode = z.infer<typeof CheckServiceNode>
+
+const definitionFields = {
+  kind: z.string().optional(),
+  name: z
+    .string()
+    .default('')
+    .meta({ aliases: ['Service'] }),
+  tags: z.array(z.string()).optional(),
+  address: z.string().optional(),
+  taggedAddresses: z.record(z.string(), ServiceAddress).optional(),
+  meta: z.record(z.string(), z.string()).optional(),
+  port: z.number().int().min(0).max(65535).optional(),
+  socketPath: z.string().optional(),
+  check: CheckDefinition.optional(),
+  checks: z.array(CheckDefinition).optional(),
+  weights: z.object({ passing: z.number().int(), warning: z.number().int().optional() }).optional(),
+  enableTagOverride: z.boolean().optional(),
+  proxy: ProxyConfig.optional(),
+  token: z.string().optional(),
+  locality: Locality.optional(),
+}
+
+/** The body of PUT /v1/agent/service/register and of `services` in a configuration file. */
+export const ServiceDefinition = z.object({
+  ...definitionFields,
+  id: z.string().optional(),
+  connect: z
+    .object({
+      native: z.boolean().optional(),
+      /** `id` is accepted only to refuse it by name. */
+      sidecarService: z
+        .object({
+          ...definitionFields,
+          name: z
+            .string()
+            .optional()
+            .meta({ aliases: ['Service'] }),
+          id: z.string().optional(),
+          /** A nested sidecar is accepted only to refuse it by name. */
+          connect: z.object({ native: z.boolean().optional(), sidecarService: z.record(z.string(), z.unknown()).optional() }).optional(),
+        })
+        .optional(),
+    })
+    .optional(),
+})
+export type ServiceDefinition = z.infer<typeof ServiceDefinition>
+
+const inPartition = { partition: z.string().optional() }
+const connectOfDefinition = ServiceDefinition.shape.connect.unwrap()
+/** In a file, a definition may name the partition in which it is registered. */
+export const FileService = ServiceDefinition.extend({
+  ...inPartition,
+  connect: connectOfDefinition
+    .extend({ sidecarService: connectOfDefinition.shape.sidecarService.unwrap().extend(inPartition).optional() })
+    .optional(),
+})
+export type FileService = z.infer<typeof FileService>
+
+/** True for ordinary services; false for proxies and gateways. */
+export function isTypical(kind: string | undefined): boolean {
+  return kind === undefined || kind === ''
+}
+
+/** The address at which callers inside the cluster dial an instance. */
+export function lanAddress(instance: { node: Node; service: NodeService }): ServiceAddress {
+  return { address: instance.service.address || instance.node.address, port: instance.service.port ?? 0 }
+}
+
+/**
+ * Where a proxy listens: `bind_address` and `bind_port` of its registration, else its advertised address. Unlike with Envoy, it never
+ * listens on all addresses unless configured.
+ */
+export function listenAddress(instance: {
+  node: Pick<Node, 'address'>
+  service: Pick<NodeService, 'address' | 'port'> & { proxy: Pick<ProxyConfig, 'config'> }
+}): { address: string; port: number } {
+  const { address: nodeAddress } = instance.node
+  const { address, port = 0, proxy } = instance.service
+  const bind = proxy.config?.['bind_address']
+  const bindPort = proxy.config?.['bind_port']
+  return {
+    address: typeof bind === 'string' && bind !== '' ? bind : address || nodeAddress,
+    port: numberOf(bindPort) || port,
+  }
+}
+
+/**
+ * The address for callers in other clusters: the service's `wan` tagged address, else its address, else the node's `wan` address, else the
+ * node's address.
+ */
+export function wanAddress(instance: { node: Node; service: NodeService }): ServiceAddress {
+  const { node, service } = instance
+  const tagged = service.taggedAddresses?.['wan']
+  if (tagged?.address) return { address: tagged.address, port: tagged.port || (service.port ?? 0) }
+  return { address: service.address || node.taggedAddresses?.['wan'] || node.address, port: service.port ?? 0 }
+}

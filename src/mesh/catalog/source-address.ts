@@ -1,0 +1,41 @@
+/** The address from which a sidecar connects to its app, so that the app's rules for 127.0.0.1 do not apply to callers from the mesh. */
+import type { ProxyConfig } from './service.ts'
+import type { Unenforced } from '../config/entry-problems.ts'
+
+/** A key of a sidecar's `Config`. */
+export const sourceAddressKey = 'isthmus_source_address'
+
+/** A key in the `Meta` of service-defaults, with the address for the sidecars whose registration has none. */
+export const sourceAddressMeta = 'isthmus-source-address'
+
+const byte = String.raw`(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)`
+const loopback = new RegExp(String.raw`^127(?:\.${byte}){3}$`)
+
+export function isSourceAddress(value: unknown): value is string {
+  return typeof value === 'string' && loopback.test(value) && value !== '127.0.0.0' && value !== '127.255.255.255'
+}
+
+/** `ofService` is the value of `sourceAddressMeta`. */
+export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofService?: string): string | undefined {
+  const value = config?.[sourceAddressKey] ?? ofService
+  return isSourceAddress(value) ? value : undefined
+}
+
+/** Set if the registration asks for a source address that its sidecar cannot use. */
+export function unusableSourceAddress(proxy: ProxyConfig): Unenforced | undefined {
+  const { config, localServiceAddress: app, localServiceSocketPath } = proxy
+  if (config?.[sourceAddressKey] === undefined) return undefined
+  if (sourceAddressOf(proxy) === undefined)
+    return { text: `${sourceAddressKey} is not an IPv4 loopback address`, advice: 'write one such as 127.0.0.6' }
+  if (localServiceSocketPath || (app && !/^[\d.]+$/.test(app)))
+    return {
+      text: `${sourceAddressKey} needs an app at an IPv4 address of its host, not at ${localServiceSocketPath || app}`,
+      advice: 'let the app listen on 127.0.0.1, and register that address',
+    }
+  if (config['envoy_local_cluster_json'])
+    return {
+      text: `envoy_local_cluster_json replaces ${sourceAddressKey}`,
+      advice: 'remove the key, and set upstream_bind_config in that JSON',
+    }
+  return undefined
+}

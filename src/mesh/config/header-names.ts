@@ -1,0 +1,23 @@
+/** The header names that config entries may modify. Framing, hop-by-hop and identity headers belong to the proxies. */
+
+export const headerToken = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
+
+const untouchable = new Set([
+  'host',
+  'connection',
+  'keep-alive',
+  'proxy-connection',
+  'transfer-encoding',
+  'content-length',
+  'http2-settings',
+  'te',
+  'trailer',
+  'upgrade',
+  'expect',
+  'x-forwarded-client-cert',
+])
+
+/** True if an entry may add, set or remove this header; `name` in lower case. */
+export function isEditable(name: string): boolean {
+  return headerToken.test(name) && !untouchable.has(name.replaceAll('_', '-'))
+}

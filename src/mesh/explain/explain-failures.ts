@@ -1,0 +1,101 @@
+/** Explains why calls fail and what to do: refines the default of failure-reasons.ts by the detail and the owner of the service. */
+import { otherListenerAdvice, otherListenerIn } from '../../lib/dial/other-listener.ts'
+import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
+
+/** Whatever the proxy was dialing, the fault is then its own. */
+export const noDescriptors = {
+  codes: /\bE[MN]FILE\b/,
+  cause: 'the proxy has no file descriptor left',
+  advice: 'Raise its limit (LimitNOFILE of systemd, ulimit -n), or look for a client that keeps opening connections.',
+} as const
+
+/** The first words of details that change what a reason means. */
+export const detailMarks = { ownGateway: 'own gateway', subset: 'subset', tls: 'a TLS handshake' } as const
+
+/** What is left of a detail for a reader that may not see the addresses and identities of instances. */
+export function publicDetail({ reason, detail }: { reason: string; detail: string }): string {
+  if (reason === 'timeout' || reason === 'protocol-mismatch') return detail
+  return Object.values(detailMarks).find(mark => detail.startsWith(mark)) ?? ''
+}
+
+/** For an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
+const ownGatewayCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
+  ['no-gateway', { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway' }],
+  ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
+  [
+    'endpoint-unreachable',
+    {
+      cause: 'the local mesh gateway accepts connections, but it does not reach the remote gateway, or that one reaches no sidecar',
+      advice: 'Read the log of the local gateway: it names each address that it cannot reach. If it names none, ask the remote operator.',
+    },
+  ],
+])
+
+const subsetCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
+  [
+    'no-endpoint',
+    { cause: 'no instance in the mesh matches the subset', advice: 'Compare its Filter in the service-resolver with the sidecars.' },
+  ],
+  ['no-healthy-endpoint', { cause: 'no instance of the subset is healthy, or no gateway before it' }],
+])
+
+/** The peer, or the other partition, that has the called service. */
+export interface Owner {
+  peer: string
+  partition?: string | undefined
+  throughGateways?: boolean | undefined
+}
+
+export function ownerName({ peer, partition }: Owner): string {
+  return partition ? `partition ${partition}` : `peer ${peer}`
+}
+
+export function explainFailures({ reason, detail }: { reason: string; detail: string }, owner: Owner = { peer: '' }): Explained {
+  const { peer, partition, throughGateways } = owner
+  const code = `(${detail === '' ? reason : `${reason}, ${detail}`})`
+  if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
+  const elsewhere = reason === 'app-unreachable' && otherListenerIn(detail)
+  if (elsewhere) return { cause: `its sidecar cannot connect to the app ${code}`, advice: otherListenerAdvice(elsewhere) }
+  if (reason === 'protocol-mismatch' && detail === detailMarks.tls)
+    return {
+      cause: `the caller speaks TLS, but the service is configured as HTTP ${code}`,
+      advice:
+        'Call it with http://, which the mesh encrypts. If the app itself serves TLS, its owner sets Protocol = "tcp" in its service-defaults.',
+    }
+  if (reason === 'gateway-unreachable' && /UNABLE_TO_(?:GET_ISSUER|VERIFY)|SELF_SIGNED|WRONG_VERSION_NUMBER/.test(detail))
+    return {
+      cause: `the certificate at the mesh gateway is not one of the service: TLS inspection answers in its place, or its roots have changed ${code}`,
+      advice: "isthmus check names the issuer. Exempt the gateway's address from TLS inspection.",
+    }
+  if (reason === 'endpoint-unreachable' && /UNABLE_TO_(?:GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/.test(detail))
+    return {
+      cause: `the server's certificate is not accepted ${code}`,
+      advice: 'Its proxy may lack the current root: see its log. For a terminating gateway, check CAFile and SNI.',
+    }
+  // The proxy cannot tell these apart.
+  if (reason === 'no-endpoint' && partition) {
+    const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh ${code}`
+    return { cause, advice: 'Ask its operator to export it, or remove the upstream.' }
+  }
+  if (reason === 'unreachable-target' && peer !== '')
+    return { cause: `${peer} does not export the service, or has no mesh gateway or no sidecar for it (${reason})` }
+  // The gateway of a peer answers alike if it has no instance for a request.
+  if (reason === 'app-unreachable' && peer !== '')
+    return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
+  const marked = detail.startsWith(detailMarks.ownGateway)
+    ? ownGatewayCauses
+    : detail.startsWith(detailMarks.subset)
+      ? subsetCauses
+      : undefined
+  const special = marked?.get(reason)
+  if (special) return { ...special, cause: `${special.cause} ${code}` }
+  if (reason === 'endpoint-unreachable' && (peer !== '' || throughGateways)) {
+    const advice = `Ask the operator of ${ownerName(owner)} to check the hosts of the service, and then the gateways. A firewall or an MTU black hole looks the same; isthmus check on the caller's host tells them apart.`
+    return { cause: `the mesh gateway accepts connections, but no sidecar of the service answers through it ${code}`, advice }
+  }
+  const { cause = 'the proxy fails them', advice } = failureReasons.get(reason)?.call ?? {}
+  return { ...(advice && { advice }), cause: `${cause} ${code}` }
+}
+
+/** Above these shares of its calls, an upstream is a problem in the traffic summary, and a warning in the log of its proxy. */
+export const faultShares = { errorShare: 0.05, unansweredShare: 0.5 } as const

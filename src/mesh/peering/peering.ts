@@ -1,0 +1,118 @@
+/** A peering as operators see it, without secrets. */
+import * as z from 'zod'
+import { peerWays, type GatewayOffer, type PeerWay } from './peer-way.ts'
+import { Freshness } from './freshness.ts'
+import { Locality } from '../catalog/node.ts'
+import type { KnownTerms } from '../sharing/terms.ts'
+
+export const peeringStates = ['UNDEFINED', 'PENDING', 'ESTABLISHING', 'ACTIVE', 'FAILING', 'DELETING', 'TERMINATED'] as const
+/** ACTIVE and FAILING are computed from the stream and never stored. */
+export type PeeringState = (typeof peeringStates)[number]
+
+/** Freshness of everything that the peer exports to this cluster. */
+export const PeeringFreshness = Freshness.extend({
+  /** Counted since this process started: repaired resources, and digests that differed. */
+  repairs: z.number(),
+  disagreements: z.number(),
+})
+export type PeeringFreshness = z.infer<typeof PeeringFreshness>
+
+export const ImportedFreshness = Freshness.extend({ service: z.string() })
+export type ImportedFreshness = z.infer<typeof ImportedFreshness>
+
+export const StreamStatus = z.object({
+  importedServices: z.array(z.string()).nullable().default(null),
+  exportedServices: z.array(z.string()).nullable().default(null),
+  /** RFC 3339 dates; null before the first. */
+  lastHeartbeat: z.string().nullable().default(null),
+  lastReceive: z.string().nullable().default(null),
+  lastSend: z.string().nullable().default(null),
+  /** Only in isthmus: the round-trip time of the stream, while the peering is ACTIVE. */
+  rttMs: z.number().optional(),
+  /** Only in isthmus; absent until something was imported. */
+  freshness: PeeringFreshness.optional(),
+  /** Only in isthmus, and only when a single peering is read: every imported service. */
+  importedFreshness: z.array(ImportedFreshness).optional(),
+})
+export type StreamStatus = z.infer<typeof StreamStatus>
+
+export const Peering = z.object({
+  id: z.string(),
+  name: z.string(),
+  deletedAt: z.string().optional(),
+  meta: z.record(z.string(), z.string()).optional(),
+  state: z.enum(peeringStates),
+  /** The acceptor's id of this peering; set on dialers only. */
+  peerId: z.string().optional(),
+  peerCaPems: z.array(z.string()).optional().meta({ wire: 'PeerCAPems' }),
+  peerServerName: z.string().optional(),
+  peerServerAddresses: z.array(z.string()).optional(),
+  streamStatus: StreamStatus.default({
+    importedServices: null,
+    exportedServices: null,
+    lastHeartbeat: null,
+    lastReceive: null,
+    lastSend: null,
+  }),
+  /** Only in isthmus, and only if one of them is `reverse`: the ways of calls to the peer and from it. */
+  ways: z.object({ outgoing: z.enum(peerWays), incoming: z.enum(peerWays) }).optional(),
+  /** Only in isthmus, and only when a single peering is read: what is missing or refused, and what to do. */
+  warnings: z.array(z.string()).optional(),
+  createIndex: z.number().default(0),
+  modifyIndex: z.number().default(0),
+  remote: z
+    .object({ partition: z.string().default(''), datacenter: z.string().default(''), locality: Locality.optional() })
+    .default({ partition: '', datacenter: '' }),
+})
+export type Peering = z.infer<typeof Peering>
+
+/** The peering servers of another cluster, with the name in their certificates. */
+export interface PeeringServers {
+  serverName: string
+  addresses: readonly string[]
+}
+
+/** The stored form, with data for gateways that no API shows. */
+export type StoredPeering = Peering & {
+  /** Dialers only. If not empty, only these are dialled. */
+  manualServerAddresses?: string[]
+  /** Dialers only: addresses that the peer no longer lists, kept until a listed one has answered. */
+  formerServerAddresses?: string[]
+  /** Dialers only: the servers of a token that is being redeemed. The rest of the record may still describe the previous token. */
+  exchanging?: PeeringServers
+  /** Dialers only, and only of an isthmus. */
+  offer?: GatewayOffer
+  /** Only of an isthmus that sends them. */
+  terms?: KnownTerms | undefined
+  /** Acceptors only: the way of calls to the peer, the gateway that has found it, and whether it was ever `reverse`. */
+  found?: { way: PeerWay; gateway: string; wasReverse?: boolean }
+}
+
+/** The servers that a peering dials. */
+export function dialledServers({
+  peerServerName = '',
+  peerServerAddresses = [],
+  manualServerAddresses = [],
+}: StoredPeering): PeeringServers {
+  return { serverName: peerServerName, addresses: manualServerAddresses.length > 0 ? manualServerAddresses : peerServerAddresses }
+}
+
+/** What a peer says about its CA. The first bundle fixes `trustDomain`. */
+export const TrustBundle = z.object({
+  peer: z.string(),
+  trustDomain: z.string(),
+  rootPems: z.array(z.string()),
+  exportedPartition: z.string().default(''),
+})
+export type TrustBundle = z.infer<typeof TrustBundle>
+
+/** One side has deleted it: it has no stream, exports nothing, and its imported data is removed. */
+export function hasEnded({ state }: { state: string }): boolean {
+  return state === 'TERMINATED' || state === 'DELETING'
+}
+
+export interface PeerClock {
+  peer: string
+  /** How far its clock is ahead. Absent if its certificate was refused for its dates. */
+  skewMs?: number
+}

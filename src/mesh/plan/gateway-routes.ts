@@ -1,0 +1,124 @@
+/**
+ * Compiles a gateway's routes: which SNI leads where, for each listening address. A route whose server name does not belong to its cluster
+ * and partition is refused, and so are all routes of a name that several may claim.
+ */
+import type { Memo } from './memo.ts'
+import { partitionOf } from '../names/partition-name.ts'
+import type { EndpointsPlan, GatewayRoute, RootsPlan } from './plan.ts'
+import { internalSni, isExternalSniOf, isPeeringServerName, peeringServerName } from '../names/sni.ts'
+import type { Self, SniRoute } from '../snapshot/snapshot.ts'
+
+export interface RouteRow {
+  scope: GatewayRoute['scope']
+  version: string
+  value: SniRoute
+}
+
+interface RouteContext {
+  self: Self
+  /** Proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
+  passesTo(peer: string): boolean
+  /** The local cluster's under ''. */
+  rootsByPeer: ReadonlyMap<string, RootsPlan>
+  /** Names of the upstreams and chains that requests may be routed to. */
+  routableNames: ReadonlySet<string>
+  memo: Memo
+  endpoints(name: string): EndpointsPlan
+  endpointsVersion(name: string): string
+}
+
+interface Tables {
+  wan: Map<string, GatewayRoute>
+  /** The same as `shared` if the gateway has only one address. */
+  lan: Map<string, GatewayRoute>
+  /** For one address, at which callers from here and from other clusters cannot be told apart. */
+  shared: Map<string, GatewayRoute>
+  problems: string[]
+}
+
+export function compileRoutes(rows: readonly RouteRow[], context: RouteContext): Tables {
+  const { self, memo } = context
+  const problems: string[] = []
+  const claims = new Map<string, number>()
+  const checked = rows.map(row => ({ row, fault: rowProblem(row.scope, row.value, context) }))
+  // A peer must not disable the route of another one by naming its server name.
+  for (const {
+    row: { value },
+    fault,
+  } of checked)
+    if (fault === undefined) claims.set(value.sni.toLowerCase(), (claims.get(value.sni.toLowerCase()) ?? 0) + 1)
+  const wan = new Map<string, GatewayRoute>()
+  const lan = new Map<string, GatewayRoute>()
+  const shared = new Map<string, GatewayRoute>()
+  for (const { row, fault } of checked) {
+    const { scope, version, value } = row
+    const sni = value.sni.toLowerCase()
+    const problem = fault ?? (claims.get(sni)! > 1 ? 'claimed more than once' : undefined)
+    if (problem !== undefined) {
+      problems.push(`${scope} ${value.sni}: ${problem}: refused`)
+      continue
+    }
+    const route = memo.part(`${scope}/${sni}`, `${version}/${context.endpointsVersion(value.endpoints)}`, (): GatewayRoute => {
+      const { endpoints, picker } = context.endpoints(value.endpoints)
+      const { service, peer, partition, upstream, hasRequests } = value
+      return {
+        sni,
+        service,
+        peer,
+        scope,
+        endpoints,
+        picker,
+        ...(partition && { partition }),
+        ...(upstream === undefined ? {} : { upstream }),
+        ...(hasRequests && { hasRequests }),
+      }
+    })
+    lan.set(sni, route)
+    const isForPeers = scope === 'exported' || scope === 'server' || self.lanNamesOnWan
+    if (isForPeers) wan.set(sni, route)
+    const isToPeer = scope === 'imported' || scope === 'peer-server'
+    if (isForPeers || (isToPeer && context.passesTo(value.peer))) shared.set(sni, route)
+  }
+  return hasOwnLan(self) ? { wan, lan, shared, problems } : { wan: shared, lan: shared, shared, problems }
+}
+
+function hasOwnLan({ listen, wan }: Self): boolean {
+  return wan !== undefined && (wan.address !== listen.address || wan.port !== listen.port)
+}
+
+function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsByPeer, routableNames }: RouteContext): string | undefined {
+  const { datacenter, trustDomain } = self
+  const partition = partitionOf(self.partition)
+  // Do not pass such connections through instead: that would skip the routing of their requests.
+  if (row.upstream !== undefined && (scope !== 'exported' || row.peer === '' || !routableNames.has(row.upstream)))
+    return `no upstream ${row.upstream} for its requests`
+  if (scope === 'server') return sameName(row.sni, peeringServerName(datacenter, trustDomain)) ? undefined : 'not our peering server'
+  if (scope === 'peer-server') {
+    const own = sameName(row.sni, peeringServerName(datacenter, trustDomain))
+    return isPeeringServerName(row.sni) && !own ? undefined : "not the name of another cluster's peering server"
+  }
+  if (scope === 'internal') {
+    return sameName(row.sni, internalSni(row.service, datacenter, trustDomain, partition))
+      ? undefined
+      : `not the internal name of ${row.service}`
+  }
+  if (row.peer === '' && row.partition !== undefined) {
+    if (scope === 'imported' && row.partition === partition) return 'imported from the local partition'
+    const owner = scope === 'exported' ? partition : row.partition
+    const name = internalSni(row.service, datacenter, trustDomain, owner)
+    // The name of a subset has one label more.
+    const isValid = sameName(row.sni, name) || sameName(row.sni.slice(row.sni.indexOf('.') + 1), name)
+    return isValid ? undefined : `not the internal name of ${row.service} in the partition ${owner}`
+  }
+  if (scope === 'exported')
+    return isExternalSniOf(row.sni, trustDomain, row.service, partition) ? undefined : 'not an external name in our own trust domain'
+  const theirs = rootsByPeer.get(row.peer)
+  if (row.peer === '' || theirs === undefined) return `no trust bundle of peer ${row.peer} yet`
+  return isExternalSniOf(row.sni, theirs.trustDomain, row.service, theirs.exportedPartition)
+    ? undefined
+    : `not an external name in the trust domain ${theirs.realm} of peer ${row.peer}`
+}
+
+function sameName(a: string, b: string): boolean {
+  return a.toLowerCase() === b.toLowerCase()
+}

@@ -1,0 +1,74 @@
+/** The settings and addresses of transparent proxying, which agents, sidecars and `connect redirect-traffic` must agree on. */
+import { hashText } from '../balance/hash.ts'
+import type { HealthCheck } from '../catalog/check.ts'
+import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
+import { podCheck } from '../catalog/kubernetes.ts'
+import type { Self } from '../snapshot/snapshot.ts'
+import { lanAddress, type CheckServiceNode, type NodeService } from '../catalog/service.ts'
+
+/**
+ * `dnsRelay` gets the captured queries of the app, each with the address of its name server. `dns` gets those whose server is unknown, as under the rules of
+ * earlier releases. `stubZone` gets those that the host's resolver forwards.
+ */
+export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654, dnsRelay: 8655 } as const
+export const virtualNetwork = '240.0.0.0/4'
+
+export function isVirtualAddress(address: string): boolean {
+  return /^2[45]\d\./.test(address)
+}
+
+/**
+ * The loopback address at which the sidecar of a service captures on a shared host. Each service has its own, so that sidecars need no ports of their
+ * own, and a rule cannot lead to the sidecar of another service. Installed rules contain it, so it must not change.
+ */
+export function captureAddress(service: string): string {
+  const hash = hashText(service)
+  return `127.${2 + ((hash >>> 16) % 253)}.${(hash >>> 8) & 255}.${hash & 255}`
+}
+
+/**
+ * Earlier releases stored these settings without effect. They apply only in an entry with this mark, which every write adds, so that an upgrade opens no
+ * service. No API shows it.
+ */
+export const captureMark = { appliesCapture: true }
+
+export function hasCaptureSettings(entry: ConfigEntry): boolean {
+  if (entry.kind !== 'service-defaults' && entry.kind !== 'proxy-defaults') return false
+  const hasDestination = entry.kind === 'service-defaults' && entry.destination !== undefined
+  return entry.mode === 'transparent' || entry.mutualTlsMode === 'permissive' || entry.transparentProxy.dialedDirectly || hasDestination
+}
+
+export function isDormant(entry: ConfigEntry): boolean {
+  return hasCaptureSettings(entry) && !('appliesCapture' in entry)
+}
+
+export function isDialedDirectly(entry: ServiceDefaults | ProxyDefaults | undefined): boolean {
+  return entry?.transparentProxy.dialedDirectly === true && !isDormant(entry)
+}
+
+/** Otherwise any service could claim any address, and cut all callers off from it. The server that follows Kubernetes vouches for a pod's address. */
+export function hasVerifiedAddress(instance: CheckServiceNode): boolean {
+  const isOfPod = ({ checkId, serviceId, notes }: HealthCheck) =>
+    checkId === podCheck.checkId && serviceId === '' && notes === lanAddress(instance).address
+  return !instance.service.isAddressUnverified || instance.checks.some(isOfPod)
+}
+
+export function destinationOf(entry: ServiceDefaults | undefined): ServiceDefaults['destination'] {
+  return entry?.destination && !isDormant(entry) ? entry.destination : undefined
+}
+
+/** The registration takes precedence over service-defaults, and those over proxy-defaults. */
+export function captureSettings(
+  proxy: NodeService['proxy'],
+  defaults: ServiceDefaults | undefined,
+  global: ProxyDefaults | undefined,
+): Pick<Self, 'transparent'> {
+  const entries = [defaults, global].filter(each => each !== undefined)
+  const isSetTo = (member: 'mode' | 'mutualTlsMode', value: string) => {
+    const entry = entries.find(each => each[member])
+    return entry?.[member] === value && !isDormant(entry)
+  }
+  if (proxy.mode ? proxy.mode !== 'transparent' : !isSetTo('mode', 'transparent')) return {}
+  const port = [proxy, ...entries].map(each => each.transparentProxy?.outboundListenerPort).find(Boolean)
+  return { transparent: { outboundPort: port ?? capturePorts.outbound, isPermissive: isSetTo('mutualTlsMode', 'permissive') } }
+}

@@ -1,0 +1,173 @@
+/**
+ * The terms of the shares with one peer, as that peer may see them. The exporter lists only what it allows that peer at the services which it exports to
+ * it: no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not name them.
+ */
+import * as z from 'zod'
+import { visible } from '../../lib/text/escaped-text.ts'
+import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
+import { PeerLimit, Quota, quotaText } from '../config/quotas.ts'
+import { expiryOf, grantsAccess, hasExpired, pathText } from './shares.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
+
+export const termsLimits = {
+  /** The size of one peer's terms as JSON, which the importer stores in the record of the peering. */
+  bytes: 256 * 1024,
+  /** Ended shares that the importer remembers, and for how long. */
+  ended: 500,
+  endedMs: 30 * 86_400_000,
+} as const
+
+const name = z.string().max(256)
+const time = z.iso.datetime()
+
+const Requests = z.object({
+  /** `/v1`, `/v1/*` or `~REGEX`. Absent for any path. */
+  path: z.string().optional(),
+  methods: z.array(name).optional(),
+  needsHeader: z.boolean().optional(),
+  needsJwt: z.boolean().optional(),
+})
+
+export const Grant = z.object({
+  service: name,
+  protocol: z.enum(['tcp', 'http', 'http2', 'grpc']).catch('tcp'),
+  /** `*` for the importer's services without a grant of their own. */
+  caller: name,
+  /** Absent if all requests are allowed. */
+  requests: z.array(Requests).optional(),
+  limits: Quota.optional(),
+  expiresAt: time.optional(),
+})
+export type Grant = z.infer<typeof Grant>
+
+/** As a peer sends them. */
+export const Terms = z.object({
+  grants: z.array(Grant),
+  /** The times at which shares with this peer have expired, without their names. They distinguish an expiry from a withdrawal, whatever the importer's clock says. */
+  expiries: z.array(time),
+  peerLimits: PeerLimit.omit({ peer: true }).optional(),
+  /** Some grants did not fit, so a missing one has not ended. */
+  isPartial: z.boolean().optional(),
+})
+export type Terms = z.infer<typeof Terms>
+
+export interface EndedShare extends Pick<Grant, 'service' | 'protocol' | 'caller'> {
+  how: 'expired' | 'withdrawn'
+  /** RFC 3339. For a withdrawal, when this cluster learned of it. */
+  at: string
+}
+
+/** As the importer stores them. */
+export type KnownTerms = Omit<Terms, 'expiries'> & { ended: EndedShare[] }
+
+export interface ExportedName {
+  name: string
+  protocol: string
+  /** The services whose intentions authorize its calls. The first that allows a caller has its terms. */
+  authorizedBy: readonly string[]
+}
+
+export function termsFor(
+  peer: string,
+  exported: readonly ExportedName[],
+  intentions: readonly ServiceIntentions[],
+  limit: PeerLimit | undefined,
+): Terms {
+  const entries = new Map(intentions.map(each => [nameKey(each.name), each]))
+  // By descending precedence.
+  const sourcesAt = (service: string) =>
+    [nameKey(service), '*'].flatMap(key => {
+      const entry = entries.get(key)
+      return entry?.sources.filter(each => each.peer === peer).map(source => ({ source, needsJwt: entry.jwt !== undefined })) ?? []
+    })
+  const all = exported.flatMap(({ name: service, protocol, authorizedBy }) => {
+    const grants = new Map<string, Grant>()
+    for (const sources of authorizedBy.map(sourcesAt)) {
+      for (const caller of sources.map(each => each.source.name)) {
+        const { source, needsJwt } = sources.find(each => each.source.name === caller || each.source.name === '*')!
+        // A caller that only a wildcard allows may be named because another rule denies it.
+        if (source.name === caller && grantsAccess(source) && !grants.has(caller))
+          grants.set(caller, { service, protocol: Grant.shape.protocol.parse(protocol), caller, ...allowedBy(source, needsJwt) })
+      }
+    }
+    return [...grants.values()]
+  })
+  const expired = intentions.flatMap(({ sources }) => sources.filter(each => each.peer === peer && hasExpired(each)))
+  const expiries = [...new Set(expired.flatMap(each => utc(expiryOf(each)) ?? []))].sort().slice(-termsLimits.ended)
+  let room = termsLimits.bytes - JSON.stringify(expiries).length - 1024
+  const grants = all.filter(each => (room -= new TextEncoder().encode(JSON.stringify(each)).length + 1) >= 0)
+  const { peer: _name, ...peerLimits } = limit ?? {}
+  return { grants, expiries, ...(limit && { peerLimits }), ...(grants.length < all.length && { isPartial: true }) }
+}
+
+function allowedBy({ permissions = [], limits, expiresAt }: IntentionSource, needsJwt: boolean): Partial<Grant> {
+  const requests = permissions
+    .filter(each => each.action === 'allow')
+    .map(({ http = {}, jwt }) => ({
+      path: pathText(http) || undefined,
+      methods: http.methods,
+      needsHeader: Boolean(http.header?.length) || undefined,
+      needsJwt: needsJwt || jwt !== undefined || undefined,
+    }))
+  return { requests: requests.length > 0 ? requests : needsJwt ? [{ needsJwt }] : undefined, limits, expiresAt: utc(expiresAt) }
+}
+
+function utc(text: string | undefined): string | undefined {
+  const ms = Date.parse(text ?? '')
+  return Number.isNaN(ms) ? undefined : new Date(ms).toISOString().replace('.000Z', 'Z')
+}
+
+/** Adds the shares that `before` had and `next` lacks. A caller whose own grant gives way to `*` has lost nothing, unless it has expired. */
+export function rememberTerms(before: KnownTerms | undefined, { expiries, ...next }: Terms, nowMs: number): KnownTerms {
+  const keyOf = ({ service, caller }: Pick<Grant, 'service' | 'caller'>) => JSON.stringify([nameKey(service), caller])
+  const granted = new Set(next.grants.map(keyOf))
+  const expired = new Set(expiries)
+  const lost = (next.isPartial ? [] : (before?.grants ?? [])).map(({ service, protocol, caller, expiresAt = '' }): EndedShare => {
+    const now = new Date(nowMs).toISOString().replace(/\.\d+/, '')
+    return expired.has(expiresAt)
+      ? { service, protocol, caller, how: 'expired', at: expiresAt }
+      : { service, protocol, caller, how: 'withdrawn', at: now }
+  })
+  const ended = [...(before?.ended ?? []).filter(each => nowMs - Date.parse(each.at) < termsLimits.endedMs), ...lost].filter(
+    each => !granted.has(keyOf(each)) && (each.how === 'expired' || !granted.has(keyOf({ ...each, caller: '*' }))),
+  )
+  return { ...next, ended: ended.slice(-termsLimits.ended) }
+}
+
+/** The grant or the ended share that applies to a caller. Its own comes before that of `*`. */
+export function shareOf(terms: KnownTerms | undefined, service: string, caller: string): Grant | EndedShare | undefined {
+  const all = [...(terms?.grants ?? []), ...(terms?.ended ?? [])].filter(each => isSameName(each.service, service))
+  return all.find(each => each.caller === caller) ?? all.find(each => each.caller === '*')
+}
+
+export function endedShareOf(terms: KnownTerms | undefined, service: string, caller: string): EndedShare | undefined {
+  const found = terms?.ended.length ? shareOf(terms, service, caller) : undefined
+  return found && 'how' in found ? found : undefined
+}
+
+/** Has no text of the peer but a validated time, so it may go into a header or a log line. */
+export function endText({ how, at }: Pick<EndedShare, 'how' | 'at'>, peer: string): string {
+  return how === 'expired' ? `the share expired at ${at}` : `${peer} withdrew the share at ${at}`
+}
+
+export function endAdvice({ how }: Pick<EndedShare, 'how'>, peer: string): string {
+  return `ask the operator of ${peer} to ${how === 'expired' ? 'renew it' : 'share it again'}`
+}
+
+/** Undefined without terms, and for a share that has ended. */
+export function termsText(terms: KnownTerms | undefined, service: string, caller: string): string | undefined {
+  const share = shareOf(terms, service, caller)
+  if (share === undefined) return terms && !terms.isPartial ? `its terms list no share of ${service} for ${caller}` : undefined
+  if ('how' in share) return undefined
+  const parts = [requestsText(share), quotaText(share.limits), share.expiresAt && `until ${share.expiresAt}`]
+  const whom = share.caller === '*' ? `all our services, unless it denies ${caller}` : caller
+  return `its terms for ${whom}: ${parts.filter(Boolean).join('; ')}`
+}
+
+/** Which requests a grant allows, in a few words. The peer has written the paths, so their control characters are escaped. */
+export function requestsText({ requests }: Grant): string {
+  const texts = requests?.map(({ methods, path, needsHeader, needsJwt }) =>
+    [methods?.join('|'), path, needsHeader && '(by header)', needsJwt && '(with JWT)'].filter(Boolean).join(' '),
+  )
+  return texts ? visible(texts.join(', ')) : 'all'
+}

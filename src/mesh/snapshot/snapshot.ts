@@ -1,0 +1,398 @@
+/**
+ * The snapshot: what an agent sends to a proxy, as named, versioned resources. agent/snapshots builds it and mesh/plan compiles it. It
+ * contains no functions and no private keys. These schemas define the format (NDJSON, one resource or marker a line).
+ */
+import * as z from 'zod'
+import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../routing/balance-settings.ts'
+import { EnvoySettings } from '../catalog/envoy-keys.ts'
+import { ImportedService } from '../config/imported-services.ts'
+import { JwtProviderResource } from '../config/jwt-provider.ts'
+import { EdgeListener } from './edge-listener.ts'
+import { TlsLimits } from '../config/mesh-tls.ts'
+import { MetricsSettings } from '../config/metrics-settings.ts'
+import { PeerLimit, RateLimits } from '../config/quotas.ts'
+import { AccessLogs, ExposePath } from '../config/proxy-settings.ts'
+import { IntentionSource, JwtRequirement } from '../config/intention-entry.ts'
+import { DiscoveryChain } from '../routing/discovery-chain.ts'
+import { peerWays } from '../peering/peer-way.ts'
+import { podModes } from '../catalog/kubernetes.ts'
+import { Locality } from '../catalog/node.ts'
+import { Tracing } from '../config/tracing-settings.ts'
+import { RequestNormalization } from '../config/entry-members.ts'
+import { ConsumerExports } from './consumer-exports.ts'
+
+export { JwtProviderResource }
+export { names } from './resource-names.ts'
+
+const address = z.object({ address: z.string(), port: z.number().int() })
+
+/** The proxy's identity and how it serves its app. Gateways have no app and no intentions. */
+export const Self = z.object({
+  proxyId: z.string(),
+  kind: z.enum(['sidecar', 'mesh-gateway', 'ingress-gateway', 'api-gateway', 'terminating-gateway']),
+  /** The service behind the proxy (`web`), or the gateway's own service name. */
+  service: z.string(),
+  serviceId: z.string(),
+  datacenter: z.string(),
+  /** Absent in the default partition. */
+  partition: z.string().optional(),
+  trustDomain: z.string(),
+  /** The cluster stores nothing, so each start of its agent has another trust domain. */
+  isTemporary: z.boolean().optional(),
+  /** The URI that its certificate must contain. */
+  spiffeId: z.string(),
+  /** Ingress gateways that show their certificate to clients: the host names that it must contain, too. */
+  dnsNames: z.array(z.string()).optional(),
+  protocol: z.string(),
+  /** Where it listens: the sidecar's public port, or the gateway's LAN address. */
+  listen: address,
+  /** Gateways: the advertised WAN address. Equal to `listen` if there is only one. */
+  wan: address.optional(),
+  /** Gateways: serve internal and imported names on the WAN address, too. Only if the operator configured it. */
+  lanNamesOnWan: z.boolean().default(false),
+  /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
+  passesToPeers: z.boolean().optional(),
+  /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/catalog/source-address.ts. `fallback` is dialled if the address refuses. */
+  app: address
+    .extend({
+      socketPath: z.string().optional(),
+      sourceAddress: z.string().optional(),
+      fallback: z.object({ address: z.string(), sourceAddress: z.string().optional() }).optional(),
+    })
+    .optional(),
+  /** Set in a pod that the servers have seen. See `PodRecord`. */
+  pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
+  /** Ports of the app at which another service of its node has registered ::1, so the app is not looked for there. */
+  othersIpv6Ports: z.array(z.number()).optional(),
+  /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
+  hostHeader: z.string().optional(),
+  expose: z.array(ExposePath).default([]),
+  /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */
+  exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
+  /** For local callers that no intention matches. Callers of peers are always denied by default. */
+  defaultAction: z.enum(['allow', 'deny']),
+  /** Local callers for which the default stays `deny`: the gateways, while a pod is in the mode `observe`. */
+  deniedByDefault: z.array(z.string()).optional(),
+  /** Tell the agent of callers that no intention matches. */
+  reportsDefaultCalls: z.boolean().optional(),
+  /** Peers whose identities may connect: those to which this service is exported. */
+  inboundPeers: z.array(z.string()).default([]),
+  /** Likewise, other partitions of this cluster. Absent for none. Their callers are denied by default, too. */
+  inboundPartitions: z.array(z.string()).optional(),
+  /**
+   * Stands for where the gateway leads the exported names that concern this service; absent if it passes them all on to any instance. When it changes, peers
+   * are asked to connect again.
+   */
+  peerRoutes: z.string().optional(),
+  /** Set if peers or other partitions may call, and a mesh gateway was hot-restarted (mesh/catalog/gateway-restarts.ts). */
+  gatewayRestarts: z.array(z.string()).optional(),
+  /**
+   * Keyed like `peer` in the sources of intentions. A mesh gateway has all peers and partitions; a sidecar has those with an intention but no
+   * export of its service itself.
+   */
+  consumerExports: z.record(z.string(), ConsumerExports).optional(),
+  /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */
+  refusesCallers: z.boolean().optional(),
+  /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
+  draining: z.boolean().default(false),
+  /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
+  deregistered: z.boolean().optional(),
+  /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS; in the mode `observe`, all its ports. */
+  transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
+  /** The host names of `imported-services` entries, whether or not this service may call them. Absent if there are none. */
+  importedHosts: z.array(z.object({ host: z.string(), peer: z.string(), service: z.string() })).optional(),
+  /** Names of local Kubernetes Services that match a pattern of `importedHosts`, and win over it. */
+  localHosts: z.array(z.string()).optional(),
+  /** The app may call no host outside the mesh through this sidecar. */
+  meshDestinationsOnly: z.boolean().optional(),
+  /** The imports of this service (mesh/authorization/imports.ts), so that its proxy also closes the draining connections to a target that has left the plan. */
+  imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
+  maxInboundConnections: z.number().int().default(0),
+  rateLimits: RateLimits.optional(),
+  /** A sidecar has only those of its `inboundPeers`. */
+  peerLimits: z.array(PeerLimit).optional(),
+  localConnectTimeoutMs: z.number().default(5000),
+  /** Timeout of requests to the app; 0 for none. */
+  localRequestTimeoutMs: z.number().default(15_000),
+  /** Nobody has configured `localRequestTimeoutMs`, so it limits only the wait for a response to begin. Earlier releases ignore this. */
+  isLocalRequestTimeoutDefault: z.boolean().optional(),
+  /** Idle timeout of connections to the app; absent if not configured. */
+  localIdleTimeoutMs: z.number().optional(),
+  /** Services that cannot be called, because an earlier registered name differs only in case. */
+  unreachable: z.array(z.object({ service: z.string(), owner: z.string() })).optional(),
+  /** Absent if the metrics go to no other host. */
+  metrics: MetricsSettings.optional(),
+  /** Rules that the token of the proxy lacks: the services that they are about are left out. */
+  missingRules: z.string().optional(),
+  /** Only if they are enabled. */
+  accessLogs: AccessLogs.optional(),
+  tracing: Tracing.optional(),
+  /** Why the settings for traces are refused. */
+  tracingProblem: z.string().optional(),
+  /** For mesh TLS that it accepts, and that it dials. Absent without limits. */
+  incomingTls: TlsLimits.optional(),
+  outgoingTls: TlsLimits.optional(),
+  /** See `outageToleranceKey`. Absent if it is not configured. */
+  outageToleranceMs: z.number().optional(),
+  /** The app gets no X-Forwarded-Client-Cert. */
+  hidesClientCert: z.boolean().optional(),
+  requestNormalization: RequestNormalization.optional(),
+  /** Absent if none is set. The proxies of isthmus ignore them. */
+  envoy: EnvoySettings.optional(),
+})
+export type Self = z.infer<typeof Self>
+
+/** CA roots of one trust domain; a peer's count only for its `exportedPartition`. Resource name: `names.localRoots` or the peer's name. */
+export const Roots = z.object({
+  trustDomain: z.string(),
+  peer: z.string(),
+  exportedPartition: z.string().default(''),
+  pems: z.array(z.string()),
+})
+export type Roots = z.infer<typeof Roots>
+
+/**
+ * All intentions for this service and for `*`, by descending precedence. Resource name: the service. A source in another partition has
+ * `names.partitionSource` as its peer, so that a proxy that knows no partitions never takes it for a local one.
+ */
+export const Intentions = z.object({
+  sources: z.array(
+    IntentionSource.extend({
+      destination: z.string(),
+      /** Required of every caller that the source matches. */
+      jwt: JwtRequirement.optional(),
+      /** Audit mode: denied requests are counted, logged and allowed. */
+      audit: z.boolean().optional(),
+    }),
+  ),
+})
+export type Intentions = z.infer<typeof Intentions>
+
+const listen = z.object({
+  address: z.string(),
+  port: z.number().int(),
+  socketPath: z.string().optional(),
+  socketMode: z.string().optional(),
+})
+
+/** A service that this sidecar may dial. Resource name: `names.of`; for a target of a chain, `names.target`. */
+export const UpstreamResource = z.object({
+  service: z.string(),
+  /** Local name of the peer; empty for the local cluster. */
+  peer: z.string(),
+  /** Set for a service in another partition of this cluster. */
+  partition: z.string().optional(),
+  /** With `partition`: the endpoints are mesh gateways, as they always are for a peer. */
+  throughGateways: z.boolean().optional(),
+  protocol: z.string(),
+  /** Absent for targets of chains, for services that are only called by name, and at gateways. */
+  listen: listen.optional(),
+  sni: z.string(),
+  /** Accepted identities of the server, compared byte for byte. */
+  spiffeIds: z.array(z.string()),
+  /** Names the caller if no import allows it this target. `spiffeIds` and `endpoints` are then empty, so no release can dial it. */
+  refusedCaller: z.string().optional(),
+  /** Why the peer refuses this caller, by its terms. It only explains failures, because terms may be stale. Without `spiffeIds`, the export has ended, too. */
+  shareEnd: z.string().optional(),
+  connectTimeoutMs: z.number().default(5000),
+  /** Overrides the proxy's request timeout; 0 for none. */
+  requestTimeoutMs: z.number().optional(),
+  /** False gives each TCP connection a TLS connection of its own. */
+  tcpMultiplexing: z.boolean().optional(),
+  /** At a terminating gateway: requests keep their Host, even if the instance has a host name. */
+  keepsHost: z.boolean().optional(),
+  /** Name of the `endpoints` resource. */
+  endpoints: z.string(),
+  /** Absent if not configured: the plan has the defaults. */
+  balance: Balance.optional(),
+  limits: CircuitLimits.optional(),
+  passiveHealthCheck: OutlierLimits.optional(),
+  retry: RetryLimits.optional(),
+})
+export type UpstreamResource = z.infer<typeof UpstreamResource>
+
+/** False if the endpoints of an upstream are the sidecars of its instances. */
+export function isBehindGateways({ peer, throughGateways }: UpstreamResource): boolean {
+  return peer !== '' || throughGateways === true
+}
+
+/** A discovery chain with its listener. Resource name: the service that the app dials. */
+export const ChainResource = z.object({
+  protocol: z.string(),
+  /** Absent at a gateway. */
+  listen: listen.optional(),
+  chain: DiscoveryChain,
+  /** Names of the targets' `upstream` resources, by target id. Unreachable targets are missing. */
+  targets: z.record(z.string(), z.string()),
+})
+export type ChainResource = z.infer<typeof ChainResource>
+
+/** The reason for an address in the pod networks that does not lead into the mesh. A sidecar calls it in plaintext. */
+export const outsideMesh = 'outside'
+
+/** `reason` is `unknown`, `unexported`, `unavailable` or `outsideMesh`. */
+export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
+export type NameRefusal = z.infer<typeof NameRefusal>
+
+/** Gets a share of the connections to a Kubernetes Service: an `upstream` or `chain` resource, or a pod without a sidecar. */
+export const Backend = z.object({ upstream: z.string().optional(), plaintext: address.optional(), weight: z.number() })
+export type Backend = z.infer<typeof Backend>
+
+/** A name that a sidecar has subscribed to. Resource name: `names.of` in lower case, a virtual address, or a `captured` one. */
+export const NameResource = z.object({
+  /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
+  upstream: z.string().optional(),
+  /** If set, each connection goes to one of these. `upstream` is then only for earlier releases, and may be absent. */
+  backends: z.array(Backend).optional(),
+  /** Connections go to the same backend until none was made for this time. */
+  affinityMs: z.number().optional(),
+  /** The virtual address. */
+  address: z.string().optional(),
+  refusal: NameRefusal.optional(),
+  /** Only in `names.allCallable`: the upstream of each virtual or captured address. */
+  byAddress: z.record(z.string(), z.string()).optional(),
+})
+export type NameResource = z.infer<typeof NameResource>
+
+export const Endpoint = z.object({
+  id: z.string(),
+  address: z.string(),
+  port: z.number().int(),
+  weight: z.number().int().default(1),
+  healthy: z.boolean(),
+  /** Its node is cut off from the servers, or being evicted. It would hear neither of its removal nor of later revocations, so a removal closes its connections. */
+  isLost: z.boolean().optional(),
+  /** Absent if unknown. */
+  locality: Locality.optional(),
+})
+export type Endpoint = z.infer<typeof Endpoint>
+
+/** The only fields that a client agent corrects by the services and checks of its host, while no server answers. */
+export const hostHealthFields = {
+  self: ['draining', 'refusesCallers', 'deregistered', 'app'],
+  endpoint: ['healthy'],
+} as const satisfies { self: (keyof Self)[]; endpoint: (keyof Endpoint)[] }
+
+/** Identifies an endpoint by its address: two endpoints with the same address are the same place. */
+export function addressOf({ address, port }: { address: string; port: number }): string {
+  return `${address}:${port}`
+}
+
+/** The endpoints of a service. Resource name: chosen by the agent, referred to by other resources. */
+export const Endpoints = z.object({
+  endpoints: z.array(Endpoint),
+  /** If the endpoints are gateways: the known number of healthy instances behind them. */
+  instances: z.number().int().optional(),
+  /** If they are gateways of this cluster: the addresses of the peer's gateways, to which they pass connections. */
+  behind: z.array(z.string()).optional(),
+  /** If they are gateways of this cluster: the IDs of their last hot restarts (mesh/catalog/gateway-restarts.ts). */
+  restarts: z.array(z.string()).optional(),
+})
+export type Endpoints = z.infer<typeof Endpoints>
+
+/**
+ * A route of a gateway: an SNI, compared without regard to case, and its endpoints. Resource name: the SNI; for `imported` the upstream's
+ * name.
+ */
+export const SniRoute = z.object({
+  sni: z.string(),
+  service: z.string(),
+  peer: z.string(),
+  /** Set, with an empty `peer`, for a service that is `imported` from this partition of the cluster; `*` for one that is `exported` to others. */
+  partition: z.string().optional(),
+  endpoints: z.string(),
+  /** `exported` only: terminate TLS here, and route requests by the upstream or chain of this name. If absent, bytes pass through. */
+  upstream: z.string().optional(),
+  /** The bytes that pass through are HTTP or gRPC: an endpoint that leaves tells its callers so. */
+  hasRequests: z.boolean().optional(),
+})
+export type SniRoute = z.infer<typeof SniRoute>
+
+/** A service outside the mesh that a terminating gateway serves. Resource name: the service, as for its `intentions`. */
+export const LinkedService = z.object({
+  /** That of a sidecar of the service, without an app. */
+  self: Self,
+  /** Names of the `jwt-provider` resources that its intentions refer to. */
+  jwtProviders: z.array(z.string()),
+  /** Server names in lower case, each with the `upstream` resource that has the instances of its subset. */
+  serverNames: z.array(z.object({ name: z.string(), upstream: z.string() })),
+  /** Files on the host of the gateway. Absent if the service is dialled without TLS. */
+  tls: z
+    .object({ caFile: z.string(), certFile: z.string().optional(), keyFile: z.string().optional(), sni: z.string().optional() })
+    .optional(),
+})
+export type LinkedService = z.infer<typeof LinkedService>
+
+/** Reverse sessions of a gateway with one peer. Resource name: the peer's. */
+export const Reverse = z.object({
+  /** `answer`: sessions are forbidden, and the gateway only answers the peer's probes. */
+  role: z.enum(['dial', 'accept', 'answer']),
+  /** The peer's gateways: those to dial sessions to, or those to probe. */
+  gateways: z.array(address),
+  /** Of calls to the peer, as the cluster has last found it. */
+  way: z.enum(peerWays),
+  /** Sidecars call the peer through the gateways here, whatever the way. */
+  wasReverse: z.boolean().optional(),
+})
+export type Reverse = z.infer<typeof Reverse>
+
+/**
+ * `exported`: local services under external names, on the WAN and LAN address. `server`: the peering servers, likewise. `internal`: local
+ * services under internal names, LAN only. `imported`: services of peers (mode local), LAN only, each in its peer's trust domain.
+ * `peer-server`: peering servers of clusters that this one dials, LAN only.
+ */
+const kinds = {
+  self: Self,
+  roots: Roots,
+  intentions: Intentions,
+  upstream: UpstreamResource,
+  chain: ChainResource,
+  name: NameResource,
+  /** Real addresses that lead into the mesh, as `host:port`, and the `PodRanges` of each partition, in which others may. */
+  captured: z.object({
+    addresses: z.array(z.string()),
+    podRanges: z.array(z.object({ networks: z.array(z.string()), ports: z.array(z.number()) })).optional(),
+  }),
+  'jwt-provider': JwtProviderResource,
+  endpoints: Endpoints,
+  exported: SniRoute,
+  server: SniRoute,
+  internal: SniRoute,
+  imported: SniRoute,
+  'peer-server': SniRoute,
+  reverse: Reverse,
+  listener: EdgeListener,
+  linked: LinkedService,
+} as const
+export const resourceKinds = kinds
+export type ResourceKind = keyof typeof kinds
+export type ResourceValue<K extends ResourceKind> = z.infer<(typeof kinds)[K]>
+
+export type Resource = { [K in ResourceKind]: { kind: K; name: string; version: string; value: ResourceValue<K> | null } }[ResourceKind]
+
+/** Ends every set of resources that belong together. Also sent alone every few seconds, so that a proxy notices a dead agent. */
+export interface SyncMarker {
+  kind: 'sync'
+  /** The store's revision that the preceding resources reflect. */
+  revision: number
+  /** Set by agents that are not servers: how long ago a server confirmed the resources. */
+  ageMs?: number | undefined
+  /** The snapshot is the one that the agent said it has (wire/snapshot-digest.ts). */
+  isHeld?: boolean | undefined
+  /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
+  nowMs?: number | undefined
+  /** In the first `sync`, and in the one that completes a change of names (wire/name-subscriptions.ts). Earlier releases do not send it. */
+  namesKey?: string | undefined
+  asks?: Asks | undefined
+}
+
+/**
+ * What a server wants of the proxy until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts), `confirm` (wire/internal-api.ts). Agents pass it on unread and never store it.
+ * A proxy ignores subjects that it does not know.
+ */
+export const Asks = z.record(z.string(), z.unknown())
+export type Asks = z.infer<typeof Asks>
+
+export type SnapshotLine = Resource | SyncMarker
+
+export type UpstreamName = Pick<UpstreamResource, 'service' | 'peer' | 'partition'>

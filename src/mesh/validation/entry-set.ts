@@ -1,0 +1,83 @@
+/** Config entries in memory, by kind and name, and copies of such a set with entries written or deleted. */
+import { keepRestrictions } from './restrictions.ts'
+import { parseConfigEntry, type ConfigEntry, type ConfigEntryKind, type EntryOf } from '../config/config-entry.ts'
+import { checkConfigEntry, configEntryName, normaliseConfigEntry } from './config-entry-check.ts'
+import type { ChainEntries } from '../routing/discovery-chain-compiler.ts'
+import { nameKey } from '../names/service-name.ts'
+import { partitionOfEntry } from '../config/entry-partition.ts'
+import { defaultPartition, otherPartition, partitionOf } from '../names/partition-name.ts'
+
+export interface EntryName {
+  kind: ConfigEntryKind
+  name: string
+}
+
+export class EntrySet implements ChainEntries {
+  readonly partition: string
+  readonly #entries: ReadonlyMap<string, ConfigEntry>
+  readonly #byKind = new Map<ConfigEntryKind, ConfigEntry[]>()
+
+  /** Without `partition`, it is the one whose exports are among the entries, or `default`. */
+  constructor(entries: Iterable<ConfigEntry>, partition?: string) {
+    this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
+    this.partition = partition ?? this.exports?.name ?? defaultPartition
+  }
+
+  get exports(): EntryOf<'exported-services'> | undefined {
+    return this.all('exported-services')[0]
+  }
+
+  inPartition(partition: string | undefined): EntrySet {
+    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition)
+  }
+
+  /** Deletes first, then writes. As in the store, a new entry is the youngest: of routes that match alike, the oldest counts. */
+  changed(write: readonly ConfigEntry[], remove: readonly EntryName[]): EntrySet {
+    const gone = new Set(remove.map(({ kind, name }) => keyOf(kind, name)))
+    const kept = new Map([...this.#entries].filter(([key]) => !gone.has(key)))
+    const youngest = [...kept.values()].reduce((most, { createIndex }) => Math.max(most, createIndex), 0)
+    const written = write.map((entry, i) => {
+      const stored = kept.get(keyOf(entry.kind, configEntryName(entry)))
+      return { ...keepRestrictions(stored, entry), createIndex: stored?.createIndex ?? youngest + 1 + i }
+    })
+    return new EntrySet([...kept.values(), ...written], this.partition)
+  }
+
+  get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
+    return this.#entries.get(keyOf(kind, name)) as EntryOf<K> | undefined
+  }
+
+  all<K extends ConfigEntryKind>(kind: K): readonly EntryOf<K>[] {
+    if (!this.#byKind.has(kind))
+      this.#byKind.set(
+        kind,
+        [...this.#entries.values()].filter(entry => entry.kind === kind),
+      )
+    return this.#byKind.get(kind) as EntryOf<K>[]
+  }
+
+  router = (service: string) => this.get('service-router', service)
+  splitter = (service: string) => this.get('service-splitter', service)
+  resolver = (service: string) => this.get('service-resolver', service)
+  serviceDefaults = (service: string) => this.get('service-defaults', service)
+  proxyDefaults = () => this.get('proxy-defaults', 'global')
+}
+
+/** Names are case-insensitive, as in the store. */
+function keyOf(kind: ConfigEntryKind, name: string): string {
+  return `${kind}/${nameKey(name)}`
+}
+
+/** Parses and checks an entry and returns its stored form, or the problem. Without `own`, it is in the partition that it names. */
+export function readEntry(
+  input: unknown,
+  own = partitionOfEntry(input),
+): { ok: true; entry: ConfigEntry } | { ok: false; problem: string } {
+  const parsed = parseConfigEntry(input)
+  if (!parsed.ok) return { ok: false, problem: parsed.text }
+  const named = otherPartition(partitionOfEntry(input), partitionOf(own))
+  if (named !== undefined) return { ok: false, problem: `the entry is of the partition ${named}, and the request is for ${own}` }
+  const entry = normaliseConfigEntry(parsed.value, own)
+  const problem = checkConfigEntry(entry, own)
+  return problem === undefined ? { ok: true, entry } : { ok: false, problem }
+}

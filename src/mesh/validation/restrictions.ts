@@ -1,0 +1,147 @@
+/**
+ * `ExpiresAt`, `Limits` and `PeerLimits` restrict callers, and Consul's clients drop them when they read an entry and write it back. So a write that
+ * omits one keeps it, and only an empty value removes it. Clients older than Consul 1.17 also drop `RateLimits`, which a newer one removes by omitting it:
+ * that is kept only from an entry that was read, as its `ModifyIndex` shows.
+ */
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { EntrySet } from './entry-set.ts'
+import { consumersIn } from '../routing/exported.ts'
+import { nameKey } from '../names/service-name.ts'
+import { configEntryName } from './config-entry-check.ts'
+import type { ConfigEntry, ExportedServices } from '../config/config-entry.ts'
+import type { IntentionSource } from '../config/intention-entry.ts'
+import { quotaText } from '../config/quotas.ts'
+import { grantsAccess, hasExpired, pathText, withDenial, withStoredTerms } from '../sharing/shares.ts'
+
+/** The notes of an entry are sent in one header. */
+const maxNotes = 5
+
+/** What a write of `entry` over `stored` means. Both are normalized. */
+export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
+  if (entry.kind === 'mesh') {
+    const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
+    const isHidden = entry.hideTermsFromPeers ?? (stored?.kind === 'mesh' && stored.hideTermsFromPeers)
+    return { ...entry, peerLimits: peerLimits?.length ? peerLimits : undefined, hideTermsFromPeers: isHidden || undefined }
+  }
+  if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
+    return { ...entry, rateLimits: stored.rateLimits }
+  if (entry.kind !== 'service-intentions') return entry
+  const before = new Map(sourcesOf(stored).map(each => [keyOf(each), each]))
+  return { ...entry, sources: entry.sources.map(each => keptSource(before.get(keyOf(each)), each)) }
+}
+
+function keptSource(before: IntentionSource | undefined, source: IntentionSource): IntentionSource {
+  const given = source.limits ?? before?.limits
+  const limits = quotaText(given) ? given : undefined
+  // Neither a copy from before the expiry, nor a denial and then an allow, may renew the share.
+  if (source.expiresAt === undefined && before && hasExpired(before))
+    return { ...(grantsAccess(source) || hasExpired(source) ? before : withDenial(before)), limits }
+  return { ...withStoredTerms(source, before), expiresAt: (source.expiresAt ?? before?.expiresAt) || undefined, limits }
+}
+
+/** The restrictions that a write keeps although it omits them, each with the value that would remove it. */
+export function omittedRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): [what: string, removal: string][] {
+  return missing(keepRestrictions(stored, entry), entry)
+}
+
+/** `entry` is undefined for a deletion. A write that `isComplete` keeps nothing that it omits. */
+export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigEntry | undefined, { isComplete = false } = {}): string[] {
+  const omitted = entry && !isComplete ? omittedRestrictions(stored, entry) : []
+  const hasDatedDenial = sourcesOf(entry).some(each => each.expiresAt && each.action === 'deny')
+  return [
+    ...(hasDatedDenial ? ['a denial does not end at ExpiresAt: that time applies if the caller is allowed again'] : []),
+    ...omitted.map(([what, removal]) => `this write keeps ${what}; to remove that, write ${removal}`),
+    ...missing(stored, entry && keepRestrictions(isComplete ? undefined : stored, entry)).map(([what]) => `this removes ${what}`),
+  ]
+}
+
+/** An expiry removes the export, and a write of intentions, which needs other permissions, does not restore it. `next` is as it will be stored. */
+export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry, exports: () => ExportedServices | undefined): string[] {
+  if (next.kind !== 'service-intentions' || next.name === '*') return []
+  const expired = new Set(sourcesOf(stored).filter(hasExpired).map(callerOf))
+  return next.sources
+    .filter(
+      each => each.peer && grantsAccess(each) && expired.has(callerOf(each)) && !consumersIn(exports(), next.name).includes(each.peer),
+    )
+    .slice(0, maxNotes)
+    .map(each => {
+      const command = `isthmus share ${shellWord(next.name)} --with ${shellWord(callerOf(each))}`
+      return `this renewal does not restore the export of ${next.name} to ${each.peer}; run: ${command}`
+    })
+}
+
+/** What a change does to limits and expiries, which no tested call shows. */
+export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterable<string> {
+  for (const stored of [...before.all('service-intentions'), ...before.all('service-defaults'), ...before.all('mesh')]) {
+    const name = configEntryName(stored)
+    const next = after.get(stored.kind, name)
+    if (next === stored) continue
+    for (const text of restrictionChanges(stored, next)) yield `${stored.kind}/${name}: ${text}`
+    if (next) yield* renewalNotes(stored, next, () => after.exports)
+  }
+}
+
+/** The limits and expiries of a stored entry that its next version removes or alters, including those that Consul has. */
+function* restrictionChanges(stored: ConfigEntry, next: ConfigEntry | undefined): Iterable<string> {
+  const valuesOf = (entry: ConfigEntry | undefined) =>
+    new Map([...restrictionsOf(entry), ...serviceLimitsOf(entry)].map(({ what, value }) => [what, value]))
+  const after = valuesOf(next)
+  for (const [what, value] of valuesOf(withInherited(stored, next))) {
+    if (!value || value === after.get(what)) continue
+    yield after.get(what) ? `this changes ${what} from ${value} to ${after.get(what)}` : `this removes ${what} (${value})`
+  }
+}
+
+/** Adds the callers that `next` allows by a new source of their own, with the terms of the wildcard that they leave. */
+function withInherited(stored: ConfigEntry, next: ConfigEntry | undefined): ConfigEntry {
+  if (stored.kind !== 'service-intentions') return stored
+  const known = new Map(stored.sources.map(each => [callerOf(each), each]))
+  const inherited = sourcesOf(next).flatMap(each => {
+    const wildcard = known.get(callerOf({ ...each, name: '*' }))
+    return wildcard && grantsAccess(each) && !known.has(callerOf(each)) ? { ...wildcard, name: each.name } : []
+  })
+  return { ...stored, sources: [...stored.sources, ...inherited] }
+}
+
+function missing(from: ConfigEntry | undefined, other: ConfigEntry | undefined): [string, string][] {
+  const present = new Set(Array.from(restrictionsOf(other), each => each.what))
+  const absent = [...restrictionsOf(from)].filter(each => !present.has(each.what))
+  return absent.slice(0, maxNotes).map(each => [each.what, each.removal])
+}
+
+function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: string; value: string; removal: string }> {
+  if (entry?.kind === 'mesh')
+    for (const each of entry.peerLimits ?? [])
+      yield { what: `the limits of the peer ${each.peer}`, value: quotaText(each), removal: 'PeerLimits = []' }
+  if (entry?.kind === 'mesh' && entry.hideTermsFromPeers)
+    yield { what: 'HideTermsFromPeers', value: 'true', removal: 'HideTermsFromPeers = false' }
+  const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
+  if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
+  for (const source of sourcesOf(entry)) {
+    const [limits, expiry] = [quotaText(source.limits), hasExpired(source) ? 'expired' : source.expiresAt]
+    if (limits) yield { what: `the limits of ${callerOf(source)}`, value: limits, removal: 'Limits = {}' }
+    if (expiry) yield { what: `the expiry of ${callerOf(source)}`, value: expiry, removal: 'ExpiresAt = ""' }
+  }
+}
+
+/** As in Consul, a new entry that omits these removes them. */
+function* serviceLimitsOf(entry: ConfigEntry | undefined): Iterable<{ what: string; value: string }> {
+  if (entry?.kind !== 'service-defaults') return
+  const limits = entry.rateLimits?.instanceLevel
+  yield { what: 'MaxInboundConnections', value: String(entry.maxInboundConnections || '') }
+  yield { what: 'the rate limit', value: quotaText(limits) }
+  for (const route of limits?.routes ?? []) yield { what: `the rate limit of ${pathText(route)}`, value: quotaText(route) }
+}
+
+function sourcesOf(entry: ConfigEntry | undefined): readonly IntentionSource[] {
+  return entry?.kind === 'service-intentions' ? entry.sources : []
+}
+
+/** A local source may have the name `web@east`. */
+function keyOf({ name, peer = '', partition = '' }: IntentionSource): string {
+  return JSON.stringify([nameKey(name), peer, partition])
+}
+
+function callerOf({ name, peer, partition }: IntentionSource): string {
+  return `${partition ? `${partition}/` : ''}${nameKey(name)}${peer ? `@${peer}` : ''}`
+}

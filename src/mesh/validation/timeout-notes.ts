@@ -1,0 +1,49 @@
+/** Warns of timeouts that do not do what their writer expects: a number that counts nanoseconds, and one of a resolver that routes replace. */
+import { isSameName } from '../names/service-name.ts'
+import type { ConfigEntry } from '../config/config-entry.ts'
+import type { Route } from '../config/routing-entry.ts'
+
+interface Timeouts {
+  connectTimeoutMs?: number | undefined
+  requestTimeoutMs?: number | undefined
+  idleTimeoutMs?: number | undefined
+}
+
+const names = { connectTimeoutMs: 'ConnectTimeout', requestTimeoutMs: 'RequestTimeout', idleTimeoutMs: 'IdleTimeout' } as const
+
+/** One note for each kind of timeout that is under 1 ms somewhere in the entry. */
+export function shortTimeoutNotes(entry: ConfigEntry): string[] {
+  const all = timeoutsOf(entry)
+  return (Object.keys(names) as (keyof Timeouts)[]).flatMap(key =>
+    all.some(({ [key]: ms = 0 }) => ms > 0 && ms < 1)
+      ? [`${names[key]} is under 1 ms: a number means nanoseconds, so write a string with a unit, such as "3s"`]
+      : [],
+  )
+}
+
+function timeoutsOf(entry: ConfigEntry): Timeouts[] {
+  if (entry.kind === 'service-resolver') return [entry]
+  if (entry.kind === 'service-router') return (entry.routes ?? []).flatMap(({ destination }) => destination ?? [])
+  if (entry.kind !== 'http-route') return []
+  return (entry.rules ?? []).flatMap(rule => [rule, ...rule.services].flatMap(({ filters }) => filters.timeoutFilter ?? []))
+}
+
+/** Notes for writing a resolver, a router or a splitter. `stored` returns the entries that there are. */
+export function resolverTimeoutNotes(entry: ConfigEntry, stored: () => readonly ConfigEntry[]): string[] {
+  if (entry.kind !== 'service-resolver' && entry.kind !== 'service-router' && entry.kind !== 'service-splitter') return []
+  const all = [entry, ...stored().filter(each => each.kind !== entry.kind && 'name' in each && isSameName(each.name, entry.name))]
+  const router = all.find(each => each.kind === 'service-router')
+  const cause = router ?? all.find(each => each.kind === 'service-splitter')
+  if (cause === undefined || !all.some(each => each.kind === 'service-resolver' && each.requestTimeoutMs)) return []
+  // The writer of such a router has followed the advice.
+  if (entry.kind !== 'service-resolver' && router?.routes?.some(limitsAllCalls)) return []
+  return [
+    `RequestTimeout of the service-resolver ${entry.name} changes nothing for its callers, because it has a ${cause.kind}: ` +
+      'set RequestTimeout in the Destination of each route of a service-router, with a last route without Match',
+  ]
+}
+
+function limitsAllCalls({ match, destination }: Route): boolean {
+  const { pathPrefix = '/', caseInsensitive: _, ...others } = match?.http ?? {}
+  return Boolean(destination?.requestTimeoutMs) && pathPrefix === '/' && Object.values(others).every(each => !each?.length)
+}

@@ -1,0 +1,107 @@
+/**
+ * Peers and partitions that reached this service only by a route of another exported name, after that route was removed. Nothing was revoked, so
+ * their in-flight requests may finish under the present intentions. Removing that export or one of their roots revokes this.
+ */
+import { compileIntentions, type Authorizer } from '../../mesh/authorization/authorize.ts'
+import { keepsExports, type ConsumerExports } from '../../mesh/snapshot/consumer-exports.ts'
+import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
+import { names } from '../../mesh/snapshot/snapshot.ts'
+import { retireLimits } from '../io/retire.ts'
+
+/** Time for requests that were sent by the route before it was removed. */
+const arrivalMs = 2000
+
+interface Former {
+  /** Those of this cluster for a partition. */
+  roots: RootsPlan
+  partition?: string
+  exports: ConsumerExports
+  mayBegin: boolean
+  timer: NodeJS.Timeout
+}
+
+export class DrainingCallers {
+  /** Decide about their open and their new requests. Undefined while no such caller may have any. */
+  forOpenRequests: Authorizer | undefined
+  forNewRequests: Authorizer | undefined
+  /** Keyed like `Self.consumerExports`. */
+  readonly #callers = new Map<string, Former>()
+  readonly #onChange: () => void
+  #plan: SidecarPlan | undefined
+
+  /** `onChange` is called when a time limit has passed. */
+  constructor(onChange: () => void) {
+    this.#onChange = onChange
+  }
+
+  update(plan: SidecarPlan): void {
+    const before = this.#plan
+    this.#plan = plan
+    if (before?.self.consumerExports === undefined) return
+    const present = callersOf(plan)
+    for (const [key, caller] of callersOf(before)) {
+      const exports = before.self.consumerExports[key]
+      if (exports === undefined || present.has(key)) continue
+      this.#callers.set(key, { ...caller, exports, mayBegin: true, timer: setTimeout(() => this.#expire(key), arrivalMs).unref() })
+    }
+    for (const [key, { exports, roots }] of this.#callers) {
+      const hasLostRoot = roots.peer === '' && roots.pems.some(pem => !plan.roots.get(roots.realm)?.pems.includes(pem))
+      if (present.has(key) || !keepsExports(exports, plan.self.consumerExports?.[key]) || hasLostRoot) this.#forget(key)
+    }
+    this.#compile()
+  }
+
+  close(): void {
+    for (const key of this.#callers.keys()) this.#forget(key)
+  }
+
+  #expire(key: string): void {
+    const caller = this.#callers.get(key)!
+    if (caller.mayBegin) caller.timer = setTimeout(() => this.#expire(key), retireLimits.requestsMs).unref()
+    else this.#forget(key)
+    caller.mayBegin = false
+    this.#compile()
+    this.#onChange()
+  }
+
+  #forget(key: string): void {
+    clearTimeout(this.#callers.get(key)!.timer)
+    this.#callers.delete(key)
+  }
+
+  #compile(): void {
+    const all = [...this.#callers.values()]
+    this.forOpenRequests = authorizerOf(this.#plan!, all)
+    this.forNewRequests = authorizerOf(
+      this.#plan!,
+      all.filter(each => each.mayBegin),
+    )
+  }
+}
+
+function callersOf({ self, roots, inboundRoots }: SidecarPlan): Map<string, Pick<Former, 'roots' | 'partition'>> {
+  const callers = new Map<string, Pick<Former, 'roots' | 'partition'>>()
+  for (const each of inboundRoots.values()) if (each.peer !== '') callers.set(each.peer, { roots: each })
+  const local = roots.get(self.trustDomain)
+  if (local)
+    for (const partition of self.inboundPartitions ?? []) callers.set(names.partitionSource(partition), { roots: local, partition })
+  return callers
+}
+
+function authorizerOf({ self, intentions, l7 }: SidecarPlan, callers: readonly Former[]): Authorizer | undefined {
+  if (callers.length === 0) return undefined
+  return compileIntentions(intentions, {
+    localTrustDomain: self.trustDomain,
+    localPartition: self.partition,
+    partitions: callers.flatMap(({ partition }) => partition ?? []),
+    peers: new Map(callers.map(({ roots }) => [roots.peer, roots])),
+    defaultAction: 'deny',
+    httpLike: l7,
+  })
+}
+
+/** True if `authorizer` knows this identity as that of a peer or another partition. */
+export function isForeignCaller(authorizer: Authorizer | undefined, uri: string): boolean {
+  const principal = authorizer?.identify(uri)
+  return principal !== undefined && (principal.peer !== '' || principal.partition !== undefined)
+}

@@ -1,0 +1,26 @@
+/** The CPU time for one kind of a sidecar's connections in a shared process. Reads do not wait behind handshakes. */
+import { gateReads } from '../../lib/node-internals/read-gate.ts'
+import { FairScheduler } from '../../lib/time/fair-scheduler.ts'
+
+/** Most of a handshake happens inside OpenSSL, where it cannot be timed. */
+const handshakeMs = 5
+
+export class CpuBudget {
+  readonly #reads = new FairScheduler()
+  #handshakes: FairScheduler | undefined
+
+  add(socket: object): void {
+    gateReads(socket, this.#reads)
+  }
+
+  /** Resolves when a TLS handshake, or other expensive work that is not a read, may begin. */
+  awaitTurn(): Promise<void> {
+    return (this.#handshakes ??= new FairScheduler()).reserve(handshakeMs)
+  }
+}
+
+/** Without a share, the task runs at once. */
+export function inTurn(share: CpuBudget | undefined, task: () => unknown): void {
+  if (share) void share.awaitTurn().then(task)
+  else task()
+}

@@ -1,0 +1,137 @@
+/**
+ * Counts the use of quotas for all workers of a proxy. A peer's connections may all be at one worker, so a quota is not divided: each worker
+ * applies the whole of it, and is charged for the use that the others report. Excess use between two reports is deducted later, so rates hold in the long run.
+ */
+import { TokenBucket } from '../../lib/time/token-bucket.ts'
+import type { Siblings, Terms, UsageReport } from '../sockets/siblings.ts'
+
+/** While calls are active, the report is repeated so that new workers get it. The report of a worker that has died expires. */
+const times = { reportMs: 5, repeatMs: 1000, expiryMs: 5000 }
+
+/** Below this number, unused counters are not worth a scan. */
+const minSweepSize = 64
+
+/** A key holds no state, so it stays valid when its counters are dropped. */
+export interface QuotaKey {
+  key: string
+  terms: Terms
+}
+
+/** Each rate has its own key, because workers apply a change at different moments. */
+export function quotaKeyOf(name: string, perSecond = 0, burst = 0): QuotaKey {
+  return { key: `${perSecond} ${burst} ${name}`, terms: [name, perSecond, burst] }
+}
+
+interface QuotaUsage {
+  terms: Terms
+  bucket: TokenBucket | undefined
+  spent: number
+  active: number
+  activeElsewhere: number
+}
+
+/** Has no timer while nothing is in use, and none at all without siblings. */
+export class QuotaCounters {
+  readonly #siblings: Siblings | undefined
+  readonly #usages = new Map<string, QuotaUsage>()
+  /** Counters to include in the next usage report to the other workers. */
+  readonly #inUse = new Set<QuotaUsage>()
+  #sweepSize = minSweepSize
+  readonly #reports = new Map<number, { accounts: UsageReport['accounts']; expiry: NodeJS.Timeout }>()
+  #timer: NodeJS.Timeout | undefined
+  #isChanged = false
+
+  constructor(siblings?: Siblings) {
+    this.#siblings = siblings
+    if (siblings) siblings.onReport = report => this.#receive(report)
+  }
+
+  get size(): number {
+    return this.#usages.size
+  }
+
+  /** The time until the rate allows more. */
+  waitMs({ key }: QuotaKey, nowMs: number): number {
+    return this.#usages.get(key)?.bucket?.waitMs(nowMs) ?? 0
+  }
+
+  isFull({ key }: QuotaKey, maxActive: number | undefined): boolean {
+    if (!maxActive) return false
+    const usage = this.#usages.get(key)
+    return usage !== undefined && usage.active + usage.activeElsewhere >= maxActive
+  }
+
+  spend(quotaKey: QuotaKey, amount: number, nowMs: number): void {
+    const usage = this.#usageOf(quotaKey)
+    usage.bucket?.charge(nowMs, amount)
+    usage.spent += amount
+    this.#changed(usage)
+  }
+
+  addActive(quotaKey: QuotaKey, count: number): void {
+    const usage = this.#usageOf(quotaKey)
+    usage.active += count
+    this.#changed(usage)
+  }
+
+  #usageOf({ key, terms }: QuotaKey): QuotaUsage {
+    let usage = this.#usages.get(key)
+    if (usage !== undefined) return usage
+    if (this.#usages.size >= this.#sweepSize) this.#sweep()
+    const [, perSecond, burst] = terms
+    usage = { terms, bucket: perSecond > 0 ? new TokenBucket(burst, perSecond) : undefined, spent: 0, active: 0, activeElsewhere: 0 }
+    this.#usages.set(key, usage)
+    return usage
+  }
+
+  /** Drops the counters that are back in their initial state, such as those of limits that have changed. */
+  #sweep(): void {
+    const nowMs = performance.now()
+    for (const [key, { active, activeElsewhere, bucket }] of this.#usages)
+      if (active + activeElsewhere === 0 && (bucket?.isFull(nowMs) ?? true)) this.#usages.delete(key)
+    this.#sweepSize = Math.max(minSweepSize, 2 * this.#usages.size)
+  }
+
+  #changed(usage: QuotaUsage): void {
+    if (this.#siblings === undefined) return
+    this.#inUse.add(usage)
+    if (this.#isChanged) return
+    this.#isChanged = true
+    this.#reportAfter(times.reportMs)
+  }
+
+  #reportAfter(ms: number): void {
+    clearTimeout(this.#timer)
+    this.#timer = setTimeout(() => this.#report(), ms).unref()
+  }
+
+  #report(): void {
+    this.#isChanged = false
+    const accounts: UsageReport['accounts'] = []
+    for (const usage of this.#inUse) {
+      if (usage.spent + usage.active > 0) accounts.push([usage.terms, usage.spent, usage.active])
+      usage.spent = 0
+      if (usage.active === 0) this.#inUse.delete(usage)
+    }
+    this.#siblings!.send({ pid: process.pid, accounts })
+    if (this.#inUse.size > 0) this.#reportAfter(times.repeatMs)
+  }
+
+  #receive({ pid, accounts }: UsageReport): void {
+    this.#forget(pid)
+    for (const [terms, spent, active] of accounts) {
+      const usage = this.#usageOf(quotaKeyOf(...terms))
+      usage.bucket?.charge(performance.now(), spent)
+      usage.activeElsewhere += active
+    }
+    if (accounts.every(([, , active]) => active === 0)) return
+    this.#reports.set(pid, { accounts, expiry: setTimeout(() => this.#forget(pid), times.expiryMs).unref() })
+  }
+
+  #forget(pid: number): void {
+    const report = this.#reports.get(pid)
+    this.#reports.delete(pid)
+    clearTimeout(report?.expiry)
+    for (const [terms, , active] of report?.accounts ?? []) this.#usageOf(quotaKeyOf(...terms)).activeElsewhere -= active
+  }
+}

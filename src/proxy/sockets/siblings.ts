@@ -1,0 +1,15 @@
+/** The channel over which the workers of one proxy report their use of quotas to each other. Old and new workers exchange these reports during a hot restart. */
+
+export type Terms = [name: string, perSecond: number, burst: number]
+
+export interface UsageReport {
+  pid: number
+  /** `spent` since the last report. */
+  accounts: [terms: Terms, spent: number, active: number][]
+}
+
+/** The channel to the other workers. */
+export interface Siblings {
+  send(report: UsageReport): void
+  onReport?: (report: UsageReport) => void
+}

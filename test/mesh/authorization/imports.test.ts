@@ -1,0 +1,74 @@
+// The imported-services entry: who may call a peer's service, which hosts lead to it, and which entries are refused.
+import t from 'tap'
+import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
+import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
+import type { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
+import { serviceOfHost } from '../../../src/mesh/names/imported-hosts.ts'
+import { hostConflict, importedHosts, mayImport } from '../../../src/mesh/authorization/imports.ts'
+
+function entry(Name: string, ...Services: { Name: string; Callers?: string[]; Hosts?: string[] }[]): ImportedServices {
+  const parsed = parseConfigEntry({ Kind: 'imported-services', Name, Services })
+  if (!parsed.ok) throw new Error(parsed.text)
+  return normaliseConfigEntry(parsed.value) as ImportedServices
+}
+
+void t.test('only listed pairs may call a peer that has an entry', async t => {
+  const entries = [entry('west', { Name: 'api', Callers: ['billing'] }, { Name: 'kafka*', Callers: ['*'] })]
+  t.ok(mayImport([], 'web', 'api', 'west'), 'without an entry, everyone may')
+  t.ok(mayImport(entries, 'billing', 'API', 'west'), 'the listed caller, with any spelling of the service')
+  t.notOk(mayImport(entries, 'web', 'api', 'west'), 'another caller')
+  t.notOk(mayImport(entries, 'Billing', 'api', 'west'), 'another spelling of the caller')
+  t.notOk(mayImport(entries, 'billing', 'api2', 'west'), 'another service')
+  t.ok(mayImport(entries, 'web', 'kafka-0', 'west'), 'a prefix, for all callers')
+  t.ok(mayImport(entries, 'web', 'api', 'north'), 'another peer')
+  const mandatory = [...entries, entry('*')]
+  t.notOk(mayImport(mandatory, 'web', 'api', 'north'), 'an empty * refuses peers without an entry')
+  t.ok(mayImport(mandatory, 'billing', 'api', 'west'), 'the entry of a peer replaces *')
+  t.ok(mayImport(mandatory, 'web', 'api', ''), 'local services need no import')
+})
+
+void t.test('a host leads to one service', async t => {
+  const hosts = importedHosts([
+    entry(
+      'west',
+      { Name: 'kafka*', Hosts: ['{service}.West.example.'] },
+      { Name: 'api', Hosts: ['kafka-ui.west.example', '{service}.w.example'] },
+    ),
+  ])
+  t.same(serviceOfHost(hosts, 'Kafka-0.west.example.'), { service: 'kafka-0', peer: 'west', isPattern: true }, 'by a pattern')
+  t.same(serviceOfHost(hosts, 'kafka-ui.west.example'), { service: 'api', peer: 'west', isPattern: false }, 'an exact host wins')
+  t.same(serviceOfHost(hosts, 'api.w.example'), { service: 'api', peer: 'west', isPattern: false }, 'a pattern for one service is exact')
+  for (const host of ['www.west.example', 'kafka.a.west.example', 'west.example', 'db.w.example'])
+    t.equal(serviceOfHost(hosts, host), undefined, `${host} is not imported`)
+})
+
+void t.test('hosts that could capture other traffic are refused', async t => {
+  const cases: [service: string, host: string, problem: RegExp][] = [
+    ['*', '{service}.com', /capture any domain under com/],
+    ['*', '{service}.co.uk', /capture any domain under co\.uk/],
+    ['*', '{service}', /whole first label/],
+    ['*', 'a.{service}.example', /whole first label/],
+    ['*', '*.west.example', /whole first label/],
+    ['kafka*', 'kafka.west.example', /use a pattern/],
+    ['api', '10.0.0.1', /IP address/],
+    ['api', '0x7f000001', /IP address/],
+    ['api', '::1', /IP address/],
+    ['api', 'api.virtual.consul', /reserved/],
+    ['api', 'localhost', /reserved/],
+    ['api', 'api.example:443', /without a scheme, port or path/],
+    ['a.b', '{service}.west.example', /one DNS label/],
+  ]
+  for (const [Name, host, problem] of cases) t.match(checkConfigEntry(entry('west', { Name, Hosts: [host] })), problem, host)
+  t.match(checkConfigEntry(entry('*', { Name: 'api', Hosts: ['api.example'] })), /leads to one peer/, 'a host for all peers')
+  t.match(checkConfigEntry(entry('west', { Name: 'a*b' })), /only at the end/, 'a wildcard inside a name')
+  t.match(checkConfigEntry(entry('west', { Name: 'api', Callers: ['web*'] })), /one local service/, 'a partial caller')
+  t.equal(checkConfigEntry(entry('west', { Name: '*', Hosts: ['{service}.west.example'] })), undefined, 'a pattern under a domain')
+})
+
+void t.test('a host with two meanings is refused', async t => {
+  const pattern = (peer: string, Name: string) => entry(peer, { Name, Hosts: ['{service}.x.example'] })
+  t.match(hostConflict([pattern('west', 'api'), pattern('north', 'api')], []), /api@west and api@north/, 'the same host')
+  t.match(hostConflict([pattern('west', 'k*'), pattern('north', 'kafka*')], []), /listed for both/, 'overlapping patterns')
+  t.equal(hostConflict([pattern('west', 'db*'), pattern('north', 'kafka*')], []), undefined, 'disjoint patterns')
+  t.match(hostConflict([pattern('west', '*')], [{ name: 'pay', addresses: ['Pay.x.example'] }]), /service-defaults\/pay/, 'a Destination')
+})

@@ -1,0 +1,62 @@
+// Which calls a report names as still allowed after a revocation, or as allowed again after a restore.
+import t from 'tap'
+import type { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
+import { accessOf, dormantAccess, returnedAccess, type AccessRules, type OpenAccess } from '../../../src/mesh/validation/open-access.ts'
+import { auditMeta } from '../../../src/mesh/authorization/intention-sources.ts'
+
+/** Each rule is `ACTION CALLER[@PEER] SERVICE`. */
+function rulesOf(lines: string[], more: Partial<AccessRules> = {}, terms: object = {}, meta: object = {}): AccessRules {
+  const rules = lines.map(line => line.split(' ') as [string, string, string])
+  const intentions = [...new Set(rules.map(each => each[2]))].map(name => ({
+    kind: 'service-intentions',
+    name,
+    meta,
+    sources: rules
+      .filter(each => each[2] === name)
+      .map(([action, caller]) => ({ action, name: caller.split('@')[0], peer: caller.split('@')[1], ...terms })),
+  }))
+  return { intentions: intentions as ServiceIntentions[], allowsByDefault: false, isExported: () => true, nowMs: Date.now(), ...more }
+}
+
+const advice = (open: OpenAccess[]) => open.map(each => each.Advice.replace('To end it: isthmus ', ''))
+const ofEast = { name: 'web', peer: 'east' }
+
+t.test('a wildcard keeps a caller allowed, unless a denial has precedence', async t => {
+  const open = (...lines: string[]) => advice(accessOf(ofEast, 'api', rulesOf(lines)))
+  t.strictSame(open('allow *@east api'), ['unshare api --with web@east'], 'of the caller')
+  t.strictSame(open('allow web@east *'), ['unshare api --with web@east'], 'of the service')
+  t.strictSame(open('allow *@east api', 'deny web@east api'), [], 'an exact denial')
+  t.strictSame(open('allow web@east *', 'deny *@east api'), [], 'the service counts before the caller')
+  t.equal(open('allow *@east api', 'deny web@east *').length, 1, 'a denial with less precedence')
+  t.strictSame(open('allow *@south api', 'allow * api'), [], 'the wildcards of other origins')
+})
+
+t.test('the default policy allows only local callers', async t => {
+  const rules = rulesOf([], { allowsByDefault: true })
+  t.strictSame(advice(accessOf({ name: 'web' }, 'api', rules)), ['intention create --deny --replace web api'])
+  t.strictSame(accessOf(ofEast, 'api', rules), [])
+  t.strictSame(accessOf({ name: 'web' }, 'api', rulesOf(['deny * *'], { allowsByDefault: true })), [], 'a wildcard denial overrides it')
+})
+
+t.test('an expired share is closed, and a denial in audit mode is open', async t => {
+  t.strictSame(accessOf(ofEast, 'api', rulesOf(['allow web@east api'], {}, { expiresAt: '2020-01-01T00:00:00Z' })), [])
+  t.match(accessOf(ofEast, 'api', rulesOf(['deny web@east api'], {}, {}, { [auditMeta]: 'true' })), [{ Text: /audit mode/ }])
+})
+
+t.test('an intention without an export is dormant', async t => {
+  const rules = rulesOf(['allow web@east api'], { isExported: () => false })
+  t.strictSame(accessOf(ofEast, 'api', rules), [], 'no call passes')
+  t.match(dormantAccess({ peer: 'east' }, 'api', rules), [{ Text: /applies again with the next export/ }])
+})
+
+t.test('a restore returns grants, exports, wider terms and what a later denial had closed', async t => {
+  const shared = ['allow web@east api']
+  const returned = (before: AccessRules, after: AccessRules) => advice(returnedAccess(before, after))
+  const unshare = ['unshare api --with web@east']
+  t.strictSame(returned(rulesOf([]), rulesOf(shared)), unshare, 'a grant')
+  t.strictSame(returned(rulesOf(shared, { isExported: () => false }), rulesOf(shared)), unshare, 'an export')
+  t.strictSame(returned(rulesOf(shared, {}, { expiresAt: '2099-01-01T00:00:00Z' }), rulesOf(shared)), unshare, 'a share without its expiry')
+  t.strictSame(returned(rulesOf(['allow *@east api', 'deny web@east api']), rulesOf(['allow *@east api'])), unshare, 'a denial')
+  t.strictSame(returned(rulesOf(shared), rulesOf(shared)), [], 'nothing has changed')
+  t.strictSame(returned(rulesOf(shared), rulesOf([])), [], 'a restore that revokes')
+})

@@ -1,0 +1,30 @@
+// The notes for timeouts that are nanoseconds, or that a router or splitter replaces.
+import t from 'tap'
+import { entryNotes } from '../../../src/mesh/validation/entry-notes.ts'
+import { resolverTimeoutNotes } from '../../../src/mesh/validation/timeout-notes.ts'
+import { entryOf } from '../../support/chain-entries.ts'
+
+const resolver = (more: object, Name = 'api') => entryOf({ Kind: 'service-resolver', Name, ...more })
+const router = (...Routes: object[]) => entryOf({ Kind: 'service-router', Name: 'api', Routes })
+const splitter = entryOf({ Kind: 'service-splitter', Name: 'api', Splits: [{ Weight: 100 }] })
+const long = { RequestTimeout: '24h' }
+
+t.test('a timeout under 1 ms has a note', async t => {
+  const noted = (entry: ReturnType<typeof entryOf>) => entryNotes(entry).map(note => /^(\w+) is under 1 ms/.exec(note)?.[1])
+  t.same(noted(resolver({ RequestTimeout: 3000, ConnectTimeout: 5 })), ['ConnectTimeout', 'RequestTimeout'])
+  t.same(noted(router({ Destination: { IdleTimeout: 60 } }, { Destination: { IdleTimeout: 30 } }, {})), ['IdleTimeout'])
+  const Rules = [{ Filters: { TimeoutFilter: { RequestTimeout: 3000 } } }]
+  t.same(noted(entryOf({ Kind: 'http-route', Name: 'a', Rules })), ['RequestTimeout'])
+  t.same(noted(resolver({ RequestTimeout: '1ms', ConnectTimeout: 0 })), [])
+})
+
+t.test("a resolver's RequestTimeout beside a router or splitter has a note, whichever is written last", async t => {
+  const causes = (entry: ReturnType<typeof entryOf>, ...stored: ReturnType<typeof entryOf>[]) =>
+    resolverTimeoutNotes(entry, () => stored).map(note => /changes nothing .* it has a service-(\w+)/.exec(note)?.[1])
+  t.same(causes(resolver(long), router()), ['router'])
+  t.same(causes(splitter, resolver(long)), ['splitter'])
+  t.same(causes(router({ Match: { HTTP: { PathPrefix: '/a' } }, Destination: long }), resolver(long)), ['router'])
+  t.same(causes(router({ Destination: long }), resolver(long)), [])
+  t.same(causes(resolver({}), resolver(long), router()), [])
+  t.same(causes(resolver(long, 'db'), router()), [])
+})

@@ -5,6 +5,8 @@ import { ServiceRouter } from '../../src/mesh/config/routing-entry.ts'
 import { EntrySet } from '../../src/mesh/validation/entry-set.ts'
 import { compileChain } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import { compileRouting, route } from '../../src/mesh/routing/routing.ts'
+import { EdgeListener } from '../../src/mesh/snapshot/edge-listener.ts'
+import { maxTimerMs } from '../../src/lib/duration.ts'
 import { ChainResource } from '../../src/mesh/snapshot/snapshot.ts'
 import { snapshotText } from '../../src/wire/snapshot-text.ts'
 
@@ -29,4 +31,16 @@ t.test('it takes the same route or fails the request, and never takes a later ro
   t.ok(routeOf('/A/x').timeoutMs! > 86_400_000)
   t.match(routeOf('/b/x'), { rewrite: { length: 2, to: '/c' }, next: { name: /api/ } })
   t.match(routeOf('/B/x').next, { name: /^$/ })
+})
+
+t.test('a listener is sent in two forms only if it has a negative timeout', async t => {
+  const listener = (idleTimeoutMs: number) => {
+    const target = { service: 'api', weight: 1, requestHeaders: [], responseHeaders: [], limits: { idleTimeoutMs } }
+    const match = { path: { match: 'prefix', value: '/' }, method: '', headers: [], query: [] }
+    return EdgeListener.parse({ port: 80, protocol: 'http', hosts: [{ name: '*', rules: [{ entry: 'a', match, targets: [target] }] }] })
+  }
+  const line = { kind: 'listener', name: '80', version: '1' } as const
+  const sent = (ms: number): unknown => JSON.parse(snapshotText({ ...line, value: listener(ms) }))
+  t.strictSame(sent(5), { ...line, value: listener(5) }, 'a positive timeout is sent once')
+  t.strictSame(sent(-1), { ...line, value: listener(maxTimerMs), current: listener(-1) }, 'an earlier proxy reads the longest timeout')
 })

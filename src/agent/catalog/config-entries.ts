@@ -16,7 +16,7 @@ import { hostConflict } from '../../mesh/authorization/imports.ts'
 import { isHttpLike, protocolOf } from '../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import { importsFormat, newerMembersFormat } from './open-store.ts'
+import { importsFormat } from './open-store.ts'
 import type { Compare, Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
@@ -26,14 +26,11 @@ import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { captureMark, hasCaptureSettings } from '../../mesh/plan/transparent.ts'
 import { VirtualIps } from './virtual-ips.ts'
-import { wireName } from '../../lib/shape.ts'
+import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 
 /** Marks stored service-defaults without a protocol that mean tcp, to tell them from those of earlier releases. No API shows it. */
 const saysTcp = { saysTcp: true }
-
-const newerMembers =
-  /"(contains)":"[^"]|"(ignoreCase|caseInsensitive|disableAutoHostRewrite)":true|"(requestNormalization|rateLimits)":\{|"(expiresAt|peerLimits|requestsPerSecond)":|"(\w+Timeout)Ms":-/
 
 export class ConfigEntries {
   /**
@@ -309,12 +306,8 @@ export class ConfigEntries {
   }
 
   #refuseIfMisread(entry: ConfigEntry): void {
-    const unaware = entry.kind === 'imported-services' ? this.unawareServers : []
-    if (unaware.length > 0)
-      throw new MeshError('invalid', `the servers ${unaware.join(', ')} would not enforce imported-services; update them first`)
-    const older = this.#olderServers?.(newerMembersFormat) ?? []
-    const member = older.length > 0 && newerMembers.exec(JSON.stringify({ ...entry, meta: undefined }))?.findLast(Boolean)
-    if (member) throw new MeshError('invalid', `the servers ${older.join(', ')} would misread ${wireName(member)}; update them first`)
+    const problem = this.#olderServers && newerFieldProblem(entry, this.#olderServers)
+    if (problem !== undefined) throw new MeshError('invalid', problem)
   }
 
   #refuseInUse(provider: string): void {

@@ -21,7 +21,8 @@ export function shortTimeoutNotes(entry: ConfigEntry): string[] {
   )
 }
 
-function timeoutsOf(entry: ConfigEntry): Timeouts[] {
+/** The timeouts of a resolver, or of each route of a router or an http-route. */
+export function timeoutsOf(entry: ConfigEntry): Timeouts[] {
   if (entry.kind === 'service-resolver') return [entry]
   if (entry.kind === 'service-router') return (entry.routes ?? []).flatMap(({ destination }) => destination ?? [])
   if (entry.kind !== 'http-route') return []

@@ -1,7 +1,8 @@
 // During a rolling update, no entry is stored that a server of an earlier release would misread.
 import t from 'tap'
 import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
-import { ServiceDefaults } from '../../../src/mesh/config/config-entry.ts'
+import { newerFieldProblem } from '../../../src/agent/catalog/newer-fields.ts'
+import { parseConfigEntry, ServiceDefaults } from '../../../src/mesh/config/config-entry.ts'
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
@@ -38,4 +39,37 @@ t.test('imported-services is refused until all servers enforce it, and a host ha
   await t.rejects(destination('api.example'), /imported-services\/west/, 'nor can a Destination')
   await destination('pay.example')
   await t.rejects(write('west', 'pay.example'), /service-defaults\/pay/, 'an import cannot have the host of a Destination')
+})
+
+t.test('each newer field is named in the refusal', async t => {
+  const source = (fields: object) => ({ Kind: 'service-intentions', Sources: [{ Name: 'web', ...fields }] })
+  const header = (fields: object) => source({ Permissions: [{ HTTP: { Header: [{ Name: 'a', ...fields }] } }] })
+  const router = (route: object) => ({ Kind: 'service-router', Routes: [route] })
+  const cases: [field: string, entry: object][] = [
+    ['Contains', header({ Contains: 'b' })],
+    ['IgnoreCase', header({ Exact: 'b', IgnoreCase: true })],
+    ['ExpiresAt', source({ ExpiresAt: '2030-01-01T00:00:00Z' })],
+    ['RequestsPerSecond', source({ Limits: { RequestsPerSecond: 1 } })],
+    ['CaseInsensitive', router({ Match: { HTTP: { PathPrefix: '/a', CaseInsensitive: true } } })],
+    ['DisableAutoHostRewrite', { Kind: 'terminating-gateway', Services: [{ Name: 'db', DisableAutoHostRewrite: true }] }],
+    ['RequestNormalization', { Kind: 'mesh', HTTP: { Incoming: { RequestNormalization: { MergeSlashes: true } } } }],
+    ['PeerLimits', { Kind: 'mesh', PeerLimits: [{ Peer: 'east', RequestsPerSecond: 1 }] }],
+    ['RateLimits', { Kind: 'service-defaults', RateLimits: { InstanceLevel: { RequestsPerSecond: 1 } } }],
+    ['RequestTimeout', { Kind: 'service-resolver', RequestTimeout: '-1s' }],
+    ['RequestTimeout', { Kind: 'http-route', Rules: [{ Services: [{ Filters: { TimeoutFilter: { RequestTimeout: '-1s' } } }] }] }],
+    ['IdleTimeout', router({ Destination: { IdleTimeout: '-1s' } })],
+    ['ConnectTimeout', { Kind: 'service-defaults', UpstreamConfig: { Defaults: { ConnectTimeoutMs: -1 } } }],
+    ['LocalConnectTimeout', { Kind: 'service-defaults', LocalConnectTimeoutMs: -1 }],
+    ['LocalRequestTimeout', { Kind: 'service-defaults', LocalRequestTimeoutMs: -1 }],
+  ]
+  const problemOf = (entry: object, serverFormat: number) => {
+    const parsed = parseConfigEntry(entry)
+    if (!parsed.ok) throw new Error(parsed.text)
+    return newerFieldProblem(parsed.value, format => (format > serverFormat ? ['b'] : []))
+  }
+  for (const [field, entry] of cases) {
+    t.equal(problemOf(entry, 4), `the servers b would misread ${field}; update them first`, `${field} is refused beside format 4`)
+    t.equal(problemOf(entry, 5), undefined, `${field} is accepted beside format 5`)
+  }
+  t.equal(problemOf({ Kind: 'proxy-defaults', Config: { contains: 'a' } }, 4), undefined, 'a key of an opaque Config is not a field')
 })

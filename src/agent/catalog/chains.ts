@@ -75,6 +75,11 @@ export function readChainOnce(tables: ChainTables, request: ChainRequest): Readi
   return { value, index: entries.index, topics: [...entries.topics] }
 }
 
+/** Compiles the chain as it would be after the change. */
+export function compileWithChange(tables: ChainTables, request: ChainRequest, change: Change): CompiledChain {
+  return compileChain(request, new TableEntries(tables, [change]))
+}
+
 /** Names that have a router, a splitter or a resolver, sorted. */
 export function chainNames(tables: ListTables): Reading<string[]> {
   const readings = chainKinds.map(kind => tables.configEntries(kind))

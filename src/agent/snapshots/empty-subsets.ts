@@ -1,18 +1,13 @@
 /** Tells the writer of a router, a splitter or a resolver that it sends calls to a subset without an instance. */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
-import { readChain, type ChainTables } from '../catalog/chains.ts'
+import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { subsetEndpoints } from './endpoints.ts'
 
 const maxNotes = 5
 
 /** Says nothing of a service without any instance: its entries may be written before it is deployed. */
-export function emptySubsetNotes(
-  request: { service: string; datacenter: string; trustDomain: string },
-  entries: ChainTables,
-  instances: Pick<Tables, 'connectInstances'>,
-): string[] {
-  const compiled = readChain(entries, request).value
+export function emptySubsetNotes(compiled: CompiledChain, instances: Pick<Tables, 'connectInstances'>): string[] {
   if (!compiled.ok) return []
   const { nodes, targets } = compiled.chain
   const unused = new Set(

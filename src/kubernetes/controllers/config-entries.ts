@@ -3,12 +3,12 @@
  * an entry is deleted only when complete lists show that its resource is gone. In the entries of shares and imports, a resource has only its part (entry-parts.ts).
  */
 import { currentActor } from '../../agent/audit/actor.ts'
-import { ownNotes, relatedNotes, subsetNotes } from '../../agent/http/endpoints/config/write-notes.ts'
+import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { Mesh, type ConfigEntry, type ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { hasItems, isItemKind, itemsOf, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
-import { omittedRestrictions, restrictionNotes } from '../../mesh/validation/restrictions.ts'
+import { omittedRestrictions } from '../../mesh/validation/restrictions.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
@@ -104,10 +104,7 @@ async function apply(
   if (!entry) return notes
   const source = notesSource(scope)
   return [
-    ...ownNotes(entry, source.datacenter, source.tables.partitionName),
-    ...restrictionNotes(undefined, entry),
-    ...relatedNotes(entry, source),
-    ...subsetNotes(entry, source),
+    ...warningsForWrite({ entry }, source),
     ...entryNameNotes(source.tables, entry),
     ...notes,
   ]

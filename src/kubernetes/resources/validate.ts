@@ -3,7 +3,7 @@
  * are not authenticated, so warnings that would reveal stored rules appear only in the resource's status.
  */
 import { protocolNotes } from '../../agent/http/endpoints/config/protocol-notes.ts'
-import { ownNotes } from '../../agent/http/endpoints/config/write-notes.ts'
+import { ownNotes } from '../../agent/http/endpoints/config/write-warnings.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../mesh/config/config-entry.ts'

@@ -24,3 +24,16 @@ t.test('a note names each subset that gets calls and has no instance', async t =
   const note = 'calls to the subset v2 of api fail: no sidecar of api matches its Filter'
   t.same([await resolver('v2'), await resolver('v1'), await splitter(0), await splitter(10)], [note, undefined, undefined, note])
 })
+
+t.test('whatif gives the warnings of a write, except those that another entry of the change may resolve', async t => {
+  const agent = await agentWithHttp({})
+  t.teardown(() => agent.close())
+  const service = { Name: 'api', Port: 9, Connect: { SidecarService: {} } }
+  await call(agent.server.port, '/v1/agent/service/register', { method: 'PUT', body: service })
+  const notesOf = async (...Write: object[]) =>
+    ((await call(agent.server.port, '/v1/isthmus/whatif', { method: 'POST', body: { Write } })).json as { Notes: string[] }).Notes
+  const resolver = { Kind: 'service-resolver', Name: 'api', Subsets: { v2: { Filter: 'Service.Meta.version == v2' } }, DefaultSubset: 'v2' }
+  const note = 'calls to the subset v2 of api fail: no sidecar of api matches its Filter'
+  t.ok((await notesOf(resolver)).includes(note), 'a single entry gets the warning')
+  t.notOk((await notesOf(resolver, { Kind: 'service-defaults', Name: 'api' })).includes(note), 'a batch does not')
+})

@@ -16,13 +16,13 @@ import {
 } from '../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
 import type { InlineCertificate } from '../../../../mesh/config/gateway-entry.ts'
-import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../mesh/validation/restrictions.ts'
+import { restrictionNotes } from '../../../../mesh/validation/restrictions.ts'
 import { shownEntry } from '../../../catalog/edge-sources.ts'
 import { readTogether } from '../../../catalog/read-set.ts'
 import { blockingRead } from '../../blocking.ts'
 import { encodeConfigEntry } from '../../../../wire/config-entry-json.ts'
 import { protocolNotes } from './protocol-notes.ts'
-import { ownNotes, relatedNotes, subsetNotes } from './write-notes.ts'
+import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { parseJson } from '../../json.ts'
@@ -52,23 +52,9 @@ async function write(call: Call): Promise<Reply> {
   const normal = normaliseConfigEntry(entry, call.partition)
   demandOperator(call, changedGuardedSetting(stored, normal))
   const exposesOwnPortOnly = isLimitedToOwnPort(call, stored, normal)
-  const exports = () => call.agent.tables.configEntry('exported-services', call.partition).value
-  const source = {
-    tables: call.unfiltered,
-    visible: call.agent.tables,
-    datacenter: call.agent.config.datacenter,
-    trustDomain: call.agent.ca.trustDomain,
-  }
-  const notes = [
-    ...ownNotes(entry, call.agent.config.datacenter, call.unfiltered.partitionName),
-    ...restrictionNotes(stored, normal),
-    ...renewalNotes(stored, keepRestrictions(stored, normal), exports),
-    ...relatedNotes(entry, source),
-    ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
-  ]
-  const closing = protocolNotes(call.unfiltered, { kind: entry.kind, name: configEntryName(entry) }, entry)
+  const warnings = warningsForWrite({ entry, stored, exposesOwnPortOnly }, warningSource(call))
   const isWritten = await call.agent.configEntries.write(entry, cas, { exposesOwnPortOnly })
-  return json(isWritten, noteHeader([...notes, ...(isWritten ? [...closing, ...subsetNotes(entry, source)] : [])]))
+  return json(isWritten, noteHeader(isWritten ? warnings : []))
 }
 
 /** Throws if there is a `setting`, and the token lacks `mesh:write`. */

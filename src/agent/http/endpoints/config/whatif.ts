@@ -6,7 +6,6 @@ import * as z from 'zod'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../../mesh/config/config-entry.ts'
-import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
 import { restrictionWarnings } from '../../../../mesh/validation/restrictions.ts'
 import { EntrySet, readEntry, type EntryName } from '../../../../mesh/validation/entry-set.ts'
 import type { CallEnds, Outcome } from '../../../../mesh/explain/outcome.ts'
@@ -21,6 +20,7 @@ import type { Call, Route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 import { observedServices } from '../../../catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
+import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../lib/time/slices.ts'
 
@@ -69,7 +69,8 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
   )
   const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
-  const closing = changed.flatMap((each, i) => protocolNotes(unfiltered, each, write[i]))
+  // No stored entry is passed, because `restrictionWarnings` compares the restrictions, and gives their values.
+  const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered })))
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({
       Source: shown(each.call.source),
@@ -85,8 +86,8 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
       ...restrictionWarnings(before, after),
       ...gapsOf(found),
       ...hidden,
-      ...write.flatMap(each => entryNotes(each)),
-      ...closing,
+      ...warnings,
+      ...remove.flatMap(each => protocolNotes(unfiltered, each)),
       ...remote.failoverNotes(scope.calls),
     ],
   } satisfies WhatIfAnswer)

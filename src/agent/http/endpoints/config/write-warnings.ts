@@ -1,0 +1,89 @@
+/** The warnings for a write of a config entry. The API, `whatif` and the Kubernetes controller all get them here, so add a new group to `warningsForWrite`. */
+import { namePortAdvice } from '../../../../mesh/catalog/kubernetes.ts'
+import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
+import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../../mesh/validation/entry-notes.ts'
+import { peerHashNotes } from '../../../../mesh/validation/peer-hash-notes.ts'
+import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../mesh/validation/restrictions.ts'
+import { resolverTimeoutNotes } from '../../../../mesh/validation/timeout-notes.ts'
+import { beginsChain, compileWithChange } from '../../../catalog/chains.ts'
+import { edgeNotes } from '../../../catalog/edge-sources.ts'
+import type { Tables } from '../../../catalog/tables.ts'
+import { emptySubsetNotes } from '../../../snapshots/empty-subsets.ts'
+import type { Call } from '../../route.ts'
+import { protocolNotes } from './protocol-notes.ts'
+
+interface Source {
+  tables: Tables
+  /** The tables as the reader of the notes may see them. */
+  visible: Pick<Tables, 'configEntry' | 'configEntries' | 'connectInstances'>
+  datacenter: string
+  trustDomain: string
+}
+
+interface Write {
+  entry: ConfigEntry
+  /** The entry that the write replaces. Without it, no warning says that a restriction is kept or removed. */
+  stored?: ConfigEntry | undefined
+  /** Other entries change together with this one, so its effect on the stored entries says nothing about the result. */
+  isInBatch?: boolean
+  /** The writer lacks `mesh:write`, which confines the entry's exposed paths. */
+  exposesOwnPortOnly?: boolean
+}
+
+/** Call it before the write. For an entry that is stored already, it returns only the warnings that hold as long as the entry exists. */
+export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): string[] {
+  const { tables, visible, datacenter } = source
+  const partition = tables.partitionName
+  const normal = normaliseConfigEntry(entry, partition)
+  return [
+    ...ownNotes(entry, datacenter, partition),
+    ...restrictionNotes(stored, normal),
+    ...renewalNotes(stored, keepRestrictions(stored, normal), () => visible.configEntry('exported-services', partition).value),
+    ...(isInBatch ? [] : relatedNotes(entry, source)),
+    ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
+    ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
+    ...(isInBatch ? [] : subsetNotes(normal, source)),
+  ]
+}
+
+/** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */
+export function warningSource({ agent, unfiltered }: Pick<Call, 'agent' | 'unfiltered'>): Source {
+  return { tables: unfiltered, visible: agent.tables, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
+}
+
+/** Warnings that depend only on the entry itself, so they can be shown to an unauthenticated caller. */
+export function ownNotes(entry: ConfigEntry, datacenter: string, partition: string): string[] {
+  return [...entryNotes(entry), ...datacenterNotes(entry, datacenter), ...sharedCaNotes(entry, partition)]
+}
+
+/** Notes on how the entry works together with the others. */
+function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
+  const all = () => visible.configEntries().value
+  return [
+    ...peerHashNotes(entry, all),
+    ...resolverTimeoutNotes(entry, all),
+    ...edgeNotes(entry, tables),
+    ...furtherPortNotes(entry, tables, visible),
+  ]
+}
+
+function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {
+  if (entry.kind !== 'service-intentions') return []
+  const callers = entry.sources.filter(each => !each.peer && !each.partition && (each.permissions?.length || entry.jwt?.providers?.length))
+  const pods =
+    callers.length > 0 ? visible.connectInstances(entry.name).value.flatMap(({ node }) => tables.pod(node.address).value ?? []) : []
+  const ports = [...new Set(pods.flatMap(pod => (pod.names[0]!.service === entry.name ? pod.ports : [])))].join(', ')
+  if (ports === '') return []
+  const names = callers.map(each => each.name).join(', ')
+  return [
+    `${names} cannot call the further ports of ${entry.name} (${ports}), where requests are not checked; to allow one, ${namePortAdvice}`,
+  ]
+}
+
+function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
+  // The compiler expects valid entries. The write refuses an invalid one.
+  if (!beginsChain(entry.kind) || checkConfigEntry(entry, tables.partitionName) !== undefined) return []
+  const name = configEntryName(entry)
+  return emptySubsetNotes(compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry }), visible)
+}

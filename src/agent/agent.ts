@@ -72,7 +72,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   if (consulData !== undefined) logger.warn(consulData)
   const closing = new Closing()
   // Registered first, so that it is closed last: other parts log while they close.
-  if (log) closing.keep(log, each => each.close())
+  if (log) closing.keep(log)
   let listeners: Listeners | undefined
   const reread = async () => {
     log?.reopen()
@@ -103,7 +103,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
     const { datacenter, nodeName: node } = parts.config
     const facts = { datacenter, node, http: httpUrl, https: httpsUrl, dns: dnsPort, grpcTls: grpcTlsPort, trustDomain: ca.trustDomain }
     logger.info(facts, 'agent is up')
-    if (config.autoReloadConfig) closing.keep(reloadOnChange(sources, parts, logger), each => each.close())
+    if (config.autoReloadConfig) closing.keep(reloadOnChange(sources, parts, logger))
     return {
       // A client agent is told the datacenter when it joins.
       config: { ...config, datacenter },

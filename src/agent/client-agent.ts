@@ -88,11 +88,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const metrics = closing.keep(createRegistry('agent'), each => each.clear())
   const dir = dataDir && join(dataDir, storeDirectory)
   const recovery = `stop the agent, remove ${dir}, start it, and register the services again that its configuration does not have`
-  const store = closing.keep(await openClusterStore({ dir, logger, recovery }), each => each.close())
+  const store = closing.keep(await openClusterStore({ dir, logger, recovery }))
   let clusterAcl!: KeptClusterAcl
-  const tables = closing.keep(await Tables.open(store, (topics: Topics) => [(clusterAcl = new KeptClusterAcl(topics))]), each =>
-    each.close(),
-  )
+  const tables = closing.keep(await Tables.open(store, (topics: Topics) => [(clusterAcl = new KeptClusterAcl(topics))]))
   const { data, id } = await openLocalNode(store, tables, given)
 
   // A reload replaces the addresses.
@@ -116,9 +114,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       logger,
     }).catch((error: unknown) => {
       throw withMistakenToken(error, means)
-    }),
-    each => each.close(),
-  )
+    }))
   const { datacenter } = membership.identity
   const partition = partitionOfNode(membership.identity)
   const config = { ...given, datacenter }
@@ -133,21 +129,19 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       translateWanAddrs: config.translateWanAddrs,
       clock,
       logger,
-    }),
-    each => each.close(),
-  )
+    }))
   membership.follow(connection)
   measureLink(connection, metrics, clock)
   const clusterClock = new ClusterClock(clock)
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'clock.json')
-    closing.keep(new ClockFile({ path, clusterClock, link: connection, clock, logger }), each => each.close())
+    closing.keep(new ClockFile({ path, clusterClock, link: connection, clock, logger }))
   }
 
   const secret = membership.identity.privateKeyPem
   const { downPolicy } = config.acl.remote
   const onDisk = dataDir
-    ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger), each => each.close())
+    ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger))
     : undefined
   const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
   // What is not kept up to date must not count again under another policy.
@@ -164,9 +158,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
       clusterClock,
       logger,
-    }),
-    each => each.close(),
-  )
+    }))
   const defaultToken = () => acl.agentTokens.get('default')
   const node = ownNode(config, membership.identity.nodeId)
   const tokens = await RegistrationTokens.open(store, nodeName)
@@ -174,7 +166,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const catalog = new ReportedCatalog(new Catalog({ store, tables, datacenter }), () => reporter)
   const { sidecarPorts, checkUpdateIntervalMs } = config
   const portsPath = dataDir && join(dataDir, clientDirectory, 'sidecar-ports.json')
-  const portHistory = closing.keep(new FormerPorts(portsPath, logger), each => each.close())
+  const portHistory = closing.keep(new FormerPorts(portsPath, logger))
   const localAgent = closing.keep(
     new LocalAgent({
       portHistory,
@@ -190,9 +182,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       exposePorts: config.exposePorts,
       checkUpdateIntervalMs,
       apiPrograms: apiPrograms(store, acl.resolver),
-    }),
-    each => each.close(),
-  )
+    }))
   await localAgent.start()
   const files = new ConfiguredServices(localAgent)
   await files.apply(config)
@@ -201,9 +191,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     ...setOf(localAgent, tables.node(nodeName).value ?? node, serviceId => acl.registrationToken(tokens.of(serviceId))),
     checkTokens: acl.checkTokens(files.checks),
   })
-  reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store, clock), current, clock, logger }), each =>
-    each.close(),
-  )
+  reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store, clock), current, clock, logger }))
   // A server that does not answer must not keep this host from its own services.
   await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(serverPatienceMs, resolve))])
   await acl.start()
@@ -220,7 +208,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       facts.advertiseAddr = address
       await localAgent.moveNode(ownNode(config, node.id))
     }
-    closing.keep(followAddress({ first: given.advertiseAddr, derive, move, clock, logger }), each => each.close())
+    closing.keep(followAddress({ first: given.advertiseAddr, derive, move, clock, logger }))
   }
   let leave = () => {}
   const left = new Promise<void>(resolve => (leave = resolve))
@@ -248,7 +236,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
         .finally(leave)
     },
   }
-  const proxyNodes = closing.keep(new ProxyNodes({ tables, catalog, clock, logger }), each => each.close())
+  const proxyNodes = closing.keep(new ProxyNodes({ tables, catalog, clock, logger }))
   const parts = {
     config: facts,
     tables,
@@ -264,7 +252,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     storeProblem: () => store.problem,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
-  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }), each => each.close())
+  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }))
   const reads = closing.keep(
     new ReadCache({
       link: connection,
@@ -272,9 +260,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       isEnabled: given.httpConfig.useCache,
       relay: (request, response) => relay.relay(request, response),
       clock,
-    }),
-    each => each.close(),
-  )
+    }))
   const kept = new SnapshotCache({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
   const snapshots = closing.keep(
     new ProxySnapshots({
@@ -297,17 +283,13 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
       clusterClock,
       logger,
-    }),
-    each => each.close(),
-  )
+    }))
   const dnsToken = () => acl.agentTokens.forDns()
-  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }), each =>
-    each.close(),
-  )
+  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }))
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')
     const { updates } = names
-    closing.keep(new NameDiskCache({ updates, path, secret, defaultToken: dnsToken, clock, logger }), each => each.close())
+    closing.keep(new NameDiskCache({ updates, path, secret, defaultToken: dnsToken, clock, logger }))
   }
   // What began with the former one would be judged by it when ACLs are enforced.
   acl.agentTokens.onChange(() => {

@@ -32,14 +32,14 @@ export async function startEnvoyPorts(config: AgentConfig, options: ListenerOpti
         })
     }
   const serveEnvoy = serveWhile(() => true)
-  const keep = (port: { port: number; close(): Promise<void> }) => closing.keep(port, each => each.close()).port
+  const keep = (port: { port: number; close(): Promise<void> }) => closing.keep(port).port
   if (listeners.grpc)
     parts.config.ports.grpc = keep(await startEnvoyPort({ addresses: [listeners.grpc, ...moreListeners.grpc], peerings, serveEnvoy }))
   if (listeners.grpcTls === undefined) return
 
   const open = async (pair: typeof tls.envoys) => {
     const settings = { ...tls.grpc, pair, authorities: undefined, verifyIncoming: false }
-    return closing.keep(await openCertificates(config, settings, ca, logger, clock), each => each.close())
+    return closing.keep(await openCertificates(config, settings, ca, logger, clock))
   }
   const unusable = (error: unknown): undefined => {
     logger.warn({ error: messageOf(error) }, 'cannot use the files of tls.grpc; Envoys get a certificate of the cluster')

@@ -42,8 +42,8 @@ export async function startHttpApi(
   const { http, https } = listeners
   const certificates = https && (await openCertificates(config, config.tls.https, ca, logger, clock, dnsNames))
   if (certificates) {
-    closing.keep(certificates, each => each.close())
-    closing.keep(watchExpiry(certificates, { logger, clock, metrics: parts.metrics }), each => each.close())
+    closing.keep(certificates)
+    closing.keep(watchExpiry(certificates, { logger, clock, metrics: parts.metrics }))
   }
   // A server does not start in this case. A client agent does not decide about the ACLs of its cluster, which may also change while it runs.
   const closedToOthers = () =>
@@ -67,7 +67,7 @@ export async function startHttpApi(
   })
   const closed = relay && closedToOthers()
   if (closed !== undefined) logger.warn(closed)
-  const { port, httpsPort, serve } = closing.keep(server, each => each.close())
+  const { port, httpsPort, serve } = closing.keep(server)
   if (http) parts.config.ports.http = port
   return {
     httpUrl: http ? urlOf('http', http, port) : '',

@@ -42,7 +42,7 @@ export async function startListeners(config: AgentConfig, options: ListenerOptio
     const settings = { ...config, recursors: await resolveRecursors(config.recursors, logger) }
     for (const { host, port } of [dns, ...config.moreListeners.dns]) {
       const server = await startDns({ address: host, port: dnsPort ?? port, config: settings })
-      dnsPort = closing.keep(server, each => each.close()).port
+      dnsPort = closing.keep(server).port
       dnsServers.push(server)
     }
     parts.config.ports.dns = dnsPort

@@ -57,7 +57,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
   const isAlone = openEngine === undefined
   const ofMany = { dir, encryptKey, migrations, onOutdated: options.onOutdated, logger }
   const sharedStore = openEngine && (await openClusterStoreOfMany({ ...ofMany, openEngine: () => openShared(openEngine, config) }))
-  const store = closing.keep(sharedStore ?? (await openClusterStore({ dir, logger })), each => each.close())
+  const store = closing.keep(sharedStore ?? (await openClusterStore({ dir, logger })))
   const audit = new AuditWriter({ store, server: config.nodeName, clock, logger })
   store.aroundWrite = (txn, write) => audit.write(txn, write)
   const sightings = new SightingsTable()
@@ -81,7 +81,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     privateTables.set(ofPartition, own)
     return [...records.all(), own.members]
   }
-  const tables = closing.keep(await Tables.open(store, ownTables, ofOthers), each => each.close())
+  const tables = closing.keep(await Tables.open(store, ownTables, ofOthers))
   if (etcd) refuseOtherCluster(tables, serverTable, datacenter, etcd.prefix)
   const localNode = await openLocalNode(store, tables, config, !isAlone)
   if (isAlone) checkDatacenter(tables, members, { id: localNode.id, datacenter }, logger)
@@ -102,16 +102,14 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
   }
   if (!isAlone) await awaitOwnPlace(serverTable, own, clock)
   const elected = closing.keep(
-    new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }),
-    each => each.close(),
-  )
+    new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }))
   await elected.start()
   const servers = new Servers({ isAlone, own: () => own, table: serverTable, election, leadership: elected, store })
-  const presence = isAlone ? undefined : closing.keep(new Presence({ store, own: () => own, clock, logger }), each => each.close())
+  const presence = isAlone ? undefined : closing.keep(new Presence({ store, own: () => own, clock, logger }))
   await presence?.show()
   const shared = isAlone
     ? undefined
-    : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }), each => each.close())
+    : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }))
   const leaderStore = elected.store
   return {
     store,
@@ -129,7 +127,6 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
       Object.assign(own, change)
       await presence?.show()
     },
-    importing: new Catalog({ store: leaderStore, tables, datacenter }),
     shared,
     recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
     ...openWriters(config, { store, leaderStore, servers, tables, shared, clock, logger }, closing),
@@ -156,10 +153,10 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     lostProxies: lost,
     observations: new Observations({ store, tables, clock }),
     audit: new AuditLog(store),
-    proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger }), each => each.close()),
+    proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
     configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: format => options.servers.olderThan(format) }),
     kv: new KvStore({ store, tables }),
-    sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs }), each => each.close()),
+    sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs })),
     transactions: new Transactions({ store, tables, datacenter }),
     queries: new Queries({ store, tables, datacenter }),
   }

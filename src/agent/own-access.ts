@@ -91,12 +91,12 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
     known = rootsOf(ca)
     if (isNew) parts.logger.warn({ path: sharedCa }, 'the cluster has a new root: replace every copy of ca.pem')
   }
-  closing.keep(ca.onRootsChanged(onRootsChanged), each => each.close())
+  closing.keep(ca.onRootsChanged(onRootsChanged))
   try {
     const servedFile = config.tls.https.pair?.certFile
     const folder = new OwnAgentFolder(parts.home ?? homedir(), { url, token, pair, servedFile, ca: authoritiesOf(ca, caFile) })
     const roots = ca.onRootsChanged(() => folder.writeCa(authoritiesOf(ca, caFile)))
-    closing.keep(roots, each => each.close())
+    closing.keep(roots)
     closing.keep(folder, each => each.remove())
     return { url, tokenFile: folder.tokenFile, tls: { ...tls, caFile: folder.caFile } }
   } catch (error) {

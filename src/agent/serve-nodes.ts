@@ -88,7 +88,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
     onBeat: () => partitions.forEach(each => each.liveness.beat()),
   }
   const { records, roster, access } = servePartition(config, options, options, watching, closing)
-  const serverNodes = servers.isAlone ? undefined : closing.keep(new ServerNodes({ ...options, records }), each => each.close())
+  const serverNodes = servers.isAlone ? undefined : closing.keep(new ServerNodes({ ...options, records }))
   const everyMember = { values: () => [options, ...partitions.values()].flatMap(({ members }) => [...members.values()]) }
   const balance = servers.isAlone ? undefined : new NodeBalance({ ...options, members: everyMember })
   const askedOf = (body: Buffer): PartitionNodeOptions => {
@@ -129,9 +129,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
       return [...states.values()].some(({ lagMs, reachesLeader }) => lagMs <= cutOffMs && reachesLeader)
     }
     const refuse = (reason: string | undefined) => nodes.refuse(reason)
-    closing.keep(new CutOffWatch({ ...options, view, leaderProblem: () => others.leaderProblem(), isOtherBetter, refuse }), each =>
-      each.close(),
-    )
+    closing.keep(new CutOffWatch({ ...options, view, leaderProblem: () => others.leaderProblem(), isOtherBetter, refuse }))
   }
   memberMetrics(
     options.metrics,
@@ -152,7 +150,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
     own.openIfNeeded().catch((error: unknown) => parts.logger.error({ error: messageOf(error) }, 'agents of other hosts cannot connect'))
     return { nodes: own, roster: served.roster }
   }
-  return { nodes: closing.keep(nodes, each => each.close()), roster, serverNodes, ofPartition }
+  return { nodes: closing.keep(nodes), roster, serverNodes, ofPartition }
 }
 
 type Watching = Pick<LivenessOptions, 'view' | 'serverEnded' | 'onBeat' | 'isDriven'> & { disconnect: (id: string) => void }
@@ -178,7 +176,7 @@ function servePartition(
     clock,
     server: servers.isAlone ? undefined : servers.own.id,
   })
-  const liveness = closing.keep(new Liveness({ ...watching, members, records, reconnectTimeoutMs, clock, logger }), each => each.close())
+  const liveness = closing.keep(new Liveness({ ...watching, members, records, reconnectTimeoutMs, clock, logger }))
   // Made for the first agent that asks.
   let names: NameService | undefined
   closing.keep(undefined, () => names?.close())

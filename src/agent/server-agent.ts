@@ -1,6 +1,6 @@
 /**
  * Wires the control plane of a server: creates each part once, in the order of their dependencies, and closes them in reverse order. No other file
- * creates parts of a server, but partitions/partition-parts.ts for the admin partitions beside the default one.
+ * creates parts of a server, except partitions/partition-services.ts for all admin partitions, and partition-parts.ts for those beside the default one.
  */
 import { hostPort } from '../lib/net/address.ts'
 import { systemClock } from '../lib/clock.ts'
@@ -14,14 +14,13 @@ import { CertificateAuthority } from './ca/authority.ts'
 import { Backup } from './backup/backup.ts'
 import { bootstrapEntries } from './catalog/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/config-entries.ts'
-import { ShareExpiry } from './catalog/share-expiry.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
 import { RegistrationTokens } from './local/registration-tokens.ts'
 import { LocalAgent } from './local/local-agent.ts'
 import { apiPrograms } from './local/script-proofs.ts'
 import { TokenCatalog } from './local/token-catalog.ts'
 import type { AgentConfig } from './config/load.ts'
-import { startDnsServer, type DnsPartition, type DnsServerOptions, type VisibleTo } from './dns/server.ts'
+import { startDnsServer, type DnsPartition, type DnsServerOptions } from './dns/server.ts'
 import { startGrpcServer, type GrpcServer } from './grpc/server.ts'
 import { clusterHealth } from './http/endpoints/operator/autopilot.ts'
 import { Coordinates } from './http/endpoints/catalog/coordinate.ts'
@@ -29,7 +28,6 @@ import { UserEvents } from './http/endpoints/kv/event.ts'
 import { serverMetrics } from './http/endpoints/agent/server-metrics.ts'
 import { consulVersion, type ServerParts } from './http/parts.ts'
 import { Peerings, type PeeringsOptions } from './peering/peerings.ts'
-import { Snapshots } from './snapshots/snapshots.ts'
 import { openData } from './open-data.ts'
 import { certificateSeconds } from './open-engine.ts'
 import { openNodeAccess } from './serve-nodes.ts'
@@ -40,19 +38,18 @@ import { StoreHealth } from './servers/store-health.ts'
 import { storeMetrics } from './store/metrics.ts'
 import type { Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
-import type { Term } from './store/leader-election.ts'
 import { whenReadAgain } from './store/keep-watching.ts'
 import { withManagementToken } from './own-access.ts'
 import { factsOf, ownNode } from './own-facts.ts'
 import { warnOfRestartSettings } from './reloading.ts'
 import { meshMetrics } from './traffic/metrics.ts'
-import { leftNodes } from './traffic/left-sidecars.ts'
-import { Traffic } from './traffic/traffic.ts'
+import type { Traffic } from './traffic/traffic.ts'
 import { WriteFailures } from './traffic/write-failures.ts'
 import { firstAclRecords } from './acl/partition-access.ts'
 import { checksumFormat, partitionsFormat } from './catalog/open-store.ts'
 import { PartitionRecords } from './catalog/partition-records.ts'
 import { wirePartition } from './partitions/partition-parts.ts'
+import { partitionServices } from './partitions/partition-services.ts'
 import { Partitions } from './partitions/partitions.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentOptions, OpenedAgent } from './agent.ts'
@@ -130,7 +127,6 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       aclRecords,
       members,
       leaderStore,
-      importing,
       localNode,
       elected,
       showOwn,
@@ -161,9 +157,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
         initialConfig: config.connect.caConfig,
         olderServers: () => servers.olderThan(checksumFormat),
         clockLagMs: () => clockLagMs(),
-      }),
-      each => each.close(),
-    )
+      }))
     const shared = servers.isAlone ? { store: leaderStore } : { store, servers }
     const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
     const { peerings, peerPort } = await openPeering(config, forPeers, closing)
@@ -193,7 +187,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       checkUpdateIntervalMs: config.checkUpdateIntervalMs,
       apiPrograms: apiPrograms(store, acl.resolver),
     })
-    closing.keep(localAgent, each => each.close())
+    closing.keep(localAgent)
     await localAgent.start()
     const keepProtocols = () => keepOlderProtocols(data.configEntries, logger)
     await keepProtocols()
@@ -204,31 +198,19 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const olderServers = () => servers.olderThan(partitionsFormat)
     const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), olderServers, clock })
     const partitions = new Partitions({ records, tables, clock, logger })
+    const forServices = { node: config.nodeName, tables, leaderStore, writers: data, acl, ca, peerings, clock, logger }
+    const { snapshots, ...services } = partitionServices(config, forServices, closing)
     const duties = [
       partitions,
-      { start: () => importing.collectImported(), stop: () => {} },
-      { start: () => sessions.start(), stop: () => sessions.close() },
-      new ShareExpiry({ tables, configEntries: data.configEntries, audit: data.audit, clock, logger }),
+      ...services.catalogDuties,
       new StoreHealth({ members: () => servers.storeMembers(), clock, logger }),
       ...(formatChange ? [formatChange] : []),
-      ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
+      ...services.peeringDuties,
     ]
     const reached = (revision: number) => tables.reached(revision)
-    const leading = closing.keep(new LeaderDuties({ leadership: elected, duties, reached, clock, logger }), each => each.close())
+    const leading = closing.keep(new LeaderDuties({ leadership: elected, duties, reached, clock, logger }))
     await leading.begin()
 
-    const isTemporary = dataPlace(config) === undefined
-    const snapshots = new Snapshots({
-      tables,
-      ca,
-      node: config.nodeName,
-      datacenter,
-      defaultAction: () => acl.defaultIntention(),
-      reportsDefaultCalls: () => acl.isReporting(),
-      isTemporary,
-      clock,
-      logger,
-    })
     const facts = factsOf(config, node, grpcTlsPort, clock)
     const memory = { events: new UserEvents(), coordinates: new Coordinates() }
     const backup = new Backup({
@@ -280,38 +262,19 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       defaultToken: () => acl.agentTokens.get('default'),
     }
     const names = {
-      freshness: (peer: string, service: string) => peerings.freshness(peer, service),
-      query: (nameOrId: string, visibleTo: VisibleTo) =>
-        data.queries.answer(nameOrId, visibleTo(data.queries.resolve(nameOrId)?.token ?? '')),
-      partitionOf: (name: string): DnsPartition | undefined =>
-        name === defaultPartition ? { ...names, tables, resolver: acl.resolver } : partitions.wired(name)?.names,
+      ...services.names,
+      partitionOf: (name: string): DnsPartition | undefined => (name === defaultPartition ? names : partitions.wired(name)?.names),
     }
     const others = servers.isAlone
       ? undefined
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
-    const leftWithSidecars = () => leftNodes(roster.list(), data.lostProxies, ca.leafTtlMs, clock.nowMs())
-    const traffic: Traffic = new Traffic({
-      observations: data.observations,
-      tables,
-      servers,
-      others,
-      peerings,
-      writes,
-      health,
-      left: leftWithSidecars,
-      ca,
-      backup,
-      datacenter,
-      clock,
-    })
-    closing.keep(traffic, each => each.reports.close())
+    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, roster: () => roster })
     const access = {
       ...names,
       store,
       servers,
       others,
-      tables,
       members,
       catalog,
       ca,
@@ -332,7 +295,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
         // The agents of other hosts send all that they run when they connect.
         for (const { id } of members.values()) nodes.disconnect(id)
       }
-      closing.keep(whenReadAgain(store, storeAgain), each => each.close())
+      closing.keep(whenReadAgain(store, storeAgain))
     }
     const mesh = { ca, peerings, snapshots, traffic }
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
@@ -360,17 +323,16 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ofPartition,
       writes,
       health,
-      isTemporary,
       clock,
       logger,
     }
-    closing.keep(partitions, each => each.close()).open(parts, (own, ending) => wirePartition(cluster, own, ending))
+    closing.keep(partitions).open(parts, (own, ending) => wirePartition(cluster, own, ending))
     clockLagMs = () => Math.max(traffic.clockLagMs, ...Array.from(partitions.all(), each => each.parts.traffic.clockLagMs))
     const awaited = (signal: AbortSignal) => awaitedParties(parts, signal)
-    closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }), each => each.close())
+    closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }))
     meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
-    await closing.keep(backup, each => each.close()).completeRestore({ isAlone: servers.isAlone })
+    await closing.keep(backup).completeRestore({ isAlone: servers.isAlone })
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()
@@ -380,8 +342,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
 
 /** How this server asks the others that share the store. */
 function openOthers(options: ServerLinksOptions & Omit<ServerRelayOptions, 'links'>, closing: Closing): ServerRelay {
-  const links = closing.keep(new ServerLinks(options), each => each.close())
-  return closing.keep(new ServerRelay({ ...options, links }), each => each.close())
+  const links = closing.keep(new ServerLinks(options))
+  return closing.keep(new ServerRelay({ ...options, links }))
 }
 
 async function openAccessControl(
@@ -392,9 +354,7 @@ async function openAccessControl(
   const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
   const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
   const acl = closing.keep(
-    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
-    each => each.close(),
-  )
+    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }))
   await acl.start()
   return acl
 }
@@ -421,7 +381,7 @@ async function openPeering(
     enabled: { peering: config.peering.enabled, connect: config.connect.enabled, grpcTls: grpcTls !== undefined },
     allowPlaintext: config.peering.allowPlaintext,
   })
-  closing.keep(peerings, each => each.close())
+  closing.keep(peerings)
   if (grpcTls) {
     const { ca, logger, clock } = parts
     const server = await startGrpcServer({
@@ -434,7 +394,7 @@ async function openPeering(
       logger,
       clock,
     })
-    peerPort = closing.keep(server, each => each.close())
+    peerPort = closing.keep(server)
   }
   return { peerings, peerPort }
 }

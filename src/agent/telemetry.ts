@@ -19,6 +19,6 @@ export function startTelemetry(settings: Telemetry, { config, metrics }: LocalPa
   const read = () => metrics.getMetricsAsJSON()
   for (const { to = '', ...sink } of sinks) {
     const address = splitHostPort(to)
-    if (address) closing.keep(new StatsdSink({ ...address, ...sink, tags, everyMs, read, logger }), each => each.close())
+    if (address) closing.keep(new StatsdSink({ ...address, ...sink, tags, everyMs, read, logger }))
   }
 }

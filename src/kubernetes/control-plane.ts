@@ -70,7 +70,7 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
   const isTrusted = publish(scope)
   postEvents(scope)
   // Closed before the queues, which wait for their requests.
-  closing.keep(client, each => each.close())
+  closing.keep(client)
   const acceptsLogins = (name: string) => partsOf(name)?.acl.logins.rules(authMethod).value[0] !== undefined
   let hasStarted = false
   // It stays ready during an outage of the API server, because proxies still need it.

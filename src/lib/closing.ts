@@ -2,8 +2,10 @@
 export class Closing {
   readonly #closers: (() => Promise<void> | void)[] = []
 
-  /** Registers how to close a part, and returns the part. */
-  keep<T>(part: T, close: (part: T) => Promise<void> | void): T {
+  /** Registers a part, and returns it. Without `close`, the part is closed by its own `close` method. */
+  keep<T extends Closable>(part: T): T
+  keep<T>(part: T, close: (part: T) => Promise<void> | void): T
+  keep<T>(part: T, close = (each: T) => (each as Closable).close()): T {
     this.#closers.push(() => close(part))
     return part
   }
@@ -20,4 +22,8 @@ export class Closing {
     }
     if (failures.length > 0) throw failures[0]
   }
+}
+
+interface Closable {
+  close(): Promise<void> | void
 }

@@ -4,11 +4,9 @@ import type { Closing } from '../../lib/closing.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { AclTables } from '../acl/acl-tables.ts'
 import { PartitionAccess } from '../acl/partition-access.ts'
-import { Catalog } from '../catalog/catalog.ts'
-import { ShareExpiry } from '../catalog/share-expiry.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { AgentConfig } from '../config/load.ts'
-import type { DnsPartition, VisibleTo } from '../dns/server.ts'
+import type { DnsPartition } from '../dns/server.ts'
 import { Coordinates } from '../http/endpoints/catalog/coordinate.ts'
 import { UserEvents } from '../http/endpoints/kv/event.ts'
 import type { OtherServers } from '../http/other-servers.ts'
@@ -18,12 +16,11 @@ import { openWriters, type WriterOptions } from '../open-data.ts'
 import type { Peerings } from '../peering/peerings.ts'
 import type { NodeService } from '../serve-nodes.ts'
 import type { Duty } from '../servers/duties.ts'
-import { Snapshots } from '../snapshots/snapshots.ts'
 import { PartitionStore } from '../store/partition-store.ts'
 import type { Store } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
-import { leftNodes } from '../traffic/left-sidecars.ts'
-import { Traffic, type TrafficOptions } from '../traffic/traffic.ts'
+import type { Traffic, TrafficOptions } from '../traffic/traffic.ts'
+import { partitionServices } from './partition-services.ts'
 
 export interface WiredPartition {
   parts: PartitionParts
@@ -42,13 +39,12 @@ export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<Traffi
   leaderStore: Store
   recordsOf: (tables: Tables) => { records: AclTables; members: MemberTable }
   ofPartition: NodeService['ofPartition']
-  isTemporary: boolean
   clock: Clock
   logger: Logger
 }
 
 export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Closing): WiredPartition {
-  const { config, shared, writes, health, isTemporary, clock } = cluster
+  const { config, shared, writes, health, clock } = cluster
   const { ca, servers, partitions, defaultToken, acl: ofCluster } = cluster.parts
   const { datacenter, defaultIntentionPolicy } = config
   const partition = tables.partitionName
@@ -57,44 +53,30 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const [store, leaderStore] = [within(cluster.store), within(cluster.leaderStore)]
   const { records, members } = cluster.recordsOf(tables)
   const writers = openWriters(config, { store, leaderStore, tables, shared, servers, clock, logger }, closing)
-  const { catalog, sessions, queries, observations } = writers
+  const { catalog } = writers
 
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
   const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
   const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
-  void closing.keep(acl.tokens, each => each.close()).start()
-  closing.keep(acl.logins, each => each.close())
+  void closing.keep(acl.tokens).start()
+  closing.keep(acl.logins)
   const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? leaderStore : store, tables, logger })
-  closing.keep(peerings, each => each.close())
+  closing.keep(peerings)
   // No node of the partition is this agent's own.
   const facts = { ...cluster.parts.config, partition, nodeName: '' }
-  const defaults = { defaultAction: () => acl.defaultIntention(), reportsDefaultCalls: () => acl.isReporting() }
-  const snapshots = new Snapshots({ tables, ca, node: '', datacenter, ...defaults, isTemporary, clock, logger })
+  const services = partitionServices(config, { node: '', tables, leaderStore, writers, acl, ca, peerings, clock, logger }, closing)
+  const { snapshots, names } = services
   const others = cluster.parts.others && askingFor(partition, cluster.parts.others)
-  const left = () => leftNodes(roster.list(), writers.lostProxies, ca.leafTtlMs, clock.nowMs())
-  const traffic: Traffic = new Traffic({ tables, servers, others, peerings, writes, health, left, ca, observations, datacenter, clock })
-  closing.keep(traffic, each => each.reports.close())
-  const names = {
-    tables,
-    resolver: acl.resolver,
-    freshness: (peer: string, service: string) => peerings.freshness(peer, service),
-    query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
-  }
+  const traffic: Traffic = services.openTraffic({ servers, others, writes, health, roster: () => roster })
   const { nodes, roster } = cluster.ofPartition({ ...names, store, members, catalog, acl, traffic, snapshots, logger }, closing)
 
   const memory = { events: new UserEvents(), coordinates: new Coordinates() }
   const mesh = { ca, peerings, snapshots, traffic }
   const access = { acl, resolver: acl.resolver, defaultToken }
-  const peers = config.peering.enabled && config.connect.enabled
   return {
     parts: { config: facts, tables, ...writers, ...memory, ...mesh, ...access, nodes, roster, servers, others, partitions },
     names,
-    duties: [
-      ...(peers ? [{ start: (term: Term) => peerings.start(term), stop: () => peerings.halt() }] : []),
-      { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
-      { start: () => sessions.start(), stop: () => sessions.close() },
-      new ShareExpiry({ tables, configEntries: writers.configEntries, audit: writers.audit, clock, logger }),
-    ],
+    duties: [...services.peeringDuties, ...services.catalogDuties],
     termOf: term => ({
       get holds() {
         return term.holds

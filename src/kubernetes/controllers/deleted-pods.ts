@@ -56,7 +56,7 @@ function indexTokens({ parts: { tables, acl }, closing }: Scope): (uid: string) 
     () => topics,
     changed => (changed ? changed.forEach(topic => update(topic.slice('acl-token/'.length))) : updateAll()),
   )
-  closing.keep(subscription, each => each.close())
+  closing.keep(subscription)
   updateAll()
   return uid => byOwner.get(uid) ?? []
 }

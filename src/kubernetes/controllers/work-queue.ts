@@ -60,7 +60,7 @@ export class WorkQueue {
     const subscription = mirror.onChange((current, former) => {
       if (this.#isActive()) for (const key of [keysOf(current, former) ?? []].flat()) this.add(key)
     })
-    this.#scope.closing.keep(subscription, each => each.close())
+    this.#scope.closing.keep(subscription)
     return this
   }
 
@@ -69,7 +69,7 @@ export class WorkQueue {
       () => topics,
       () => this.add(),
     )
-    this.#scope.closing.keep(subscription, each => each.close())
+    this.#scope.closing.keep(subscription)
     return this
   }
 

@@ -52,7 +52,7 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
   closing.keep(server, each => each.close().closeAllConnections())
   const use = (next: ServerCertificate) => server.setSecureContext(contextOf(next))
   const renewal = keepCertificateFresh(first, { ca, issue, use, server: 'webhook', clock: systemClock, logger: cluster.logger })
-  closing.keep(renewal, each => each.close())
+  closing.keep(renewal)
   return (server.address() as AddressInfo).port
 }
 

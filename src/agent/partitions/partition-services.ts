@@ -1,0 +1,76 @@
+/** Creates the services that every admin partition has, the default one included: proxy snapshots, DNS names, leader duties and traffic reports. */
+import type { Clock } from '../../lib/clock.ts'
+import type { Closing } from '../../lib/closing.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { AccessControl } from '../acl/access-control.ts'
+import type { CertificateAuthority } from '../ca/authority.ts'
+import { Catalog } from '../catalog/catalog.ts'
+import { ShareExpiry } from '../catalog/share-expiry.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { AgentConfig } from '../config/load.ts'
+import { dataPlace } from '../config/data-place.ts'
+import type { VisibleTo } from '../dns/server.ts'
+import type { ServerParts } from '../http/parts.ts'
+import type { openWriters } from '../open-data.ts'
+import type { Peerings } from '../peering/peerings.ts'
+import type { Duty } from '../servers/duties.ts'
+import { Snapshots } from '../snapshots/snapshots.ts'
+import type { Store } from '../store/store.ts'
+import { leftNodes } from '../traffic/left-sidecars.ts'
+import { Traffic, type TrafficOptions } from '../traffic/traffic.ts'
+
+interface PartitionServicesOptions {
+  /** The agent's own node; empty in the partitions that do not contain it. */
+  node: string
+  tables: Tables
+  leaderStore: Store
+  writers: ReturnType<typeof openWriters>
+  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver'>
+  ca: CertificateAuthority
+  peerings: Peerings
+  clock: Clock
+  logger: Logger
+}
+
+interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup'> {
+  /** A function, because the roster is created after the traffic reports, which it needs. */
+  roster: () => ServerParts['roster']
+}
+
+export function partitionServices(config: AgentConfig, options: PartitionServicesOptions, closing: Closing) {
+  const { node, tables, leaderStore, writers, acl, ca, peerings, clock, logger } = options
+  const { sessions, queries, configEntries, audit, observations, lostProxies } = writers
+  const { datacenter } = config
+  const snapshots = new Snapshots({
+    tables,
+    ca,
+    node,
+    datacenter,
+    defaultAction: () => acl.defaultIntention(),
+    reportsDefaultCalls: () => acl.isReporting(),
+    isTemporary: dataPlace(config) === undefined,
+    clock,
+    logger,
+  })
+  const names = {
+    tables,
+    resolver: acl.resolver,
+    freshness: (peer: string, service: string) => peerings.freshness(peer, service),
+    query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
+  }
+  const catalogDuties: Duty[] = [
+    { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
+    { start: () => sessions.start(), stop: () => sessions.close() },
+    new ShareExpiry({ tables, configEntries, audit, clock, logger }),
+  ]
+  const peeringDuties: Duty[] =
+    config.peering.enabled && config.connect.enabled ? [{ start: term => peerings.start(term), stop: () => peerings.halt() }] : []
+  /** A separate step, because the default partition opens its links to the other servers only after its duties have started. */
+  const openTraffic = ({ roster, ...sources }: TrafficSources): Traffic => {
+    const left = () => leftNodes(roster().list(), lostProxies, ca.leafTtlMs, clock.nowMs())
+    const traffic = new Traffic({ ...sources, tables, peerings, left, ca, observations, datacenter, clock })
+    closing.keep(traffic.reports)
+    return traffic
+  }
+  return { snapshots, names, catalogDuties, peeringDuties, openTraffic }
+}

@@ -6,7 +6,8 @@ import { connect as connectTls } from 'node:tls'
 import t, { type Test } from 'tap'
 import { Connection, type NodeIdentity } from '../../../src/agent/client/link/connection.ts'
 import { Relay } from '../../../src/agent/client/relay/relay.ts'
-import { startNodePort, type NodePortOptions, nodePortLimits } from '../../../src/agent/members/node-port.ts'
+import { startNodePort, type NodePortOptions } from '../../../src/agent/members/node-port.ts'
+import { nodePortLimits } from '../../../src/agent/members/node-port-limits.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger, silentLogger, type Logger } from '../../../src/lib/log.ts'
@@ -95,7 +96,7 @@ void t.test('the certificate of a service, and one of a node that was removed, o
 })
 
 void t.test('connections without a certificate give way to each other, and never a node to them', async t => {
-  const { connect, port } = await scene(t, { maxStrangers: 2 })
+  const { connect, port } = await scene(t, { maxUnauthenticated: 2 })
   const node = await connect(nodeId(trustDomain, 'dc1', id))
   const closed: number[] = []
   const stranger = async (number: number) => {

@@ -3,7 +3,7 @@ import { createServer, type IncomingMessage, type ServerResponse } from 'node:ht
 import { connect, type AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { maxUnderWay, Relay } from '../../../../src/agent/client/relay/relay.ts'
-import { nodePortLimits } from '../../../../src/agent/members/node-port.ts'
+import { nodePortLimits } from '../../../../src/agent/members/node-port-limits.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { TestLink } from '../../../support/server-link.ts'
 import { eventually } from '../../../support/until.ts'

@@ -1,0 +1,218 @@
+/** Runs the handler of a matched route: chooses the partition, authorizes the caller, reads the body, and forwards to the leader what only it may answer. */
+import type { IncomingMessage, ServerResponse } from 'node:http'
+import { MeshError } from '../../lib/errors.ts'
+import { type Origin, originText } from '../../lib/net/origin.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { ExportedTables } from '../catalog/exported-tables.ts'
+import { type ReadTables, VisibleTables } from '../catalog/visible-tables.ts'
+import { askedNode } from './asked-agent.ts'
+import { handleAttributed } from './attributed.ts'
+import { Caller } from './caller.ts'
+import { Freshness } from './freshness.ts'
+import { isRelayed, refusalOfOrigin } from './guard.ts'
+import type { ChangeableLimits } from './limits.ts'
+import { demandNeeds } from './needs.ts'
+import { fromHeader, notLeading } from './other-servers.ts'
+import { choosePartition, hasJsonBody, mayMove, namedInBody, namedInUrl, type Asking } from './partition-choice.ts'
+import { withPartition } from './partition-members.ts'
+import type { AgentParts } from './parts.ts'
+import type { Reply } from './reply.ts'
+import { readBody } from './request-body.ts'
+import { Ending, headerOf, RequestCall } from './request-call.ts'
+import {
+  askedDatacenter,
+  checkDatacenter,
+  type Query,
+  type ReadDefaults,
+  type ReadOptions,
+  readOptions,
+  refuseNamespace,
+  tokenOf,
+} from './request.ts'
+import type { Call, Route } from './route.ts'
+import { guardedReply } from './while-allowed.ts'
+
+export interface DispatchConfig {
+  useCache?: boolean
+  /** Reads of catalog and health may be as stale unless they say otherwise; 0 for not at all. */
+  discoveryMaxStaleMs?: number
+  translateWanAddrs?: boolean
+}
+
+const agentLocalRead: ReadOptions = { consistency: 'leader', cached: false, maxAgeMs: Number.POSITIVE_INFINITY }
+
+/** A request after its path was matched. */
+export interface Routed {
+  path: string
+  params: Record<string, string | undefined>
+  origin: Origin
+}
+
+interface Received {
+  request: IncomingMessage
+  response: ServerResponse
+  query: Query
+  routed: Routed
+  read: () => ReadOptions
+}
+
+export class Dispatcher {
+  readonly #agent: AgentParts
+  readonly #config: DispatchConfig
+  readonly #limits: ChangeableLimits
+  readonly #waits: Call['waits']
+  /** Undefined where no other server writes. */
+  readonly #freshness: Freshness | undefined
+  /** The requests that handlers work on. */
+  readonly #running = new Set<Ending>()
+  #isClosing = false
+
+  constructor(options: { agent: AgentParts; config: DispatchConfig; limits: ChangeableLimits; waits: Call['waits'] }) {
+    this.#agent = options.agent
+    this.#config = options.config
+    this.#limits = options.limits
+    this.#waits = options.waits
+    if (options.agent.others) this.#freshness = new Freshness(options.agent)
+  }
+
+  async handle(route: Route, request: IncomingMessage, response: ServerResponse, query: Query, routed: Routed): Promise<Reply> {
+    refuseNamespace(query, request.headers)
+    const { resolver, tables, servers } = this.#agent
+    // It is passed on only once.
+    if (route.atLeader && routed.origin.kind === 'server' && !servers.isLeading) return notLeading()
+    const refusal = resolver.deniesByDefault ? undefined : refusalOfOrigin(route, routed.origin, request.headers)
+    if (refusal !== undefined) {
+      // The request body is not read.
+      response.setHeader('Connection', 'close')
+      throw new MeshError('permission-denied', refusal)
+    }
+    let options: ReadOptions | undefined
+    // Not at once: what is wrong with them is said only to those who may read.
+    const read = () =>
+      (options ??= route.agentLocal ? agentLocalRead : readOptions(query, request.headers, this.#readDefaults(routed.path)))
+    if (this.#freshness) await this.#freshness.before(route, read())
+    // The present default token: a request that waits is judged again when the permissions of the former one end.
+    const token = () => tokenOf(query, request.headersDistinct) || (isRelayed(routed.origin) ? '' : this.#agent.defaultToken())
+    if (resolver.learn && (route.needs.kind !== 'nothing' || route.scope === 'token')) await new Caller(resolver, token, undefined).learn()
+    const asking = {
+      route,
+      rest: routed.params['*'] ?? '',
+      named: namedInUrl(route, query, request.headers),
+      token,
+      origin: routed.origin,
+      from: () => clientOf(request, routed.origin),
+    }
+    // Another server may have just created it.
+    if (asking.named !== '' && this.#agent.partitions && !this.#agent.partitions.get(asking.named)) await tables.catchUp()?.catch(() => {})
+    const received = { request, response, query, routed, read }
+    const body = hasJsonBody(route) && mayMove(this.#agent, asking) ? await readBody(request, route, this.#limits) : undefined
+    const named = body && namedInBody(route, body, asking.named, this.#agent.config.partition)
+    return this.#answer(named ? { ...asking, named } : asking, received, body)
+  }
+
+  /** `body` is given if it was read already. */
+  async #answer(asking: Asking, received: Received, body: Buffer | undefined): Promise<Reply> {
+    const { route, token } = asking
+    const { request, response, query, routed, read } = received
+    const { agent, partition } = choosePartition(this.#agent, asking)
+    const from = routed.params['proxy'] ?? clientOf(request, routed.origin)
+    // Another server has judged these, and recorded what was missing.
+    const isRecorded = routed.origin.kind === 'server' && route.needs.kind === 'permissions'
+    const caller = new Caller(agent.resolver, token, isRecorded ? undefined : { from, request: `${route.method} ${route.path}` })
+    const ending = new Ending()
+    const call = new RequestCall({
+      agent: agentFor(agent, partition, caller),
+      unfiltered: agent.tables,
+      caller,
+      partition,
+      request,
+      method: route.method,
+      path: routed.path,
+      query,
+      params: routed.params,
+      origin: routed.origin,
+      translateWanAddrs: this.translatesWan(routed.origin),
+      waits: this.#waits,
+      ending,
+      token,
+      read,
+    })
+    demandNeeds(route, call, caller)
+    if (!route.agentLocal) checkDatacenter(askedDatacenter(query), agent.config.datacenter, call.agent.tables)
+    const stop = () => ending.abort()
+    response.once('close', stop)
+    this.#running.add(ending)
+    if (this.#isClosing) stop()
+    const watching = this.#freshness?.watch(route, read(), ending)
+    try {
+      // Not destroyed when the handler stops reading early: the error response still has to be sent on this connection.
+      if (route.body === 'upload') call.upload = request.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>
+      else if (route.method !== 'GET') call.body = body ?? (await readBody(request, route, this.#limits))
+      const named = body === undefined && hasJsonBody(route) ? namedInBody(route, call.body, asking.named, partition) : undefined
+      if (named !== undefined && named !== partition) return await this.#answer({ ...asking, named }, received, call.body)
+      if (call.body.length > 0) demandNeeds(route, call, caller)
+      // Wrong options are refused, whether the handler reads them or not.
+      read()
+      if (route.atLeader && routed.origin.kind !== 'server' && agent.others) {
+        // The leader does not know which node has asked.
+        if (partition !== defaultPartition && !request.headers['x-consul-partition'])
+          request.rawHeaders.push('X-Consul-Partition', partition)
+        const answer = await agent.others.answerOfLeader({
+          request,
+          body: call.body,
+          askedNode: askedNode(call),
+          from,
+          signal: ending.signal,
+        })
+        if (answer) return answer
+      }
+      let found = guardedReply(await handleAttributed(route, call, asking.from), call)
+      if (ending.reason instanceof MeshError) throw ending.reason
+      if (partition !== defaultPartition && found.kind === 'json') found = { ...found, value: withPartition(found.value, partition) }
+      return this.#freshness?.dated(found, read()) ?? found
+    } finally {
+      watching?.close()
+      response.removeListener('close', stop)
+      this.#running.delete(ending)
+    }
+  }
+
+  /** Returns `translate_wan_addrs` of the agent that the client asked, which may have relayed the request. */
+  translatesWan(origin: Origin): boolean {
+    return (origin.kind === 'node' ? origin : this.#config).translateWanAddrs === true
+  }
+
+  /** Returns the error to report for one that `handle` threw. */
+  explained(error: unknown): unknown {
+    return this.#freshness?.explained(error) ?? error
+  }
+
+  /** Blocking queries are answered at once with the current state. */
+  close(): void {
+    this.#isClosing = true
+    for (const ending of this.#running) ending.abort()
+    this.#freshness?.close()
+  }
+
+  #readDefaults(path: string): Partial<ReadDefaults> {
+    const discovery = path.startsWith('/v1/catalog/') || path.startsWith('/v1/health/')
+    return { useCache: this.#config.useCache ?? true, maxStaleMs: discovery ? this.#config.discoveryMaxStaleMs : 0 }
+  }
+}
+
+/** The parts of a partition, with tables of what the caller may read. The agent's own are inherited, which is faster than a copy. */
+function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
+  const { tables, config } = parts
+  // A prototype for each other partition would give each its own class, which slows every handler.
+  const agent = (config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }) as { tables: ReadTables }
+  agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
+  return agent as Call['agent']
+}
+
+/** For logs and reports. */
+function clientOf(request: IncomingMessage, origin: Origin): string {
+  // Most clients of other hosts have the address 127.0.0.1 there.
+  if (origin.kind === 'node') return `node ${origin.node || origin.id}`
+  const told = origin.kind === 'server' ? headerOf(request, fromHeader.toLowerCase()) : undefined
+  return told === undefined ? originText(origin) : decodeURIComponent(told)
+}

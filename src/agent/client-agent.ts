@@ -114,7 +114,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       logger,
     }).catch((error: unknown) => {
       throw withMistakenToken(error, means)
-    }))
+    }),
+  )
   const { datacenter } = membership.identity
   const partition = partitionOfNode(membership.identity)
   const config = { ...given, datacenter }
@@ -129,7 +130,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       translateWanAddrs: config.translateWanAddrs,
       clock,
       logger,
-    }))
+    }),
+  )
   membership.follow(connection)
   measureLink(connection, metrics, clock)
   const clusterClock = new ClusterClock(clock)
@@ -140,9 +142,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 
   const secret = membership.identity.privateKeyPem
   const { downPolicy } = config.acl.remote
-  const onDisk = dataDir
-    ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger))
-    : undefined
+  const onDisk = dataDir ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger)) : undefined
   const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
   // What is not kept up to date must not count again under another policy.
   if (!keptTokens) onDisk?.save([])
@@ -158,7 +158,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
       clusterClock,
       logger,
-    }))
+    }),
+  )
   const defaultToken = () => acl.agentTokens.get('default')
   const node = ownNode(config, membership.identity.nodeId)
   const tokens = await RegistrationTokens.open(store, nodeName)
@@ -182,7 +183,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       exposePorts: config.exposePorts,
       checkUpdateIntervalMs,
       apiPrograms: apiPrograms(store, acl.resolver),
-    }))
+    }),
+  )
   await localAgent.start()
   const files = new ConfiguredServices(localAgent)
   await files.apply(config)
@@ -260,7 +262,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       isEnabled: given.httpConfig.useCache,
       relay: (request, response) => relay.relay(request, response),
       clock,
-    }))
+    }),
+  )
   const kept = new SnapshotCache({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
   const snapshots = closing.keep(
     new ProxySnapshots({
@@ -283,7 +286,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
       clusterClock,
       logger,
-    }))
+    }),
+  )
   const dnsToken = () => acl.agentTokens.forDns()
   const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }))
   if (dataDir) {

@@ -102,14 +102,13 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
   }
   if (!isAlone) await awaitOwnPlace(serverTable, own, clock)
   const elected = closing.keep(
-    new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }))
+    new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }),
+  )
   await elected.start()
   const servers = new Servers({ isAlone, own: () => own, table: serverTable, election, leadership: elected, store })
   const presence = isAlone ? undefined : closing.keep(new Presence({ store, own: () => own, clock, logger }))
   await presence?.show()
-  const shared = isAlone
-    ? undefined
-    : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }))
+  const shared = isAlone ? undefined : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }))
   const leaderStore = elected.store
   return {
     store,

@@ -123,18 +123,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const metrics = closing.keep(createRegistry('agent'), each => each.clear())
     const { promise: left, resolve: leave } = resolvable()
     const opened = await openData(config, { ...options, clock, onOutdated: leave }, closing)
-    const {
-      aclRecords,
-      members,
-      leaderStore,
-      localNode,
-      elected,
-      showOwn,
-      formatChange,
-      shared: sightings,
-      recordsOf,
-      ...data
-    } = opened
+    const { aclRecords, members, leaderStore, localNode, elected, showOwn, formatChange, shared: sightings, recordsOf, ...data } = opened
     const { store, tables, catalog, sessions, servers } = data
     const writes = new WriteFailures(clock)
     store.onWrite = storeMetrics(metrics, writes)
@@ -157,7 +146,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
         initialConfig: config.connect.caConfig,
         olderServers: () => servers.olderThan(checksumFormat),
         clockLagMs: () => clockLagMs(),
-      }))
+      }),
+    )
     const shared = servers.isAlone ? { store: leaderStore } : { store, servers }
     const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
     const { peerings, peerPort } = await openPeering(config, forPeers, closing)
@@ -354,7 +344,8 @@ async function openAccessControl(
   const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
   const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
   const acl = closing.keep(
-    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }))
+    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
+  )
   await acl.start()
   return acl
 }

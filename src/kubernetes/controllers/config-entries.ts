@@ -103,11 +103,7 @@ async function apply(
   hold()
   if (!entry) return notes
   const source = notesSource(scope)
-  return [
-    ...warningsForWrite({ entry }, source),
-    ...entryNameNotes(source.tables, entry),
-    ...notes,
-  ]
+  return [...warningsForWrite({ entry }, source), ...entryNameNotes(source.tables, entry), ...notes]
 }
 
 /** Undefined for intentions without sources. Throws if the resource may not define its entry. */

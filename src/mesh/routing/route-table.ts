@@ -28,11 +28,10 @@ export class RouteTable {
   readonly #others: number[] = []
   /** Conditions of each route besides an indexed path; undefined if there are none. */
   readonly #tests: (Test | undefined)[] = []
-
-  /** `problems` receives routes that cannot be compiled; they match nothing. */
   /** True if a path contains characters other than plain ASCII. */
   readonly #readsText: boolean
 
+  /** `problems` receives routes that cannot be compiled; they match nothing. */
   constructor(matches: readonly (RouteMatch | undefined)[], problems: string[]) {
     this.#readsText = matches.some(match => !isPlainPath(match?.pathExact || match?.pathPrefix || ''))
     for (const [i, match] of matches.entries()) {

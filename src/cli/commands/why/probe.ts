@@ -16,9 +16,16 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import { probeEndpoints, type EndpointProbe } from './endpoint-probe.ts'
 import { connectAs } from './pod-call.ts'
 
-/** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
-/** `quietMs` is longer than a sidecar keeps a silent connection that it cannot serve. After `bodyMs`, a response counts as a stream. */
-const limits = { requestMs: 30_000, handshakeMs: 5000, quietMs: 1000, bodyMs: 2000, bodyBytes: 4096 } as const
+const limits = {
+  /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
+  requestMs: 30_000,
+  handshakeMs: 5000,
+  /** Longer than a sidecar keeps a silent connection that it cannot serve. */
+  quietMs: 1000,
+  /** After this time, a response counts as a stream. */
+  bodyMs: 2000,
+  bodyBytes: 4096,
+} as const
 
 /** Body with which a sidecar answers after a timeout. */
 const timeout = 'upstream request timeout'

@@ -28,8 +28,8 @@ interface Waiter {
 export type Changed = ReadonlySet<string> | undefined
 
 export interface Subscription {
-  /** The changes that the next callback will report. The tables already show them. */
-  pending(): Changed
+  /** Returns the changes that were not reported yet, which the tables already show. The next callback still comes, but without them. */
+  takePending(): Changed
   close(): void
 }
 
@@ -314,12 +314,15 @@ export class Topics {
     let queued = false
     let closed = false
     let changed: Set<string> | undefined = new Set()
+    const takePending = () => {
+      const taken = changed
+      changed = new Set()
+      return taken
+    }
     const call = () => {
       queued = false
       if (closed) return
-      const reported = changed
-      changed = new Set()
-      onChange(reported)
+      onChange(takePending())
       if (closed) return
       const next = topics()
       if (next === current) return
@@ -338,7 +341,7 @@ export class Topics {
     }
     this.#add(current, waiter)
     return {
-      pending: () => changed,
+      takePending,
       close: () => {
         closed = true
         this.#remove(current, waiter)

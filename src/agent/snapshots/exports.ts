@@ -68,12 +68,13 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
 /** `Self.consumerExports` of a sidecar. */
 export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
   const { tables } = context
-  const consumers = [...allConsumers(builder, context)]
-  if (consumers.length === 0) return undefined
+  const consumers = allConsumers(builder, context)
+  if (consumers.size === 0) return undefined
   const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
-  const origins = new Set(sources.map(({ peer }) => peer))
-  const found = consumers.flatMap(([key, { isPeer, digests }]) => {
-    if (digests.has('*') || digests.has(nameKey(service)) || !origins.has(key)) return []
+  const own = nameKey(service)
+  const found = [...new Set(sources.map(({ peer = '' }) => peer))].flatMap(key => {
+    const { isPeer, digests } = consumers.get(key) ?? {}
+    if (digests === undefined || digests.has('*') || digests.has(own)) return []
     if (isPeer && !isLive(builder.read(tables.peering(key)))) return []
     const via = builder.read(namesLeadingTo(tables, service)).flatMap(name => digests.get(nameKey(name)) ?? [])
     const roots = builder.read(tables.trustBundle(key))?.rootPems.map(pem => versionOf([pem]))
@@ -94,9 +95,13 @@ export function gatewayExports(
   return found.length > 0 ? Object.fromEntries(found) : undefined
 }
 
-/** True if anything is exported to the peer. */
-export function isConsumer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
-  return allConsumers(builder, context).has(peer)
+/** The name keys that are exported to the peer, and `*`. Changes for other peers do not wake the reader. */
+export function namesExportedTo(peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
+  return [
+    ...(consumersOfEntry(builder.read(tables.exportsFor(peer)))
+      .get(peer)
+      ?.digests.keys() ?? []),
+  ]
 }
 
 interface Consumer {
@@ -108,7 +113,10 @@ interface Consumer {
 const consumersByEntry = new WeakMap<ExportedServices, Map<string, Consumer>>()
 
 function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): ReadonlyMap<string, Consumer> {
-  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
+  return consumersOfEntry(builder.read(tables.configEntry('exported-services', tables.partitionName)))
+}
+
+function consumersOfEntry(entry: ExportedServices | undefined): ReadonlyMap<string, Consumer> {
   if (entry === undefined) return new Map()
   if (!consumersByEntry.has(entry)) consumersByEntry.set(entry, indexConsumers(entry))
   return consumersByEntry.get(entry)!
@@ -128,6 +136,6 @@ function indexConsumers({ services }: ExportedServices): Map<string, Consumer> {
 }
 
 /** False for peerings that are being deleted or that the peer has terminated. */
-function isLive(peering: { state: string } | undefined): boolean {
+export function isLive(peering: { state: string } | undefined): boolean {
   return peering !== undefined && !hasEnded(peering)
 }

@@ -10,17 +10,16 @@ import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { exportsToPartitions, neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
-import { hasEnded } from '../../mesh/peering/peering.ts'
-import { isSameName } from '../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { externalSni, internalSni } from '../../mesh/names/sni.ts'
-import { names, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { names, type Self, type SniRoute } from '../../mesh/snapshot/snapshot.ts'
 import { meshGatewayId } from '../../mesh/names/spiffe.ts'
 import { passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
-import { exportableNames, gatewayExports, listedConsumers } from './exports.ts'
+import { exportableNames, gatewayExports, isLive, listedConsumers, namesExportedTo } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
@@ -40,41 +39,37 @@ const lanNamesOnWan = 'isthmus_lan_names_on_wan'
  */
 const terminateHttp = 'isthmus_terminate_http'
 
-/** The names of the peerings. Only the parts for one peer read its record, so that a rotation of its roots builds nothing else. */
-interface Peers {
-  all: readonly string[]
-  live: ReadonlySet<string>
-}
+/** The route of an exported service, without the members that differ by peer. */
+type ExportedRoute = Omit<SniRoute, 'sni' | 'peer'>
 
 export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const { tables } = context
   localRoots(builder, context)
-  const [all, live] = builder.part(part => {
-    const peerings = part.read(context.tables.peerings())
-    return [peerings.map(each => each.name), peerings.filter(each => !hasEnded(each)).map(each => each.name)] as const
-  })
-  const peers = { all, live: new Set(live) }
   const exporters = builder.part(part => exportersTo(part, context))
-  const dialsOthers = exporters.length > 0 || builder.part(part => carriesStreamsOfOthers(part, context))
-  builder.add('self', instance.service.id, gatewaySelf(instance, peers, dialsOthers, builder, context))
-  addOwnServices(instance, peers, builder, context)
+  const dialsOthers =
+    exporters.length > 0 ||
+    builder.part(part => part.read(tables.peerings()).length > 0) ||
+    builder.part(part => carriesStreamsOfOthers(part, context))
+  const self = gatewaySelf(instance, dialsOthers, builder, context)
+  const routes = addOwnServices(instance, builder, context)
   builder.part(part => addServers(part, context))
   for (const partition of exporters) addImportedFrom(partition, builder, context)
-  for (const peer of peers.all) addImported(peer, builder, context)
+  builder.groups(
+    part => part.read(tables.peerings()).map(each => each.name),
+    (peer, group) => addPeer(peer, routes, group, context),
+    (livePeers, part) => {
+      const consumerExports = gatewayExports(new Set(livePeers), part, context)
+      part.add('self', instance.service.id, { ...self, ...(consumerExports && { consumerExports }) })
+    },
+  )
 }
 
-/** `dialsOthers`: it has routes to other partitions, or to their peers. */
-function gatewaySelf(
-  instance: CheckServiceNode,
-  peers: Peers,
-  dialsOthers: boolean,
-  builder: SnapshotBuilder,
-  context: SnapshotContext,
-): Self {
+/** `dialsOthers`: it has routes to peers, to other partitions, or to their peers. */
+function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
   const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
-  const consumerExports = builder.part(part => gatewayExports(peers.live, part, context))
   return {
     proxyId: service.id,
     kind: 'mesh-gateway',
@@ -97,12 +92,11 @@ function gatewaySelf(
     localRequestTimeoutMs: 15_000,
     isLocalRequestTimeoutDefault: true,
     ...(metrics && { metrics }),
-    ...(consumerExports && { consumerExports }),
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
-    ...((peers.all.length > 0 || dialsOthers) && hasLocalMode(builder, context) && { passesToPeers: true }),
+    ...(dialsOthers && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
 }
 
@@ -130,7 +124,8 @@ function unreachableServices(builder: SnapshotBuilder, { tables }: SnapshotConte
   return others.flatMap(name => unreachableBy(builder.read(tables.connectInstances(name))).filter(each => each.service === name))
 }
 
-function addOwnServices(instance: CheckServiceNode, peers: Peers, builder: SnapshotBuilder, context: SnapshotContext): void {
+/** Returns the routes of the services that are exported to a live peer, by name key. */
+function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): Map<string, ExportedRoute> {
   const { tables } = context
   const exportable = builder.part(part => exportableNames(part, context))
   const hasPartitions = builder.part(part => exportsToPartitions(part.read(tables.configEntry('exported-services', tables.partitionName))))
@@ -142,7 +137,8 @@ function addOwnServices(instance: CheckServiceNode, peers: Peers, builder: Snaps
     if (!isSameName(service, neverExported) && !shared.has(sni.toLowerCase()))
       builder.part(part => addInternal(service, sni, part, context))
   }
-  for (const service of exportable) builder.part(part => addExported(service, instance, peers, part, context))
+  const routes = exportable.flatMap(service => builder.part(part => addExported(service, instance, part, context)) ?? [])
+  return new Map(routes.map(route => [nameKey(route.service), route]))
 }
 
 function addInternal(service: string, sni: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
@@ -155,37 +151,51 @@ function addInternal(service: string, sni: string, builder: SnapshotBuilder, { t
 }
 
 /**
- * Adds a service under its external names. If its chain leads to a single target, the gateway passes bytes through, so that TLS is end to
+ * Adds what the external names of a service lead to. If its chain leads to a single target, the gateway passes bytes through, so that TLS is end to
  * end. If requests must be read, or the operator wants it, the gateway terminates TLS and routes by the chain.
  */
 function addExported(
   service: string,
   instance: CheckServiceNode,
-  { live }: Peers,
   builder: SnapshotBuilder,
   context: SnapshotContext,
-): void {
+): ExportedRoute | undefined {
   const { tables, datacenter } = context
-  const { trustDomain } = context.ca
-  const consumers = listedConsumers(service, builder, context).filter(peer => live.has(peer))
-  if (consumers.length === 0) return
-  const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain }))
-  if (!compiled.ok) return
+  const consumers = listedConsumers(service, builder, context)
+  const isLivePeer = (peer: string) => isLive(builder.read(tables.peering(peer)))
+  if (!consumers.some(isLivePeer)) return undefined
+  const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain: context.ca.trustDomain }))
+  if (!compiled.ok) return undefined
   const { chain } = compiled
-  const ends = readsRequests(chain) || (isHttpLike(chain.protocol) && isAsked(instance))
-  const endpoints = ends ? names.upstream(service, '') : passedEndpoints(chain, builder, context)
-  if (endpoints === undefined) return
-  // Without the roots of a peer its callers cannot be verified.
-  const peers = ends ? consumers.filter(peer => rootsOfPeer(peer, builder, context)) : consumers
-  if (ends && peers.length > 0) {
-    const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
-    const dialled = { upstream, proxy: instance.service, client: undefined, locality: undefined }
-    addChain(withinCluster(chain), undefined, dialled, builder, context)
+  if (!readsRequests(chain) && !(isHttpLike(chain.protocol) && isAsked(instance))) {
+    const endpoints = passedEndpoints(chain, builder, context)
+    return endpoints === undefined ? undefined : { service, endpoints, ...requestsOf(chain) }
   }
-  for (const peer of peers) {
-    const sni = externalSni(service, peer, trustDomain, tables.partitionName)
-    builder.add('exported', sni, { sni, service, peer, endpoints, ...(ends ? { upstream: service } : requestsOf(chain)) })
-  }
+  if (!consumers.some(peer => isLivePeer(peer) && builder.read(tables.trustBundle(peer)))) return undefined
+  const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
+  addChain(withinCluster(chain), undefined, { upstream, proxy: instance.service, client: undefined, locality: undefined }, builder, context)
+  return { service, endpoints: names.upstream(service, ''), upstream: service }
+}
+
+/** Adds the external names for a peer, and the services that it exports. Returns false if its peering has ended. */
+function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, builder: SnapshotBuilder, context: SnapshotContext): boolean {
+  const { tables, ca } = context
+  const { isLivePeer, services } = builder.part(part => ({
+    isLivePeer: isLive(part.read(tables.peering(peer))),
+    services: rootsOfPeer(peer, part, context) && importedNames(part.read(tables.importedServices(peer))),
+  }))
+  if (services) addImported(peer, services, builder, context)
+  if (!isLivePeer) return false
+  builder.part(part => {
+    const exported = namesExportedTo(peer, part, context)
+    for (const route of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
+      // Without the roots of a peer, a gateway that terminates TLS cannot verify its callers.
+      if (route.upstream !== undefined && !services) continue
+      const sni = externalSni(route.service, peer, ca.trustDomain, tables.partitionName)
+      part.add('exported', sni, { sni, peer, ...route })
+    }
+  })
+  return true
 }
 
 function isAsked({ service }: CheckServiceNode): boolean {
@@ -203,10 +213,8 @@ function passedEndpoints(chain: DiscoveryChain, builder: SnapshotBuilder, contex
   return endpoints
 }
 
-function addImported(peer: string, builder: SnapshotBuilder, context: SnapshotContext): void {
+function addImported(peer: string, services: readonly string[], builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables } = context
-  const services = builder.part(part => rootsOfPeer(peer, part, context) && importedNames(part.read(tables.importedServices(peer))))
-  if (!services) return
   for (const service of services) builder.part(part => addImportedService(service, peer, part, context))
   builder.part(part => {
     // Each service in the mesh of a peer lists all of its gateways.

@@ -37,12 +37,15 @@ import { sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-ad
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
-  const inboundPeers = builder.part(part => callersOf(service, part, context)).filter(peer => rootsOfLivePeer(peer, builder, context))
   localRoots(builder, context)
-  builder.part(part => {
-    const self = sidecarSelf(instance, service, inboundPeers, part, context)
-    part.add('self', instance.service.id, withPod(self, instance, part, context.tables))
-  })
+  builder.groups(
+    part => callersOf(service, part, context),
+    (peer, group) => rootsOfLivePeer(peer, group, context),
+    (inboundPeers, part) => {
+      const self = sidecarSelf(instance, service, inboundPeers, part, context)
+      part.add('self', instance.service.id, withPod(self, instance, part, context.tables))
+    },
+  )
   builder.part(part => {
     const intentions = intentionsOf(service, part, context)
     part.add('intentions', service, intentions)

@@ -4,6 +4,7 @@
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
 import type { NameChange } from '../../wire/name-subscriptions.ts'
@@ -25,6 +26,7 @@ export type SnapshotTables = Pick<
   | 'gatewayRestarts'
   | 'configEntry'
   | 'configEntries'
+  | 'exportsFor'
   | 'indexOf'
   | 'protocol'
   | 'peering'
@@ -71,13 +73,30 @@ export const snapshotLimits = { maxUpstreams: 4096, maxEndpoints: 1024, maxImpor
 const maxEndpointsLength = 8 * 1024 * 1024
 
 interface Part {
-  /** Set for the part of a subscribed name. */
-  name?: string | undefined
-  build: (builder: SnapshotBuilder) => unknown
+  /** Absent for what a group has read and added outside of its parts. */
+  build?: ((builder: SnapshotBuilder) => unknown) | undefined
   result: unknown
   resources: readonly Resource[]
   topics: readonly string[]
   index: number
+  /** Set if the part belongs to the group of this key. */
+  owner?: { family: Family; key: string }
+  /** Set if the result of the part is the keys of this family. */
+  listOf?: Family
+  isSummary?: true
+}
+
+/** A group of parts for each key, such as a peer or a subscribed name. Only `summary` depends on the groups, so `amend` can add, replace and remove them. */
+interface Family {
+  build: (key: string, builder: SnapshotBuilder) => boolean | void
+  groups: Map<string, { result: boolean | void; parts: Part[] }>
+  summary?: Part
+}
+
+/** The keys whose groups are to be removed, and those whose groups are to be built. A key in both is replaced. */
+interface Regrouping {
+  drop: Set<string>
+  add: Set<string>
 }
 
 export interface Amendment {
@@ -90,9 +109,7 @@ export interface Amendment {
 export class SnapshotBuilder extends ReadSet {
   readonly #resources = new Map<string, Resource>()
   readonly #parts = new Set<Part>()
-  /** The parts of subscribed names. Nothing else depends on their outline, so `amend` can add, replace and remove them. */
-  readonly #named = new Map<string, Part>()
-  #buildName: ((name: string, builder: SnapshotBuilder) => void) | undefined
+  #names: Family | undefined
   #endpointsLength = 0
 
   get(kind: ResourceKind, name: string): Resource | undefined {
@@ -118,17 +135,43 @@ export class SnapshotBuilder extends ReadSet {
 
   /** Builds a part for each subscribed name. `amend` uses `build` for the names that are added later. */
   namedParts(names: Iterable<string>, build: (name: string, builder: SnapshotBuilder) => void): void {
-    this.#buildName = build
-    for (const name of names) this.#include(this.#namedPart(name))
+    this.#names = { build: (name, group) => group.part(part => build(name, part)), groups: new Map() }
+    for (const name of names) this.#addGroup(this.#names, name)
   }
 
-  #namedPart(name: string): Part {
-    return { ...buildPart(part => this.#buildName!(name, part)), name }
+  /**
+   * Runs `build` for each of the distinct keys that `list` returns, and then `summarize` with the keys for which `build` has returned true. After a
+   * change, `amend` builds only the keys that are new or concerned. All three functions have the duties of a `part`. `list` must not add resources, and
+   * `build` must not call `groups`.
+   */
+  groups(
+    list: (builder: SnapshotBuilder) => readonly string[],
+    build: (key: string, builder: SnapshotBuilder) => boolean,
+    summarize: (keys: string[], builder: SnapshotBuilder) => void,
+  ): void {
+    const family: Family = { build, groups: new Map() }
+    const listed = this.#include({ ...buildPart(list), listOf: family })
+    const keys = () => listed.result as readonly string[]
+    for (const key of keys()) this.#addGroup(family, key)
+    const accepted = () => keys().filter(key => family.groups.get(key)!.result)
+    family.summary = this.#include({ ...buildPart(part => summarize(accepted(), part)), isSummary: true })
+  }
+
+  /** The parts that `build` makes become parts of this builder, so that a change within a large group builds only one of them. */
+  #addGroup(family: Family, key: string): Part[] {
+    const builder = new SnapshotBuilder()
+    const result = family.build(key, builder)
+    const parts = [...builder.#parts]
+    const inParts = new Set(parts.flatMap(part => part.resources))
+    const { value: resources, topics, index } = builder.reading([...builder.#resources.values()].filter(each => !inParts.has(each)))
+    if (resources.length + topics.length > 0) parts.unshift({ result, resources, topics, index })
+    for (const part of parts) this.#include(Object.assign(part, { owner: { family, key } }))
+    family.groups.set(key, { result, parts })
+    return parts
   }
 
   #include(part: Part): Part {
     this.#parts.add(part)
-    if (part.name !== undefined) this.#named.set(part.name, part)
     for (const resource of part.resources) {
       const key = resourceKey(resource)
       if (!this.#resources.has(key)) this.#resources.set(key, resource)
@@ -146,29 +189,54 @@ export class SnapshotBuilder extends ReadSet {
 
   /**
    * Builds the parts again that read a changed topic, and adds and drops names. Undefined if a new builder has to build everything: a changed topic
-   * was read outside of the parts, or a part that is not that of a name now has another result, other topics or other names of resources.
+   * was read outside of the parts, or a part outside of the groups now has another result or other names of resources.
    */
   amend(changed: ReadonlySet<string>, { add, drop }: Pick<NameChange, 'add' | 'drop'> = { add: [], drop: [] }): Amendment | undefined {
     const isChanged = (topic: string) => changed.has(topic)
-    if (this.reading(undefined).topics.some(isChanged) || (add.length > 0 && !this.#buildName)) return undefined
-    const amended: Resource[] = []
-    const removed = new Set(drop.flatMap(name => this.#named.get(name) ?? []))
-    const added = add.filter(name => !this.#named.has(name)).map(name => this.#namedPart(name))
-    for (const part of changed.size === 0 ? [] : this.#parts) {
-      if (!part.topics.some(isChanged) || removed.has(part)) continue
-      const next = { ...buildPart(part.build), name: part.name }
-      if (isDeepStrictEqual(outlineOf(part), outlineOf(next))) amended.push(...this.#update(part, next))
-      else if (part.name === undefined) return undefined
-      else {
-        removed.add(part)
-        added.push(next)
-      }
+    if (this.reading(undefined).topics.some(isChanged) || (add.length > 0 && !this.#names)) return undefined
+    const amendment: Amendment = { resources: [], topics: [] }
+    const stale = changed.size === 0 ? [] : [...this.#parts].filter(part => part.topics.some(isChanged))
+    const regroupings = new Map<Family, Regrouping>()
+    if (this.#names) regroupings.set(this.#names, { drop: new Set(drop), add: new Set(add.filter(name => !this.#names!.groups.has(name))) })
+    const summaries = new Set<Part>()
+    // A list comes before its groups.
+    for (const part of stale) {
+      const { owner, listOf } = part
+      if (owner) {
+        const regrouping = regroupings.get(owner.family) ?? { drop: new Set(), add: new Set() }
+        if (regrouping.drop.has(owner.key) || this.#rebuild(part, amendment)) continue
+        regroupings.set(owner.family, { drop: regrouping.drop.add(owner.key), add: regrouping.add.add(owner.key) })
+      } else if (listOf) {
+        const [before, next] = [part.result, buildPart(part.build!)]
+        this.#update(part, next, amendment)
+        if (!isSameJson(before, next.result)) regroupings.set(listOf, regroupingTo(next.result as string[], listOf))
+      } else if (part.isSummary) summaries.add(part)
+      else if (!this.#rebuild(part, amendment)) return undefined
     }
-    const touched = [...this.#remove(removed), ...added.flatMap(part => this.#include(part).resources)]
-    const resources = touched.map(({ kind, name }) => this.get(kind, name) ?? { kind, name, version: '', value: null })
+    for (const [family, regrouping] of regroupings) {
+      this.#regroup(family, regrouping, amendment)
+      if (family.summary) summaries.add(family.summary)
+    }
+    for (const part of summaries) if (!this.#rebuild(part, amendment)) return undefined
     // The roots of a called peer outlast its upstreams (roots.ts).
-    if (resources.some(({ kind, value }) => kind === 'roots' && value === null)) return undefined
-    return { resources: [...amended, ...resources], topics: added.flatMap(part => part.topics) }
+    return amendment.resources.some(({ kind, value }) => kind === 'roots' && value === null) ? undefined : amendment
+  }
+
+  /** Returns false, and changes nothing, if the part now has another result or other names of resources. */
+  #rebuild(part: Part, amendment: Amendment): boolean {
+    const next = part.build && buildPart(part.build)
+    if (!next || !hasSameResources(part, next) || !isDeepStrictEqual(part.result, next.result)) return false
+    this.#update(part, next, amendment)
+    return true
+  }
+
+  #regroup(family: Family, { drop, add }: Regrouping, amendment: Amendment): void {
+    const lost = this.#remove([...drop].flatMap(key => family.groups.get(key)?.parts ?? []))
+    for (const key of drop) family.groups.delete(key)
+    const added = [...add].flatMap(key => this.#addGroup(family, key))
+    for (const { kind, name } of [...lost, ...added.flatMap(part => part.resources)])
+      amendment.resources.push(this.get(kind, name) ?? { kind, name, version: '', value: null })
+    for (const part of added) for (const topic of part.topics) amendment.topics.push(topic)
   }
 
   /** Whether the snapshot has this part's copy of a resource. If several parts build the same resource, it has the copy of the first. */
@@ -176,37 +244,42 @@ export class SnapshotBuilder extends ReadSet {
     return this.#resources.get(resourceKey(resource)) === resource
   }
 
-  /** `next` has the same outline. */
-  #update(part: Part, next: Part): Resource[] {
-    const updated = next.resources.filter((_, i) => this.#isInUse(part.resources[i]!))
-    for (const resource of updated) this.#resources.set(resourceKey(resource), resource)
+  /** `next` has the same names of resources. */
+  #update(part: Part, next: Part, amendment: Amendment): void {
+    for (const resource of next.resources.filter((_, i) => this.#isInUse(part.resources[i]!))) {
+      this.#resources.set(resourceKey(resource), resource)
+      amendment.resources.push(resource)
+    }
+    const known = new Set(part.topics)
+    for (const topic of next.topics) if (!known.has(topic)) amendment.topics.push(topic)
     Object.assign(part, next)
-    return updated
   }
 
   /** Returns the resources that were taken from these parts. Another part that has such a resource provides it from now on. */
-  #remove(parts: ReadonlySet<Part>): Resource[] {
-    const lost = [...parts].flatMap(part => part.resources.filter(each => this.#isInUse(each)))
+  #remove(parts: readonly Part[]): Resource[] {
+    const lost = parts.flatMap(part => part.resources.filter(each => this.#isInUse(each)))
     for (const resource of lost) this.#resources.delete(resourceKey(resource))
-    for (const part of parts) {
-      this.#parts.delete(part)
-      this.#named.delete(part.name!)
-    }
+    for (const part of parts) this.#parts.delete(part)
     const shared = new Set(lost.filter(({ kind }) => kind !== 'name').map(({ name }) => name))
     if (shared.size > 0) for (const part of this.#parts) if (part.resources.some(({ name }) => shared.has(name))) this.#include(part)
     return lost
   }
 }
 
-function buildPart(build: Part['build']): Part {
+function buildPart(build: (builder: SnapshotBuilder) => unknown): Part {
   const builder = new SnapshotBuilder()
   const result = build(builder)
   const { value: resources, topics, index } = builder.finish()
   return { build, result, resources, topics, index }
 }
 
-function outlineOf({ result, topics, resources }: Part): unknown[] {
-  return [result, topics, resources.map(resourceKey)]
+function hasSameResources({ resources: before }: Part, { resources: after }: Part): boolean {
+  return before.length === after.length && before.every(({ kind, name }, i) => kind === after[i]!.kind && name === after[i]!.name)
+}
+
+function regroupingTo(keys: readonly string[], { groups }: Family): Regrouping {
+  const wanted = new Set(keys)
+  return { drop: new Set([...groups.keys()].filter(key => !wanted.has(key))), add: new Set(keys.filter(key => !groups.has(key))) }
 }
 
 /** Reused values are the same objects (endpoints.ts), so they are not hashed again. */

@@ -134,7 +134,7 @@ export class SnapshotStream {
     this.#changed = false
     try {
       // A set shows one revision, so it includes changes that were not reported yet.
-      for (const each of this.#subscriptions) this.#note(each.pending())
+      for (const each of this.#subscriptions) this.#note(each.takePending())
       const amendment = this.#stale && this.#parts.amend(this.#stale, change)
       const lines = amendment ? this.#amended(amendment) : this.#rebuild()
       this.#stale = new Set()

@@ -21,9 +21,18 @@ export function auditNote(service: string): string {
 export function compileSources(entryOf: (name: string) => ServiceIntentions | undefined, service: string): Intentions {
   const sources = [service, '*'].flatMap(name => {
     const entry = entryOf(name)
-    return entry === undefined ? [] : entry.sources.map(source => sourceOf(source, entry))
+    return entry === undefined ? [] : sourcesOf(entry)
   })
   return { sources: sources.sort((a, b) => b.precedence - a.precedence) }
+}
+
+/** An entry is replaced and never modified, so it is compiled once for all sidecars. */
+const sourcesByEntry = new WeakMap<ServiceIntentions, readonly Source[]>()
+
+function sourcesOf(entry: ServiceIntentions): readonly Source[] {
+  const sources = sourcesByEntry.get(entry) ?? entry.sources.map(source => sourceOf(source, entry))
+  sourcesByEntry.set(entry, sources)
+  return sources
 }
 
 function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource, entry: ServiceIntentions): Source {

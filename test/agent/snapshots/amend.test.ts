@@ -69,7 +69,8 @@ for (const proxyId of ['web-sidecar-proxy', 'gw']) {
     const calls = t.capture(world.tables, 'connectInstances', world.tables.connectInstances.bind(world.tables))
     await world.check('up', 'critical', 'a-sidecar-proxy')
     await world.service({ service: 'a', id: 'another' })
-    await world.entry({ kind: 'service-defaults', name: 'a', protocol: 'http' })
+    // A gateway builds its whole snapshot when the protocol of an exported service changes.
+    await world.entry({ kind: 'service-defaults', name: 'a', protocol: proxyId === 'gw' ? 'tcp' : 'http' })
     const held = await sent()
     t.same(
       services.filter(name => calls.calls.some(({ args }) => args[0] === name)),

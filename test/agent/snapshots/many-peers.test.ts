@@ -8,6 +8,8 @@ import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { World } from './world.ts'
 
 const peers = ['p1', 'p2', 'p3', 'p4']
+/** With it, the gateway terminates TLS. */
+const router = { kind: 'service-router', name: 'api', routes: [{ match: { http: { pathPrefix: '/v1' } } }] } as const
 const domainOf = (peer: string) => `bbbbbbbb-0000-0000-0000-00000000000${peer[1]}.consul`
 
 async function hub(t: Test, proxyId: string) {
@@ -46,7 +48,7 @@ async function hub(t: Test, proxyId: string) {
     await world.put(keys.trustBundle(peer), { peer, trustDomain: domainOf(peer), rootPems: [pem], exportedPartition: '' })
   }
   const complete = () => new Map(snapshots.snapshot(proxyId)!.value.map(each => [resourceKey(each), each.version]))
-  return { world, held, sentFor, rotate, complete }
+  return { world, stream, held, sentFor, rotate, complete }
 }
 
 for (const [proxyId, ofNewPeer] of [
@@ -60,10 +62,21 @@ for (const [proxyId, ofNewPeer] of [
     t.same([...new Set(reads.calls.map(({ args }) => args[0]))], ['p3'], 'the bundles that were read')
   })
 
-  t.test(`${proxyId}: one more peer resends nothing of the others`, async t => {
+  t.test(`${proxyId}: one more peer reads no other peer, and resends nothing of the others`, async t => {
     const { world, sentFor } = await hub(t, proxyId)
+    const reads = t.capture(world.tables, 'trustBundle', world.tables.trustBundle.bind(world.tables))
     const join = () => world.peer('p5', domainOf('p5')).then(() => world.exports([{ name: 'api', peers: [...peers, 'p5'] }]))
-    t.same(await sentFor(join), ofNewPeer)
+    t.same(await sentFor(join), ofNewPeer, 'the resources that were sent')
+    t.same([...new Set(reads.calls.map(({ args }) => args[0]))], ['p5'], 'the bundles that were read')
+  })
+
+  t.test(`${proxyId}: one share reads no other peer`, async t => {
+    const { world, held, sentFor, complete } = await hub(t, proxyId)
+    await sentFor(() => world.peer('p0', domainOf('p0')))
+    const reads = t.capture(world.tables, 'trustBundle', world.tables.trustBundle.bind(world.tables))
+    await sentFor(() => world.exports([{ name: 'api', peers: [...peers, 'p0'] }]))
+    t.same([...new Set(reads.calls.map(({ args }) => args[0]))], ['p0'], 'the bundles that were read')
+    t.strictSame(Object.fromEntries(held), Object.fromEntries(complete()), 'the snapshot')
   })
 
   t.test(`${proxyId}: after any changes of peers it holds the complete snapshot`, async t => {
@@ -77,15 +90,37 @@ for (const [proxyId, ofNewPeer] of [
       setState,
       peer => world.delete(any(keys.peering(peer), keys.trustBundle(peer))),
       peer => world.exports([{ name: any('api', '*', 'other'), peers: any(peers, [peer]) }]),
+      peer => world.exports(['API', 'other'].map(name => ({ name, peers: peers.filter(each => each === peer || any(true, false)) }))),
+      () => world.entry({ kind: 'service-defaults', name: 'api', protocol: any('http', 'tcp') }),
+      () =>
+        any(
+          () => world.entry(router),
+          () => world.delete(keys.configEntry(router.kind, 'api')),
+        )(),
+      () => world.check('up', any('passing', 'critical'), 'api-sidecar-proxy'),
       peer => world.entry({ kind: 'service-intentions', name: 'api', sources: [{ name: 'web', peer, action: 'allow' }] }),
-      peer => world.importedProxies(peer, 'db', [{ wan: '192.0.2.1', status: any('passing', 'critical') }]),
+      peer => world.peer(peer, domainOf(peer)),
+      peer => world.importedProxies(peer, any('db', 'cache'), [{ wan: '192.0.2.1', status: any('passing', 'critical') }]),
     ]
-    for (let step = 0; step < 80; step += 1) {
-      await sentFor(() => any(...changes)(any(...peers)))
+    await world.meshService('other')
+    for (let step = 0; step < 400; step += 1) {
+      await sentFor(async () => {
+        for (let left = any(1, 1, 3); left > 0; left -= 1) await any(...changes)(any(...peers))
+      })
       t.strictSame(Object.fromEntries(held), Object.fromEntries(complete()), `step ${step}`)
     }
   })
 }
+
+t.test('a change that was flushed is not built again', async t => {
+  const { world, stream, sentFor } = await hub(t, 'api-sidecar-proxy')
+  const reads = t.capture(world.tables, 'trustBundle', world.tables.trustBundle.bind(world.tables))
+  await sentFor(async () => {
+    await world.put(keys.trustBundle('p3'), { peer: 'p3', trustDomain: domainOf('p3'), rootPems: ['new pem'], exportedPartition: '' })
+    stream.flush()
+  })
+  t.equal(reads.calls.length, 1, 'reads of the bundle')
+})
 
 t.test('a change of the exports or intentions wakes only the readers for the peers that it concerns', async t => {
   const world = await World.open()

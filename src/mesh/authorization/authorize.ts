@@ -140,48 +140,43 @@ interface Side {
 const foreignDefault: Decision = { allow: false, reason: 'peer-default', rule: '' }
 const partitionPrefix = names.partitionSource('')
 
+/** The callers of one partition of one trust domain. */
+interface Origin {
+  /** The `peer` of their sources. */
+  key: string
+  peer: string
+  trustDomain: string
+  partition: string
+}
+
+/** The rules for another partition or a peer are compiled when its first caller arrives, so that a change costs little with many peers. */
 export function compileIntentions(sources: readonly Source[], context: AuthorizeContext): Authorizer {
   const { localTrustDomain, localPartition = defaultPartition } = context
-  /** By the `peer` of their sources. */
-  const sides = new Map<string, Side>()
-  const realms = new Set<string>()
-  const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
-  const add = (key: string, peer: string, trustDomain: string, partition: string, decision: Decision) => {
+  const origins = new Map<string, Origin>()
+  const add = (key: string, peer: string, trustDomain: string, partition: string) => {
     // Two peers with the same identities cannot be told apart. The first one keeps them.
     const realm = realmOf(trustDomain, partition)
-    if (realms.has(realm)) return
-    realms.add(realm)
-    const side: Side = {
-      trustDomain,
-      peer,
-      partition,
-      defaultAllow: decision.allow,
-      named: new Map(),
-      known: new Map(),
-      otherwise: plainRule(decision),
-    }
-    sides.set(key, side)
+    if (!origins.has(realm)) origins.set(realm, { key, peer, trustDomain, partition })
   }
-  add('', '', localTrustDomain, localPartition, localDefault)
-  for (const partition of context.partitions ?? []) add(names.partitionSource(partition), '', localTrustDomain, partition, foreignDefault)
-  for (const [peer, { trustDomain, exportedPartition }] of context.peers) {
-    if (peer !== '' && trustDomain !== localTrustDomain) add(peer, peer, trustDomain, partitionOf(exportedPartition), foreignDefault)
+  add('', '', localTrustDomain, localPartition)
+  for (const partition of context.partitions ?? []) add(names.partitionSource(partition), '', localTrustDomain, partition)
+  context.peers.forEach(({ trustDomain, exportedPartition }, peer) => {
+    if (peer !== '' && trustDomain !== localTrustDomain) add(peer, peer, trustDomain, partitionOf(exportedPartition))
+  })
+  const byPeer = groupByPeer(sources)
+  const sideWith = ({ key, ...origin }: Origin, decision: Decision) => {
+    const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
+    compileSide(side, byPeer.get(key) ?? [], context)
+    return side
   }
-  for (const [peer, list] of groupByPeer(sources)) {
-    const side = sides.get(peer)
-    if (side !== undefined) compileSide(side, list, context)
-  }
-  if (context.deniedByDefault) {
-    const own = sides.get('')!
-    const side: Side = { ...own, named: new Map(), known: new Map(), otherwise: plainRule({ ...localDefault, allow: false }) }
-    compileSide(
-      side,
-      sources.filter(each => !each.peer),
-      context,
-    )
-    own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side }
-  }
-  return new CompiledAuthorizer([...sides.values()])
+  return new CompiledAuthorizer(origins, origin => {
+    if (origin.key !== '') return sideWith(origin, foreignDefault)
+    const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
+    const own = sideWith(origin, localDefault)
+    if (context.deniedByDefault)
+      own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side: sideWith(origin, { ...localDefault, allow: false }) }
+    return own
+  })
 }
 
 function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
@@ -299,19 +294,19 @@ const forPeers = plainRule(foreignDefault)
 export const authorizerLimits = { maxKnownCallers: 1024 } as const
 
 class CompiledAuthorizer implements Authorizer {
-  /** The own partition is first. */
-  readonly #sides: readonly Side[]
-  /** By trust domain and partition. */
+  /** By realm. The own partition is first. */
+  readonly #origins: ReadonlyMap<string, Origin>
+  readonly #compile: (origin: Origin) => Side
+  readonly #own: Side
+  /** The sides that are compiled, by trust domain and partition. */
   readonly #byRealm = new Map<string, Map<string, Side>>()
   /** Parsing a URI costs more than deciding, and few callers send most requests. */
   readonly #known = new Map<string, Principal>()
 
-  constructor(sides: readonly Side[]) {
-    this.#sides = sides
-    for (const side of sides) {
-      const partitions = this.#byRealm.get(side.trustDomain) ?? new Map<string, Side>()
-      this.#byRealm.set(side.trustDomain, partitions.set(side.partition, side))
-    }
+  constructor(origins: ReadonlyMap<string, Origin>, compile: (origin: Origin) => Side) {
+    this.#origins = origins
+    this.#compile = compile
+    this.#own = this.#sideFor(origins.values().next().value!)
   }
 
   authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
@@ -333,7 +328,8 @@ class CompiledAuthorizer implements Authorizer {
   }
 
   callerRules(): CallerRules[] {
-    return this.#sides.map(side => {
+    return Array.from(this.#origins.values(), origin => {
+      const side = this.#sideFor(origin)
       const named = [...side.named.values()].map(group => ({
         spellings: new Map(group.map(({ name }) => [name, namedRule(name, group, side)!.source!])),
         others: namedRule('', group, side)?.source,
@@ -345,9 +341,19 @@ class CompiledAuthorizer implements Authorizer {
 
   #sideOf(identity: Identity): Side | undefined {
     const partition = identity.kind === 'server' ? defaultPartition : identity.partition
-    const own = this.#sides[0]!
+    const own = this.#own
     if (identity.trustDomain === own.trustDomain && partition === own.partition) return own
-    return this.#byRealm.get(identity.trustDomain)?.get(partition)
+    const known = this.#byRealm.get(identity.trustDomain)?.get(partition)
+    if (known !== undefined) return known
+    const origin = this.#origins.get(realmOf(identity.trustDomain, partition))
+    return origin?.trustDomain === identity.trustDomain && origin.partition === partition ? this.#sideFor(origin) : undefined
+  }
+
+  #sideFor(origin: Origin): Side {
+    const partitions = this.#byRealm.get(origin.trustDomain) ?? new Map<string, Side>()
+    const side = partitions.get(origin.partition) ?? this.#compile(origin)
+    this.#byRealm.set(origin.trustDomain, partitions.set(origin.partition, side))
+    return side
   }
 
   #ruleOf({ identity, peer }: Principal): Rule {
@@ -364,7 +370,7 @@ class CompiledAuthorizer implements Authorizer {
     const side = identity && this.#sideOf(identity)
     if (identity === undefined || side === undefined) return undefined
     const principal: Principal = { uri, peer: side.peer, identity }
-    if (side.peer === '' && side !== this.#sides[0]) principal.partition = side.partition
+    if (side.peer === '' && side !== this.#own) principal.partition = side.partition
     if (this.#known.size >= authorizerLimits.maxKnownCallers) this.#known.clear()
     this.#known.set(uri, principal)
     return principal
@@ -374,7 +380,7 @@ class CompiledAuthorizer implements Authorizer {
     if (!isOwnGateway(tlsPeer)) return this.authorize(tlsPeer, request, tokens)
     const uri = xfcc === undefined ? undefined : forwardedUri(xfcc)
     const caller = uri === undefined ? undefined : this.identify(uri)
-    if (caller === undefined || caller.peer === '' || this.#sideOf(tlsPeer.identity) !== this.#sides[0]) return unknownCaller
+    if (caller === undefined || caller.peer === '' || this.#sideOf(tlsPeer.identity) !== this.#own) return unknownCaller
     return this.authorize(caller, request, tokens)
   }
 }

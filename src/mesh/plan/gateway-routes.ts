@@ -18,8 +18,7 @@ interface RouteContext {
   self: Self
   /** Proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
   passesTo(peer: string): boolean
-  /** The local cluster's under ''. */
-  rootsByPeer: ReadonlyMap<string, RootsPlan>
+  rootsOf: (peer: string) => RootsPlan | undefined
   /** Names of the upstreams and chains that requests may be routed to. */
   routableNames: ReadonlySet<string>
   memo: Memo
@@ -86,7 +85,7 @@ function hasOwnLan({ listen, wan }: Self): boolean {
   return wan !== undefined && (wan.address !== listen.address || wan.port !== listen.port)
 }
 
-function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsByPeer, routableNames }: RouteContext): string | undefined {
+function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsOf, routableNames }: RouteContext): string | undefined {
   const { datacenter, trustDomain } = self
   const partition = partitionOf(self.partition)
   // Do not pass such connections through instead: that would skip the routing of their requests.
@@ -112,7 +111,7 @@ function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsBy
   }
   if (scope === 'exported')
     return isExternalSniOf(row.sni, trustDomain, row.service, partition) ? undefined : 'not an external name in our own trust domain'
-  const theirs = rootsByPeer.get(row.peer)
+  const theirs = rootsOf(row.peer)
   if (row.peer === '' || theirs === undefined) return `no trust bundle of peer ${row.peer} yet`
   return isExternalSniOf(row.sni, theirs.trustDomain, row.service, theirs.exportedPartition)
     ? undefined

@@ -21,6 +21,13 @@ export class Memo {
     return part
   }
 
+  /** Like `part`, for one that each compilation derives from the previous one. */
+  next<T>(key: string, build: (before: T | undefined) => T): T {
+    const part = build(this.#before?.get(key)?.part as T | undefined)
+    this.#parts.set(key, { version: '', part })
+    return part
+  }
+
   /** Ends the compilation and drops parts that were not requested. */
   seal(): void {
     this.#before = undefined

@@ -235,8 +235,8 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
   return found.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
-/** A sidecar may have thousands of resources of these kinds. Only the changed ones are compiled. */
-const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints'])
+/** A proxy may have thousands of resources of these kinds. Only the changed ones are compiled. */
+const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots'])
 
 class Compiler {
   readonly #resources: Resources
@@ -247,6 +247,8 @@ class Compiler {
   readonly #self: Self
   readonly #memo: Memo
   readonly #problems: string[] = []
+  /** By the name of their resource, including refused ones. */
+  readonly #offeredRoots: ReadonlyMap<string, { plan: RootsPlan; isWellFormed: boolean }>
 
   constructor(resources: Resources, self: Self, previous: Plan | undefined) {
     this.#resources = resources
@@ -255,6 +257,9 @@ class Compiler {
     this.#changed = changedResources(this.#previous?.resources, resources)
     this.#self = self
     this.#memo = new Memo(previous?.memo)
+    this.#offeredRoots = this.#memo.next('roots', before =>
+      patched(this.#previous && before, this.#changedNames('roots'), name => compileRoots(valueOf(resources, 'roots', name))),
+    )
     for (const { service, owner } of self.unreachable ?? []) {
       this.#problems.push(`service ${service}: unreachable, because ${owner} was registered first and differs only in case; rename one`)
     }
@@ -300,16 +305,15 @@ class Compiler {
     const roots = this.#roots()
     const upstreams = this.#upstreams(roots)
     const chains = this.#chains()
-    const rootsByPeer = new Map([...roots.values()].map(each => [each.peer, each]))
     const reverse = new Map<string, ReversePlan>()
     for (const { name, value } of allOf(this.#others, 'reverse')) {
-      const pinned = rootsByPeer.get(name)
+      const pinned = this.#rootsOf(name, roots)
       if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
     }
     const { wan, lan, shared, problems } = compileRoutes(rows, {
       self,
       passesTo: peer => self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
-      rootsByPeer,
+      rootsOf: peer => this.#rootsOf(peer, roots),
       routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
       memo: this.#memo,
       endpoints: name => this.#endpoints(name),
@@ -339,9 +343,9 @@ class Compiler {
   /** Each service is compiled from its own resources alone, so that no rule or token provider of another one applies to it. */
   #linked(): Map<string, LinkedPlan> {
     const linked = new Map<string, LinkedPlan>()
-    const roots = allOf(this.#others, 'roots').map(({ name }) => `roots/${name}`)
     const { draining, partition } = this.#self
     for (const { name, version, value } of allOf(this.#others, 'linked')) {
+      const roots = Array.from(this.#offeredRoots.keys(), each => `roots/${each}`)
       const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
       const own = keys.flatMap(key => this.#resources.get(key) ?? [])
       const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
@@ -365,32 +369,28 @@ class Compiler {
 
   /** Each realm has one owner. All of the local trust domain belong to this cluster; one claimed by two peers belongs to neither. */
   #roots(): Map<string, RootsPlan> {
-    const found = allOf(this.#others, 'roots').map(({ name, version, value: { trustDomain, pems, ...value } }) => {
-      const local = name === names.localRoots
-      const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
-      const realm = realmOf(trustDomain, exportedPartition)
-      return { name, local, plan: { trustDomain, realm, peer: local ? '' : name, exportedPartition, pems, version } }
-    })
-    const claims = new Map<string, number>()
-    const isWellFormed = (plan: RootsPlan) => !plan.trustDomain.includes('/') && partitionNameProblem(plan.exportedPartition) === undefined
-    for (const { plan } of found) if (isWellFormed(plan)) claims.set(plan.realm, (claims.get(plan.realm) ?? 0) + 1)
     const roots = new Map<string, RootsPlan>()
-    for (const { name, local, plan } of found) {
-      const { trustDomain, realm, version } = plan
-      if (local !== (trustDomain === this.#self.trustDomain)) {
+    const contested = new Set<string>()
+    this.#offeredRoots.forEach(({ plan, isWellFormed }, name) => {
+      const { trustDomain, realm } = plan
+      const local = name === names.localRoots
+      if (local !== (trustDomain === this.#self.trustDomain))
         this.#problems.push(`roots ${name}: the trust domain ${trustDomain} is ${local ? 'not that' : 'that'} of this cluster: refused`)
-      } else if (!isWellFormed(plan)) {
-        this.#problems.push(`roots ${name}: the trust domain or the exported partition is malformed: refused`)
-      } else if (!local && claims.get(realm)! > 1) {
-        this.#problems.push(`roots ${name}: the trust domain ${realm} is claimed by several peers: refused`)
-      } else {
-        roots.set(
-          realm,
-          this.#memo.part(`roots/${name}`, version, () => plan),
-        )
-      }
-    }
+      else if (!isWellFormed) this.#problems.push(`roots ${name}: the trust domain or the exported partition is malformed: refused`)
+      else if (roots.has(realm)) contested.add(realm)
+      else roots.set(realm, plan)
+    })
+    for (const realm of contested) roots.delete(realm)
+    for (const { plan, isWellFormed } of contested.size > 0 ? this.#offeredRoots.values() : [])
+      if (isWellFormed && contested.has(plan.realm))
+        this.#problems.push(`roots ${plan.peer}: the trust domain ${plan.realm} is claimed by several peers: refused`)
     return roots
+  }
+
+  /** Undefined unless they are among the accepted `roots`. The empty name stands for the local cluster. */
+  #rootsOf(peer: string, roots: ReadonlyMap<string, RootsPlan>): RootsPlan | undefined {
+    const plan = this.#offeredRoots.get(peer || names.localRoots)?.plan
+    return plan?.peer === peer && roots.get(plan.realm) === plan ? plan : undefined
   }
 
   #inboundPartitions(roots: ReadonlyMap<string, RootsPlan>): (readonly [string, RootsPlan])[] {
@@ -456,19 +456,28 @@ class Compiler {
 
   #upstreams(roots: ReadonlyMap<string, RootsPlan>): ReadonlyMap<string, UpstreamPlan> {
     const previous = this.#previous?.upstreams
-    const byPeer = new Map([...roots.values()].map(each => [each.peer, each]))
     const stale = this.#changedNames('upstream')
     const endpoints = new Set(this.#changedNames('endpoints'))
-    const hasOtherRoots = changedKeys(this.#previous?.roots, roots).length > 0
+    const hasOtherRoots = Boolean(previous?.size) && changedKeys(this.#previous?.roots, roots).length > 0
     if (hasOtherRoots || endpoints.size > 0)
       previous?.forEach(({ resource }, name) => (hasOtherRoots || endpoints.has(resource.endpoints)) && stale.push(name))
     const upstreams = patched(previous, stale, name => {
       const found = valueOf(this.#resources, 'upstream', name)
-      return found && compileUpstream(found, byPeer.get(found.value.peer), this.#resources, previous?.get(name))
+      return found && compileUpstream(found, this.#rootsOf(found.value.peer, roots), this.#resources, previous?.get(name))
     })
     upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
   }
+}
+
+function compileRoots(found: Found<'roots'> | undefined): { plan: RootsPlan; isWellFormed: boolean } | undefined {
+  if (found === undefined) return undefined
+  const { name, version, value } = found
+  const { trustDomain, pems } = value
+  const local = name === names.localRoots
+  const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
+  const plan = { trustDomain, realm: realmOf(trustDomain, exportedPartition), peer: local ? '' : name, exportedPartition, pems, version }
+  return { plan, isWellFormed: !trustDomain.includes('/') && partitionNameProblem(exportedPartition) === undefined }
 }
 
 /** Returns `before` if nothing has changed. The picker keeps its state when endpoints or settings change. */

@@ -329,3 +329,13 @@ t.test('only a caller of our own cluster is told which rule denied him', t => {
   t.equal(told(inEast('other')), undefined)
   t.end()
 })
+
+t.test('the rules for a peer are compiled when its first caller arrives', async t => {
+  const permission = { action: 'allow', http: { pathPrefix: '/' } }
+  let reads = 0
+  const counted = Object.defineProperty({ ...permission }, 'http', { get: () => ((reads += 1), permission.http) })
+  const compiled = authorizer([{ name: 'web', peer: 'east', permissions: [counted] }])
+  compiled.authorize(compiled.identify(local('web'))!, get('/'))
+  t.equal(reads, 0, 'reads of its permission before that')
+  t.ok(compiled.authorize(compiled.identify(inEast('web'))!, get('/')).allow, 'the permission applies to the first caller')
+})

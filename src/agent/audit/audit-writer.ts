@@ -3,8 +3,10 @@ import { randomBytes } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
+import { withChangedSources } from '../../mesh/config/changed-sources.ts'
 import { changedParts, type AuditActor, type AuditRecord } from '../../wire/audit.ts'
 import { keys } from '../catalog/keys.ts'
 import { batches } from '../store/batches.ts'
@@ -26,6 +28,8 @@ export const auditLimits = {
 } as const
 
 const maxNameLength = 128
+/** This many unchanged sources exceed `wholeBytes`, so `fitted` omits them all. Further ones need not be encoded and redacted. */
+const unchangedSources = auditLimits.wholeBytes / 64
 
 export interface AuditWriterOptions {
   /** Its `engine` also has the sealed records that do not open. */
@@ -57,6 +61,8 @@ export class AuditWriter {
   #sequence = 0
   /** By the prefix of a group: the share of its limits that was written since it was trimmed. */
   readonly #growth = new Map<string, number>()
+  /** By the key of a peering's secrets. A peering is never renamed, and finding its name in the store reads all peerings. */
+  readonly #peeringNames = new RecentMap<unknown>()
 
   constructor(options: AuditWriterOptions) {
     this.#options = options
@@ -113,11 +119,13 @@ export class AuditWriter {
     const stored = sides[1] ?? sides[0]
     const subject = stored && subjects.find(({ prefix, applies }) => own.startsWith(prefix) && (applies?.(stored) ?? true))
     if (!subject) return undefined
-    const [before, after] = sides.map(each => (each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined))
+    const [before, after] = withChangedSources(sides[0], sides[1], unchangedSources).map(each =>
+      each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined,
+    )
     if (isSameJson(before, after)) return undefined
     const { kind, group, prefix } = subject
     const id = decodeURIComponent(own.slice(prefix.length))
-    const { name } = kind === 'peering-token' ? await this.#peeringOf(id, op.key, others) : stored
+    const name = kind === 'peering-token' ? await this.#peeringName(id, op.key, others) : stored['name']
     const Action = before ? (after ? 'update' : 'delete') : 'create'
     return {
       Action,
@@ -131,11 +139,15 @@ export class AuditWriter {
     }
   }
 
-  async #peeringOf(id: string, key: string, ops: readonly KeyOp[]): Promise<Stored> {
+  async #peeringName(id: string, key: string, ops: readonly KeyOp[]): Promise<unknown> {
     const prefix = within(placeOf(key)?.partition, keys.peering(''))
-    const { entries } = await this.#options.store.list(prefix)
-    const written = ops.filter((op): op is Put => op.op === 'put' && op.key.startsWith(prefix))
-    return [...written, ...entries].map(parsed).find(each => each?.['id'] === id) ?? {}
+    const nameIn = (records: readonly { value: Uint8Array }[]) => records.map(parsed).find(each => each?.['id'] === id)?.['name']
+    const name =
+      nameIn(ops.filter((op): op is Put => op.op === 'put' && op.key.startsWith(prefix))) ??
+      this.#peeringNames.get(key) ??
+      nameIn((await this.#options.store.list(prefix)).entries)
+    this.#peeringNames.set(key, name)
+    return name
   }
 
   #records(changes: readonly Change[], cause: Pick<AuditRecord, 'Actor' | 'Operation'>, txn: Txn, actor: Actor | undefined): Put[] {

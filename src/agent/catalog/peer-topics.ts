@@ -3,6 +3,7 @@
  * readers for all others. Their index is that of the entries.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import { withChangedSources } from '../../mesh/config/changed-sources.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
 
@@ -21,9 +22,14 @@ export function delegatePeerTopics(topics: Topics): void {
 export function touchPeerTopics(topics: Topics, before: ConfigEntry | undefined, after: ConfigEntry | undefined): void {
   const kind = (before ?? after)?.kind
   if (kind !== 'exported-services' && kind !== 'service-intentions') return
-  const [old, now] = [partsByPeer(before), partsByPeer(after)]
+  const [one, other] = isSameJson(jwtOf(before), jwtOf(after)) ? withChangedSources(before, after) : [before, after]
+  const [old, now] = [partsByPeer(one), partsByPeer(other)]
   for (const [peer, parts] of now) if (!isSameJson(parts, old.get(peer))) topics.touch(peerTopic(kind, peer))
   for (const peer of old.keys()) if (!now.has(peer)) topics.touch(peerTopic(kind, peer))
+}
+
+function jwtOf(entry: ConfigEntry | undefined): unknown {
+  return entry?.kind === 'service-intentions' ? entry.jwt : undefined
 }
 
 function partsByPeer(entry: ConfigEntry | undefined): Map<string, unknown[]> {

@@ -19,4 +19,17 @@ export function isSameJson(a: unknown, b: unknown, ignored: ReadonlySet<string> 
   return members === 0
 }
 
+/**
+ * Both lists without the items at their start and at their end that are the same JSON. As in a diff, `context` of these items stay on either side. A small
+ * change of a long list then costs one comparison for each unchanged item.
+ */
+export function withoutCommonEnds<T>(before: readonly T[], after: readonly T[], context = 0): [T[], T[]] {
+  const shorter = Math.min(before.length, after.length)
+  let [head, tail] = [0, 0]
+  while (head < shorter && isSameJson(before[head], after[head])) head += 1
+  while (head + tail < shorter && isSameJson(before.at(-1 - tail), after.at(-1 - tail))) tail += 1
+  const middle = (list: readonly T[]) => list.slice(Math.max(0, head - context), list.length - Math.max(0, tail - context))
+  return [middle(before), middle(after)]
+}
+
 const none: ReadonlySet<string> = new Set()

@@ -284,7 +284,7 @@ function checkSource(source: ServiceIntentions['sources'][number], toAll: boolea
   if (peer?.startsWith('partition:')) return '.Peer: this is not a peer name; name a partition in Partition'
   const origin = source.partition?.includes('*') ? "cannot use wildcard '*' in partition" : originProblem(source)
   if (origin !== undefined) return `.Partition: ${origin}`
-  if (new TextEncoder().encode(source.description ?? '').length > metaLimits.valueLength)
+  if (source.description && new TextEncoder().encode(source.description).length > metaLimits.valueLength)
     return `.Description exceeds maximum length ${metaLimits.valueLength}`
   if (source.type !== 'consul') return ".Type must be set to 'consul'"
   const quota = quotaProblem(source.limits)

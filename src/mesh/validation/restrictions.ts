@@ -27,7 +27,7 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
     return { ...entry, rateLimits: stored.rateLimits }
   if (entry.kind !== 'service-intentions') return entry
   const before = new Map(sourcesOf(stored).map(each => [keyOf(each), each]))
-  return { ...entry, sources: entry.sources.map(each => keptSource(before.get(keyOf(each)), each)) }
+  return { ...entry, sources: entry.sources.map(each => keptSource(stored && before.get(keyOf(each)), each)) }
 }
 
 function keptSource(before: IntentionSource | undefined, source: IntentionSource): IntentionSource {

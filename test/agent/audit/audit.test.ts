@@ -4,6 +4,7 @@ import { actingAs, currentActor } from '../../../src/agent/audit/actor.ts'
 import { auditLimits } from '../../../src/agent/audit/audit-writer.ts'
 import { putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
+import { SealedStore } from '../../../src/agent/store/sealed-store.ts'
 import { AclToken } from '../../../src/mesh/acl/records.ts'
 import { auditPath, changeLines, type AuditRecord } from '../../../src/wire/audit.ts'
 import { isthmus } from '../../cli/harness.ts'
@@ -180,4 +181,34 @@ t.test('a restore is recorded, erases no history, and brings that of the archive
     [created, updated, 'create restore'],
     [created, 'create restore'],
   ])
+})
+
+t.test('a change of one among many sources records only that source', async t => {
+  const { ask, log } = await scene(t)
+  const sources = Array.from({ length: 200 }, (_, i) => ({ Name: 'w', Peer: `p${i}`, Action: 'deny' }))
+  const write = (Sources: object[]) => ask('PUT', '/v1/config', { ...intention('allow'), Sources })
+  await write(sources)
+  await write(sources.slice(1))
+  await write(sources.with(100, { ...sources[100]!, Action: 'allow' }).slice(1))
+  const [, removed, changed] = await log('name=api')
+  t.match(changeLines(removed!), [/^- Sources: .*"p0"/], 'a removed source')
+  t.match(changeLines(changed!), [/^- Sources: .*"p100".*deny/, /^\+ Sources: .*"p100".*allow/], 'a changed source')
+  for (const { Omitted } of [removed!, changed!]) t.equal(Omitted, 'unchanged', 'the record says that it omits the others')
+  t.equal(JSON.stringify([removed, changed]).match(/"Peer"/g)!.length, 3, 'sources in both records')
+})
+
+t.test('the token of a new peering is recorded without reading all peerings', async t => {
+  const { ask, log } = await scene(t)
+  await ask('POST', '/v1/peering/token', { PeerName: 'east' })
+  const lists = t.capture(SealedStore.prototype, 'list', Reflect.get(SealedStore.prototype, 'list'))
+  for (const PeerName of ['west', 'east']) await ask('POST', '/v1/peering/token', { PeerName })
+  t.notOk(
+    lists.calls.some(({ args }) => args[0] === keys.peering('')),
+    'no list of peerings was read',
+  )
+  t.same(
+    (await log('kind=peering-token')).map(each => each.Name),
+    ['east', 'west', 'east'],
+    'the names in the records',
+  )
 })

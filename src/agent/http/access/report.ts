@@ -5,6 +5,7 @@
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
+import { withChangedSources } from '../../../mesh/config/changed-sources.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
@@ -70,7 +71,10 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
   const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent.acl, each)) as [AccessRules, AccessRules]
-  const [before, after] = [rulesOf(intentions.map(each => each.before)), rulesOf(intentions.map(each => each.after))]
+  const narrowed = intentions.map(each =>
+    withChangedSources<ServiceIntentions | undefined, ServiceIntentions | undefined>(each.before, each.after),
+  )
+  const [before, after] = [rulesOf(narrowed.map(([old]) => old)), rulesOf(narrowed.map(([, next]) => next))]
   const [exportedBefore, exportedAfter] = (['before', 'after'] as const).map(side => exports.flatMap(each => exportsOf(each[side])))
   const stillExported = new Set(exportedAfter!.map(({ service, to }) => `${service} ${originKey(to)}`))
   const unexported = exportedBefore!.filter(({ service, to }) => !stillExported.has(`${service} ${originKey(to)}`))

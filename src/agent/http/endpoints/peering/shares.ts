@@ -3,6 +3,7 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from '../../../../mesh/sharing/claims.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
+import { withChangedSources } from '../../../../mesh/config/changed-sources.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../../mesh/config/quotas.ts'
 import {
@@ -230,7 +231,8 @@ function permitted({ caller }: Call, next: ShareEntry[]): ShareEntry[] {
 }
 
 export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntry }[]): string[] {
-  return changes.flatMap(({ before, after }) => {
+  return changes.flatMap(each => {
+    const [before, after] = withChangedSources(each.before, each.after)
     const [old, next] = [new Set(before && linesOf(before)), new Set(linesOf(after))]
     const only = (sign: string, here: Set<string>, there: Set<string>) =>
       [...here].filter(line => !there.has(line)).map(line => `${sign} ${after.kind}/${after.name}: ${line}`)

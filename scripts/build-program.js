@@ -1,8 +1,9 @@
 // Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the three bundles of src/cli/main.ts in dist/bin/program that it chooses from.
 // They are CommonJS, one file each, because Node 20 has a code cache only for scripts.
 import { isAscii } from 'node:buffer'
-import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
-import { join, relative, resolve, sep } from 'node:path'
+import { spawnSync } from 'node:child_process'
+import { chmodSync, existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { dirname, join, relative, resolve, sep } from 'node:path'
 import { build } from 'esbuild'
 import { bundling } from './bundling.js'
 
@@ -52,7 +53,15 @@ const installedLmdb = {
   },
 }
 
+/** Returns '' without git, and for a copy of the sources that is not a checkout, even if it lies within another repository. */
+function commitOf(root) {
+  if (!existsSync(join(root, '.git'))) return ''
+  const git = spawnSync('git', ['describe', '--always', '--dirty', '--abbrev=8', '--exclude=*'], { cwd: root, encoding: 'utf8' })
+  return git.status === 0 ? git.stdout.trim() : ''
+}
+
 export async function buildProgram(dist) {
+  const commit = commitOf(dirname(dist))
   const source = join(dist, 'src')
   const bin = join(dist, 'bin')
   const bundles = Object.entries(leavesOut).map(async ([name, isLeftOut]) => {
@@ -65,8 +74,12 @@ export async function buildProgram(dist) {
       plugins: [...bundling.plugins, leaveOut(source, isLeftOut), installedLmdb],
       // A script from a code cache cannot import: import() becomes require().
       supported: { 'dynamic-import': false },
-      // lmdb imports msgpackr, which would load a native module of its own. The store has only bytes.
-      define: { 'import.meta.url': 'bundleUrl', 'process.env.MSGPACKR_NATIVE_ACCELERATION_DISABLED': '"true"' },
+      define: {
+        'import.meta.url': 'bundleUrl',
+        // lmdb imports msgpackr, which would load a native module of its own. The store has only bytes.
+        'process.env.MSGPACKR_NATIVE_ACCELERATION_DISABLED': '"true"',
+        ISTHMUS_COMMIT: JSON.stringify(commit),
+      },
       banner: { js: opening },
       footer: { js: '})' },
     })

@@ -1,2 +1,13 @@
+/** Identifies this build: its version, its commit, and the format of the data that it stores. */
+
 /** The version of isthmus, from package.json. */
 export const version = '0.1.0'
+
+/** The last format in agent/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
+export const dataFormat = 6
+
+/** Defined by scripts/build-program.js. */
+declare const ISTHMUS_COMMIT: string | undefined
+
+/** Empty outside the bundled program, and if that was not built in a git checkout. It ends in `-dirty` if tracked files had changes. */
+export const commit = typeof ISTHMUS_COMMIT === 'string' ? ISTHMUS_COMMIT : ''

@@ -4,6 +4,8 @@ import { createServer, type IncomingMessage, type RequestListener } from 'node:h
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
+import { migrations } from '../../src/agent/catalog/open-store.ts'
+import { latestFormat } from '../../src/agent/store/migration.ts'
 import { isthmus } from '../cli/harness.ts'
 
 async function serve(t: Test, listener: RequestListener, path?: string): Promise<{ port: number; seen: IncomingMessage[] }> {
@@ -173,8 +175,10 @@ void t.test('what commander refuses ends with 1, a command that is none with 127
 })
 
 void t.test('version prints itself, and the JSON that test harnesses read', async t => {
-  t.match((await isthmus(['version'])).stdout, /^isthmus v\d+\.\d+\.\d+\n$/)
+  t.match((await isthmus(['version'])).stdout, /^isthmus v\d+\.\d+\.\d+\nCommit: (?:[0-9a-f]{8,}(?:-dirty)?|unknown)\nData format: \d+\n$/)
+  t.match((await isthmus(['--version'])).stdout, /^isthmus v\d+\.\d+\.\d+\n$/, '--version prints one line')
   const json = JSON.parse((await isthmus(['version', '-format=json'])).stdout) as Record<string, unknown>
-  t.same(Object.keys(json), ['Version', 'Revision', 'Prerelease', 'BuildDate', 'RPC'])
+  t.same(Object.keys(json), ['Version', 'Revision', 'Prerelease', 'BuildDate', 'RPC', 'Commit', 'DataFormat'])
+  t.equal(json['DataFormat'], latestFormat(migrations), 'the data format is the one that the store writes')
   t.match(json['Version'], /^\d+\.\d+\.\d+$/)
 })

@@ -17,7 +17,7 @@ export const importsFormat = 6
 /** Records that decide who may do what. They may stay unchanged for years. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
 
-/** A new format is a row here, and one in the table of formats in ARCHITECTURE.md. */
+/** A new format needs a row here and in ARCHITECTURE.md, a section in docs/upgrade.md, and its number in lib/version.ts. */
 export const migrations: readonly Migration[] = [
   {
     format: 3,

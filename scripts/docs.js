@@ -1,5 +1,5 @@
 // Generates parts of docs/ from the built program: routes, commands, flags, metrics and configuration keys. Replaces the text between
-// `<!-- from the code: NAME -->` and `<!-- end -->`. The rest of a page is written by hand, and so is the last column of the table of served keys, which is kept.
+// `<!-- from the code: NAME -->` and `<!-- end -->`. The rest of a page is written by hand, and so is the last column of the tables of keys, which is kept.
 // Run by `npm run docs`. `--check DIST` lists pages that differ from that build instead.
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
@@ -147,8 +147,12 @@ async function metrics(which) {
   )
 }
 
+/** The last column of a table with three, by the key in the first. */
+const descriptionsIn = text =>
+  new Map([...text.matchAll(/^\| `([^`]+)` \|[^|]*\| (.*) \|$/gm)].map(([, key, what]) => [key, what.replaceAll('\\|', '|')]))
+
 /** Keys of a schema with their defaults. Keys in blocks are written with a dot. */
-async function servedKeys(page) {
+async function servedKeys(before) {
   const { FileConfig } = await load('agent/config/schema.js')
   const { fileKeys } = await load('agent/config/split-unsupported.js')
   const { formatDuration } = await load('lib/duration.js')
@@ -170,9 +174,7 @@ async function servedKeys(page) {
     })
   }
   visit(FileConfig, [])
-  const described = new Map(
-    [...page.matchAll(/^\| `([^`]+)` \|[^|]*\| (.*) \|$/gm)].map(([, key, what]) => [key, what.replaceAll('\\|', '|')]),
-  )
+  const described = descriptionsIn(before)
   return table(
     ['Key', 'Default', 'Description'],
     rows.map(([key, value]) => [code(key), value === '' ? '' : code(value), described.get(key) ?? 'TO BE WRITTEN']),
@@ -206,6 +208,45 @@ async function takenKeys() {
   )
 }
 
+/** The keys of `Config`, from the tables that decide which keys a write warns of. */
+async function configKeys() {
+  const { proxySettings, upstreamSettings } = await load('mesh/validation/registration-notes.js')
+  const { centralKeys } = await load('mesh/validation/entry-notes.js')
+  const { metricsKeys } = await load('mesh/config/metrics-settings.js')
+  const { tracingKeys } = await load('mesh/config/tracing-settings.js')
+  const { envoyKeys } = await load('mesh/catalog/envoy-keys.js')
+  const keysOf = (settings, scope) => Object.keys(settings).filter(key => settings[key].scope === scope)
+  const ofProxy = [...keysOf(proxySettings), ...tracingKeys]
+  const onlyEnvoy = keys => [...keys].filter(key => !ofProxy.includes(key))
+  return {
+    proxy: { registration: ofProxy, '`proxy-defaults`': [...centralKeys, ...Object.keys(metricsKeys), ...tracingKeys] },
+    upstream: { registration: keysOf(upstreamSettings) },
+    envoy: {
+      'A proxy, read when Envoy starts': onlyEnvoy(envoyKeys.ofBootstrap),
+      'A proxy': [...keysOf(proxySettings, 'envoy'), ...onlyEnvoy(envoyKeys.ofSnapshot)],
+      'An upstream': [...keysOf(upstreamSettings, 'envoy'), ...envoyKeys.ofUpstream],
+    },
+  }
+}
+
+async function describedConfigKeys(which, before) {
+  const places = Object.entries((await configKeys())[which])
+  const described = descriptionsIn(before)
+  const placesOf = key => places.flatMap(([place, keys]) => (keys.includes(key) ? place : [])).join(', ')
+  const keys = [...new Set(places.flatMap(([, each]) => each))].sort((a, b) => a.localeCompare(b, 'en'))
+  return table(
+    ['Key', 'Set in', 'Description'],
+    keys.map(key => [code(key), placesOf(key), described.get(key) ?? 'TO BE WRITTEN']),
+  )
+}
+
+async function envoyConfigKeys() {
+  return table(
+    ['`Config` of', 'Keys'],
+    Object.entries((await configKeys()).envoy).map(([place, keys]) => [place, keys.map(code).join(', ')]),
+  )
+}
+
 const parts = {
   routes,
   errors,
@@ -217,6 +258,9 @@ const parts = {
   'metrics of a proxy': () => metrics('proxy'),
   'served keys': servedKeys,
   'taken keys': takenKeys,
+  'keys of a proxy': before => describedConfigKeys('proxy', before),
+  'keys of an upstream': before => describedConfigKeys('upstream', before),
+  'keys for Envoy': envoyConfigKeys,
 }
 
 const differing = []
@@ -227,8 +271,8 @@ for (const name of readdirSync(join(root, 'docs')).filter(each => each.endsWith(
   for (const [, part] of page.matchAll(/<!-- from the code: (.+) -->/g)) {
     const begin = `<!-- from the code: ${part} -->`
     const at = written.indexOf(begin) + begin.length
-    const text = `\n\n${await parts[part](page)}\n\n`
-    written = written.slice(0, at) + text + written.slice(written.indexOf('<!-- end -->', at))
+    const end = written.indexOf('<!-- end -->', at)
+    written = `${written.slice(0, at)}\n\n${await parts[part](written.slice(at, end))}\n\n${written.slice(end)}`
   }
   if (written.includes('TO BE WRITTEN')) differing.push(`docs/${name}: say what each key does (TO BE WRITTEN)`)
   if (written === page) continue

@@ -40,6 +40,8 @@ const ofSnapshot = new Set([
   ...ofGateways.flatMap(name => [`envoy_gateway_${name}`, `envoy_mesh_gateway_${name}`]),
   ...'enable_keepalive keepalive_time keepalive_interval keepalive_probes'.split(' ').map(name => `envoy_gateway_remote_tcp_${name}`),
 ])
+const ofUpstream = new Set(withPrefix('listener_json cluster_json'))
+export const envoyKeys = { ofBootstrap, ofSnapshot, ofUpstream }
 
 export const notForEnvoys = 'neither the proxies of isthmus nor Envoys get it'
 export const onlyForEnvoys = 'only an Envoy gets it'
@@ -47,7 +49,7 @@ export const onlyForEnvoys = 'only an Envoy gets it'
 /** Why a proxy of isthmus does not get the key. */
 export function envoyKeyNote(name: string, value: unknown, isOfUpstream = false): string {
   if (!isOfUpstream && ofBootstrap.has(name)) return 'only an Envoy reads it, when it starts'
-  if (!(isOfUpstream ? name === 'envoy_listener_json' || name === 'envoy_cluster_json' : ofSnapshot.has(name))) return notForEnvoys
+  if (!(isOfUpstream ? ofUpstream : ofSnapshot).has(name)) return notForEnvoys
   return name.endsWith('_json') && !isJsonText(value) ? `${onlyForEnvoys}, and for that it must be JSON in a string` : onlyForEnvoys
 }
 

@@ -21,11 +21,12 @@ const key = {
   listener: 'envoy_listener_tracing_json',
   clusters: 'envoy_extra_static_clusters_json',
 } as const
+export const tracingKeys: readonly string[] = Object.values(key)
 const maxJsonLength = 65_536
 
 /** True if `tracingOf` reads this key of the config. */
 export function isTracingKey(name: string, config: Config): boolean {
-  return name === key.clusters ? Boolean(config[key.tracer] ?? config[key.listener]) : Object.values<string>(key).includes(name)
+  return name === key.clusters ? Boolean(config[key.tracer] ?? config[key.listener]) : tracingKeys.includes(name)
 }
 
 /** Neither member is set if the config asks for no traces. A problem begins with the key that has it. */

@@ -128,7 +128,7 @@ function meshNotes({ validateClusters }: Mesh): Row[] {
 }
 
 /** The keys of `Config` in proxy-defaults that take effect, beside those for metrics and traces. */
-const centralKeys = new Set([
+export const centralKeys = new Set([
   'protocol',
   'max_inbound_connections',
   'local_connect_timeout_ms',

@@ -17,7 +17,10 @@ import { isTracingKey } from '../config/tracing-settings.ts'
 
 type Settings = Readonly<Record<string, unknown>>
 /** Says what is wrong with a value; undefined if it takes effect. */
-type Judge = (value: unknown) => string | undefined
+type Judge = ((value: unknown) => string | undefined) & {
+  /** Marks a key for which no value takes effect in a built-in proxy. docs/proxy-config.md is generated from the tables below, and uses it. */
+  scope?: 'envoy' | 'elsewhere'
+}
 
 const isNumber: Judge = value => (numberOf(value) === undefined ? 'write a number that is not negative' : undefined)
 const isText: Judge = value => (typeof value === 'string' ? undefined : 'write text')
@@ -28,9 +31,10 @@ const fits =
     const decoded = decode(schema, value, { weak: true })
     return decoded.ok ? undefined : decoded.issues.map(issue => `${issue.path} ${issue.message}`.trim()).join(', ')
   }
-const ofEnvoy: Judge = () => onlyForEnvoys
+const ofEnvoy: Judge = Object.assign(() => onlyForEnvoys, { scope: 'envoy' } as const)
+const elsewhere = (advice: string): Judge => Object.assign(() => advice, { scope: 'elsewhere' } as const)
 
-const upstreamSettings: Readonly<Record<string, Judge>> = {
+export const upstreamSettings: Readonly<Record<string, Judge>> = {
   protocol: isText,
   connect_timeout_ms: isNumber,
   limits: fits(UpstreamLimits),
@@ -38,11 +42,11 @@ const upstreamSettings: Readonly<Record<string, Judge>> = {
   slow_start_ms: isNumber,
   tcp_multiplexing: isFlag,
   prioritize_by_locality: value => (value === 'failover' ? undefined : 'only "failover" is supported'),
-  mesh_gateway: () => 'set MeshGateway beside Config',
+  mesh_gateway: elsewhere('set MeshGateway beside Config'),
   balance_outbound_connections: ofEnvoy,
 }
 
-const proxySettings: Readonly<Record<string, Judge>> = {
+export const proxySettings: Readonly<Record<string, Judge>> = {
   bind_address: isText,
   bind_port: isNumber,
   local_connect_timeout_ms: isNumber,
@@ -54,9 +58,9 @@ const proxySettings: Readonly<Record<string, Judge>> = {
   [dedicatedKey]: isFlag,
   [sourceAddressKey]: isText,
   [httpProxyPortKey]: value => (portOf(value) ? undefined : 'write a port from 1 to 65535'),
-  [reverseKey]: () => 'it applies only in proxy-defaults, for the whole cluster',
-  [outageToleranceKey]: () => 'it applies only in proxy-defaults, for the whole cluster',
-  protocol: () => 'the protocol is that of the service-defaults entry of the service',
+  [reverseKey]: elsewhere('it applies only in proxy-defaults, for the whole cluster'),
+  [outageToleranceKey]: elsewhere('it applies only in proxy-defaults, for the whole cluster'),
+  protocol: elsewhere('the protocol is that of the service-defaults entry of the service'),
   balance_inbound_connections: ofEnvoy,
   ...metricsKeys,
 }

@@ -2,7 +2,7 @@
 // - `sh` runs. Where no block of the page starts an agent, `isthmus dev` runs beside it.
 // - `text` right after it is what it prints, line by line; `...` stands for anything.
 // - `hcl`, `yaml` or `json` after a line such as `# web.hcl` or `// web.json` is that file; `ts` is a program, and runs.
-// - `<!-- on HOST -->` above a block runs it on one of two hosts, which are network namespaces.
+// - `<!-- on HOST -->` above a block runs it on that host of one of the `networks` below. Hosts are network namespaces.
 // - `<!-- not run: REASON -->` above a block leaves it out.
 // Ports are replaced by free ones, the same number by the same one all over the page.
 import { spawn, spawnSync } from 'node:child_process'
@@ -220,61 +220,83 @@ function missingForHosts(): string | undefined {
   return spawnSync('unshare', ['--net', 'true']).status === 0 ? undefined : 'NOT TRIED: no network namespace can be made here'
 }
 
-interface Hosts {
+interface Network {
   /** Runs the blocks itself, and ends the namespaces with the page. */
   first: string
-  second: string
-  /** Makes the second host, with the process `$second`, and the network between them. */
+  /** The other hosts, each with the shell variable in which `setUp` leaves a process of its namespace. */
+  others: Record<string, string>
+  /** Makes the other hosts, and the links between all. */
   setUp: string
 }
 
-const otherNetwork = `until [ "$(readlink /proc/$second/ns/net)" != "$(readlink /proc/$$/ns/net)" ]; do sleep 0.1; done`
-const pairs: readonly Hosts[] = [
+const otherNetwork = (variable: string) =>
+  `until [ "$(readlink /proc/$${variable}/ns/net)" != "$(readlink /proc/$$/ns/net)" ]; do sleep 0.1; done`
+/** Drops new connections from the link `wan`, except to the port. */
+const firewall = (port?: number) => `nft 'add table inet wan; add chain inet wan in { type filter hook input priority 0; policy accept; }
+  add rule inet wan in iifname wan ct state established,related accept${port ? `; add rule inet wan in iifname wan tcp dport ${port} accept` : ''}
+  add rule inet wan in iifname wan meta l4proto { tcp, udp } drop'`
+const networks: readonly Network[] = [
   {
     // `west` (203.0.113.5, and 10.0.0.5 inside) and `east` (203.0.113.9). A firewall lets nobody in but at port 8443 of west.
     first: 'west',
-    second: 'east',
+    others: { east: 'second' },
     setUp: `
 unshare --net sleep 1000 & second=$!
-${otherNetwork}
+${otherNetwork('second')}
 ip link add wan type veth peer name wan netns $second
 ip link set lo up; ip addr add 203.0.113.5/24 dev wan; ip addr add 10.0.0.5/32 dev lo; ip link set wan up
 nsenter -t $second -n sh -c 'ip link set lo up; ip addr add 203.0.113.9/24 dev wan; ip link set wan up'
-nft 'add table inet wan; add chain inet wan in { type filter hook input priority 0; policy accept; }
-  add rule inet wan in iifname wan ct state established,related accept; add rule inet wan in iifname wan tcp dport 8443 accept
-  add rule inet wan in iifname wan meta l4proto { tcp, udp } drop'
-nsenter -t $second -n nft 'add table inet wan; add chain inet wan in { type filter hook input priority 0; policy accept; }
-  add rule inet wan in iifname wan ct state established,related accept; add rule inet wan in iifname wan meta l4proto { tcp, udp } drop'
+${firewall(8443)}
+nsenter -t $second -n ${firewall()}
 `,
   },
   {
     // `server` (10.0.0.5) and `app-1` (10.0.0.6) in one network.
     first: 'server',
-    second: 'app-1',
+    others: { 'app-1': 'second' },
     setUp: `
 hostname server
 unshare --net --uts sh -c 'hostname app-1; exec sleep 1000' & second=$!
-${otherNetwork}
+${otherNetwork('second')}
 ip link add lan type veth peer name lan netns $second
 ip link set lo up; ip addr add 10.0.0.5/24 dev lan; ip link set lan up
 nsenter -t $second -n sh -c 'ip link set lo up; ip addr add 10.0.0.6/24 dev lan; ip link set lan up'
 `,
   },
+  {
+    // `west-server` (10.0.0.5) and `west-gateway` (10.0.0.7) in one network. `east-server` (203.0.113.9) reaches only 203.0.113.5:8443 of the gateway.
+    first: 'west-server',
+    others: { 'west-gateway': 'gateway', 'east-server': 'east' },
+    setUp: `
+hostname west-server
+unshare --net --uts sh -c 'hostname west-gateway; exec sleep 1000' & gateway=$!
+unshare --net --uts sh -c 'hostname east-server; exec sleep 1000' & east=$!
+${otherNetwork('gateway')}
+${otherNetwork('east')}
+ip link add lan type veth peer name lan netns $gateway
+ip link add wan netns $gateway type veth peer name wan netns $east
+ip link set lo up; ip addr add 10.0.0.5/24 dev lan; ip link set lan up
+nsenter -t $gateway -n sh -c 'ip link set lo up; ip addr add 10.0.0.7/24 dev lan; ip link set lan up; ip addr add 203.0.113.5/24 dev wan; ip link set wan up'
+nsenter -t $east -n sh -c 'ip link set lo up; ip addr add 203.0.113.9/24 dev wan; ip addr add 10.1.0.5/32 dev lo; ip link set wan up'
+nsenter -t $gateway -n ${firewall(8443)}
+nsenter -t $east -n ${firewall()}
+`,
+  },
 ]
 
-/** Runs blocks on two hosts, which are namespaces that end with the page. */
-async function tryOnHosts(t: Test, page: string, blocks: Block[], { second, setUp }: Hosts): Promise<void> {
+const hostsOf = ({ first, others }: Network) => [first, ...Object.keys(others)]
+
+/** Runs blocks on hosts, which are namespaces that end with the page. */
+async function tryOnHosts(t: Test, page: string, blocks: Block[], { others, setUp }: Network): Promise<void> {
   const { home, env } = directory(t)
-  // Each host is a shell with its own network and home; both have the same directory, where the operators hand the token over.
-  const wrapped = blocks.map(block =>
-    block.host === second && block.language !== 'text'
-      ? {
-          ...block,
-          language: 'sh',
-          text: `cat > second-${block.line}.sh <<'SECOND'\n${asCommands(block)}SECOND\nmkdir -p second\nHOME=$PWD/second nsenter -t $second -n -u bash -e second-${block.line}.sh\n`,
-        }
-      : block,
-  )
+  // Each host is a shell with its own network and home; all have the same directory, where the operators hand the token over.
+  const wrapped = blocks.map(block => {
+    const other = others[block.host!]
+    if (other === undefined || block.language === 'text') return block
+    const script = `${other}-${block.line}.sh`
+    const text = `cat > ${script} <<'OTHER'\n${asCommands(block)}OTHER\nmkdir -p ${other}\nHOME=$PWD/${other} nsenter -t $${other} -n -u bash -e ${script}\n`
+    return { ...block, language: 'sh', text }
+  })
   await shell(t, page, wrapped, home, env, `[ -n "$IN_WORLD" ] || IN_WORLD=1 exec unshare --net --uts bash "$0"\n${setUp}`)
 }
 
@@ -284,21 +306,18 @@ for (const page of pages) {
   t.test(`what ${page} says comes true`, async t => {
     for (const { language, line, host } of blocks) {
       t.ok(known.has(language), `${page}:${line} is of a kind that is tried: ${language}`)
-      t.ok(
-        host === undefined || pairs.some(({ first, second }) => host === first || host === second),
-        `${page}:${line} runs on a known host`,
-      )
+      t.ok(host === undefined || networks.some(each => hostsOf(each).includes(host)), `${page}:${line} runs on a known host`)
     }
     for (const { reason, line } of blocks) if (reason !== undefined) t.comment(`${page}:${line} is not run: ${reason}`)
     const run = blocks.filter(block => block.reason === undefined)
     const here = run.filter(block => block.host === undefined)
     if (here.some(each => each.language !== 'text')) await tryHere(t, page, here)
-    for (const pair of pairs) {
-      const there = run.filter(({ host }) => host === pair.first || host === pair.second)
+    for (const network of networks) {
+      const there = run.filter(({ host }) => host !== undefined && hostsOf(network).includes(host))
       if (there.length === 0) continue
       const missing = missingForHosts()
-      const name = `on ${pair.first} and ${pair.second}`
-      await t.test(name, missing === undefined ? {} : { skip: missing }, t => tryOnHosts(t, page, there, pair))
+      const name = `on ${hostsOf(network).join(', ')}`
+      await t.test(name, missing === undefined ? {} : { skip: missing }, t => tryOnHosts(t, page, there, network))
     }
   })
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# West shares PostgreSQL and an HTTP app with east, revokes both, restores a backup and offboards east: two secure clusters on three hosts in network namespaces.
+# West shares PostgreSQL and an HTTP app with east, revokes both, restores a backup and offboards east: two secure clusters on four hosts in network namespaces.
+# East reaches one port of west, that of its gateway.
 set -euo pipefail
 if [ "${IN_NAMESPACES:-}" = "" ]; then
   exec env IN_NAMESPACES=1 unshare --user --map-root-user --net --mount --pid --fork --kill-child --mount-proc bash "$0"
@@ -24,7 +25,16 @@ host() {
 }
 host west 10.0.1.1
 host west-apps 10.0.1.2
-host east 10.0.2.1
+host west-gateway 10.0.1.3
+
+# East has no route into west's network. Its only link leads to the gateway's host, where a firewall admits port 8443.
+mkdir east
+ip netns add east
+ip link add wan netns east type veth peer name wan netns west-gateway
+printf 'addr add 203.0.113.9/24 dev wan\naddr add 10.1.0.1/32 dev lo\nlink set wan up\nlink set lo up\n' | ip -n east -batch -
+printf 'addr add 203.0.113.5/24 dev wan\nlink set wan up\n' | ip -n west-gateway -batch -
+ip netns exec west-gateway nft 'add table ip wan; add chain ip wan in { type filter hook input priority 0; }
+  add rule ip wan in iifname wan tcp dport 8443 accept; add rule ip wan in iifname wan drop'
 
 on() { HOME=$PWD/$1 ip netns exec "$1" unshare --uts sh -c 'hostname "$0" && exec "$@"' "$@"; }
 quietly() { on "$1" node "$program" "${@:2}"; }
@@ -45,10 +55,12 @@ as_postgres postgres -D pg -h 127.0.0.1 -k '' -c dynamic_shared_memory_type=mmap
 on west-apps node -e 'http.createServer((_, response) => response.end("orders of west\n")).listen(8080, "127.0.0.1")' &
 
 isthmus west agent --secure --datacenter west --data-dir west/data --client 0.0.0.0 &>west.log &
-isthmus east agent --secure --datacenter east --data-dir east/data &>east.log &
+isthmus east agent --secure --datacenter east --data-dir east/data --bind 10.1.0.1 &>east.log &
 await quietly west members
 await quietly east members
-isthmus west gateway --address 10.0.1.1:8443 &>gateway.log &
+isthmus west config write - <<<'Kind = "mesh", Peering { PeerThroughMeshGateways = true }'
+isthmus west join-token create --service mesh-gateway >gateway.enrol
+isthmus west-gateway gateway --join gateway.enrol --address 10.0.1.3:8443 --wan-address 203.0.113.5:8443 &>gateway.log &
 isthmus west join-token create --service api,db >apps.enrol
 isthmus west-apps sidecar --join apps.enrol --as api --port 8080 --protocol http &>api.log &
 isthmus west-apps sidecar --join apps.enrol --as db --port 5432 --source-address 127.0.0.6 &>db.log &
@@ -76,7 +88,7 @@ no_call_passes() {
 isthmus west unshare api db --with web@east
 no_call_passes
 echo "$(wc -l <commands) commands so far"
-[ "$(wc -l <commands)" -le 12 ]
+[ "$(wc -l <commands)" -le 14 ]
 
 # The backup is older than the revocation, so the restore reopens both shares, and says so.
 isthmus west snapshot restore backup.tgz | tee restore.log

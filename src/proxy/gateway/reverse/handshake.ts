@@ -2,7 +2,9 @@
  * The TLS handshake between gateways of two clusters. ALPN says what a connection is for. The server name says which session it is, and is believed
  * only among the sessions of the peer that the certificate proves.
  */
+import { hash } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
+import { trustDomainOf } from '../../../mesh/names/spiffe.ts'
 import type { RootsPlan } from '../../../mesh/plan/plan.ts'
 import { authenticatePeer } from '../../identity/peer-chain.ts'
 import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
@@ -14,11 +16,18 @@ export const sessionProtocol = 'isthmus-reverse/1'
 export const probeProtocol = 'isthmus-probe/1'
 
 export interface SessionName {
-  /** Of the dialling process. */
+  /** Of the dialling process. In the server name, it follows the `clusterTag`, except for earlier releases. */
   gateway: string
   number: number
   /** The number of a session of that process that is lost, so that no further connection is sent over it; 0 for none. */
   replaces: number
+}
+
+export const clusterTagLength = 12
+
+/** Tells the acceptor whose roots the handshake needs, and proves nothing. Earlier releases read it as a part of the gateway's ID. */
+export function clusterTag(trustDomain: string): string {
+  return hash('sha256', trustDomain).slice(0, clusterTagLength)
 }
 
 export function reverseServerName({ gateway, number, replaces }: SessionName, trustDomain: string): string {
@@ -52,6 +61,7 @@ export function dialGateway(
   const { trustDomain, realm, pems } = roots
   // Its datacenter, which is part of the id, is not known here.
   const spiffeIds = { has: (uri: string) => uri.startsWith(`spiffe://${realm}/gateway/mesh/`) }
-  const target = { sni: reverseServerName(call.name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems), leavesCluster: true }
+  const name = { ...call.name, gateway: clusterTag(trustDomainOf(identity.uri) ?? '') + call.name.gateway }
+  const target = { sni: reverseServerName(name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems), leavesCluster: true }
   return dialTls(at, { ...target, context: contexts.get(identity, pems).context }, [call.protocol], call.timeoutMs)
 }

@@ -11,7 +11,9 @@ import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import type { GatewayPlan, ReversePlan } from '../../../mesh/plan/plan.ts'
 import { addressOf } from '../../../mesh/snapshot/snapshot.ts'
 import { FailureLog } from '../../telemetry/failure-log.ts'
+import type { HandshakeTrust } from '../../identity/handshake-trust.ts'
 import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
+import { peekServerName } from '../../identity/sni-peek.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller } from '../../identity/tls-server.ts'
 import { ClientContexts, type ProxyIdentity } from '../../identity/tls.ts'
 import { TimerWheel } from '../../io/timer-wheel.ts'
@@ -21,7 +23,7 @@ import type { Recorder } from '../../telemetry/recorder.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
 import { AcceptedSessions, type NoStream } from './accepted-sessions.ts'
 import { DialledSessions } from './dialled-sessions.ts'
-import { parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
+import { clusterTag, clusterTagLength, parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
 import { ReachabilityProbe } from './reachability-probe.ts'
 
@@ -38,6 +40,8 @@ export interface ReverseOptions {
 
 interface Peer {
   plan: ReversePlan
+  /** See `clusterTag`. */
+  tag: string
   /** By address. */
   dialled: Map<string, DialledSessions>
   accepted: { sessions: AcceptedSessions; finder: ReachabilityProbe } | undefined
@@ -57,6 +61,15 @@ export class ReverseSessions {
   readonly #peers = new Map<string, Peer>()
   /** By remote address and port. A TLS socket does not expose the raw one below it. */
   readonly #handshakes = new Map<string, () => void>()
+  /** A handshake gets the roots of the peers with its tag, or of all peers if it has no known tag. */
+  readonly #trust: HandshakeTrust = {
+    groupOf: received => {
+      const hello = peekServerName(received)
+      const tag = hello.state === 'done' ? hello.sni.slice(0, clusterTagLength) : ''
+      return [...this.#peers.values()].some(peer => peer.tag === tag) ? tag : ''
+    },
+    rootPemsOf: group => [...this.#peers.values()].flatMap(({ tag, plan }) => (group === '' || group === tag ? plan.roots.pems : [])),
+  }
   #trustDomain = ''
   #outageToleranceMs: number | undefined
   #identity: ProxyIdentity | undefined
@@ -104,8 +117,7 @@ export class ReverseSessions {
     // Also without a certificate, so that the first calls wait for a session instead of dialling the closed direct way.
     for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next)
     if (identity === undefined) return
-    const rootPemsOf = () => [...plan.reverse.values()].flatMap(({ roots }) => roots.pems)
-    this.#tlsServer.setIdentity(identity, { rootPemsOf }, plan.self.incomingTls)
+    this.#tlsServer.setIdentity(identity, this.#trust, plan.self.incomingTls)
     for (const [name, next] of plan.reverse) {
       const peer = this.#peers.get(name)!
       const hasOtherRoots = peer.plan.roots !== next.roots
@@ -162,7 +174,7 @@ export class ReverseSessions {
   }
 
   #add(name: string, plan: ReversePlan): void {
-    const peer: Peer = { plan, dialled: new Map(), accepted: undefined }
+    const peer: Peer = { plan, tag: clusterTag(plan.roots.trustDomain), dialled: new Map(), accepted: undefined }
     if (plan.role === 'accept') {
       const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs)
       const finder = new ReachabilityProbe({

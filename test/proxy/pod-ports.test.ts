@@ -12,6 +12,7 @@ import type { Minted } from '../support/mint.ts'
 import {
   apiId,
   apiInternalSni,
+  apiSni,
   endpointAt,
   sidecarSelf,
   source,
@@ -74,9 +75,13 @@ t.test('a further port is open to the allowed callers of the own partition only'
   t.equal(await ask(at(further)), 'grpc sees 127.0.0.1', 'a local caller gets a tunnel, although the service is http')
   t.equal(await ask(at(closed)), 'closed', 'a port that no Service targets')
   t.equal(await ask(at(further), serviceId(westDomain, 'west', 'stranger')), 'closed', 'a caller without an intention')
-  t.equal(await ask(at(further), webId, scene.eastRoot), 'closed', 'a peer with a share')
+  t.equal(await ask(podSni(further, 'port', apiSni), webId, scene.eastRoot), 'closed', 'a peer with a share')
   t.equal(await ask(at(further), ofPartition), 'closed', 'another partition with an export')
-  t.equal(await ask(at(scene.apiApp.port), webId, scene.eastRoot), 'HTTP/1.1 200 OK', 'the peer reaches the port of the name')
+  t.equal(
+    await ask(podSni(scene.apiApp.port, 'port', apiSni), webId, scene.eastRoot),
+    'HTTP/1.1 200 OK',
+    'the peer reaches the port of the name',
+  )
   t.equal(await ask(at(scene.apiApp.port), ofPartition), 'HTTP/1.1 200 OK', 'and so does the partition')
 
   const permissions = [{ action: 'allow', http: { pathPrefix: '/public' } }]

@@ -9,6 +9,11 @@ export function internalSni(service: string, datacenter: string, trustDomain: st
   return `${service}.default.${partition}.${datacenter}.internal-v1.${trustDomain}`
 }
 
+/** True for the name of a service of this cluster in any partition, which no peer is given. `sni` must be in lower case. */
+export function isInternalSni(sni: string, trustDomain: string): boolean {
+  return sni.endsWith(`.internal.${trustDomain}`) || sni.endsWith(`.internal-v1.${trustDomain}`)
+}
+
 /** One address of a Destination at a terminating gateway. */
 export function destinationSni(address: string, ofService: string): string {
   return `destination.${address.toLowerCase().replaceAll(':', '-')}.${ofService}`

@@ -3,7 +3,7 @@
  * only the roots of those whom its ClientHello can come from. The selection grants nothing: `authenticate` checks the chain against the roots of one realm.
  */
 import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
-import { peerOfSni } from '../../mesh/names/sni.ts'
+import { isInternalSni, peerOfSni } from '../../mesh/names/sni.ts'
 import { peekServerName } from './sni-peek.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { readBundle } from './peer-identity.ts'
@@ -38,7 +38,8 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
       // A sidecar refuses a peer that comes with the server name of another.
       const peer = peerOfSni(hello.sni, self.trustDomain)
       if (peer !== undefined) return byPeer.has(peer) ? peer : groups.local
-      // An isthmus proxy calls a peer only by an external name. Other clients of a peer may use any name.
+      if (isInternalSni(hello.sni, self.trustDomain)) return groups.local
+      // An isthmus proxy calls a peer only by an external name. Other clients of a peer may use a name of their own.
       return ownProtocols.some(each => received.includes(each)) ? groups.local : widestGroup()
     },
     rootPemsOf(group) {

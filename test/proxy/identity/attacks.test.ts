@@ -73,6 +73,8 @@ t.test('attacks', async t => {
     return said
   }
   const web = await mint.leaf(eastRoot, { san: `URI:${webId}` })
+  /** It has no intention, so the sidecar answers it with 403. */
+  const localWeb = await mint.leaf(westRoot, { san: `URI:spiffe://${westDomain}/ns/default/dc/west/svc/web` })
 
   await t.test(
     'an honest client is served with TLS 1.2 and 1.3, with h2 in its offer, without ALPN, with an unknown offer, in upper case',
@@ -184,7 +186,8 @@ t.test('attacks', async t => {
     const open = await startGateway({ proxyId: 'gateway', agent: { url: scene.west.url }, logger: silentLogger(), lanOnWan: true })
     t.teardown(() => open.close())
     await open.ready()
-    t.match(await sClient(open.port('wan')!, leafArgs(web, apiInternalSni)), /HTTP\/1\.1 200/)
+    t.match(await sClient(open.port('wan')!, leafArgs(localWeb, apiInternalSni)), /HTTP\/1\.1 403/, 'the sidecar answers')
+    await refused(t, open.port('wan')!, leafArgs(web, apiInternalSni))
   })
 
   await t.test('internal names are served on a LAN address of its own, and not on the WAN one', async t => {
@@ -200,7 +203,7 @@ t.test('attacks', async t => {
     const both = await startGateway({ proxyId, agent: { url: scene.west.url }, logger: silentLogger() })
     t.teardown(() => both.close())
     await both.ready()
-    t.match(await sClient(both.port('lan')!, leafArgs(web, apiInternalSni)), /HTTP\/1\.1 200/)
+    t.match(await sClient(both.port('lan')!, leafArgs(localWeb, apiInternalSni)), /HTTP\/1\.1 403/, 'the sidecar answers')
     t.match(await sClient(both.port('lan')!, leafArgs(web)), /HTTP\/1\.1 200/)
     t.match(await sClient(wanPort, leafArgs(web)), /HTTP\/1\.1 200/)
     t.match(await sClient(wanPort, leafArgs(web, apiInternalSni)), /errno=104|reset by peer/)

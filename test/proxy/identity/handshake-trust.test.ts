@@ -44,9 +44,10 @@ await t.test('a sidecar selects the roots by the ClientHello', async t => {
   t.same(await handshake(sidecar, '-servername', apiSni), { named: ['local', 'east'], isServed: false }, 'the name of another peer')
   const unknown = apiSni.replace('partner-east', 'south')
   t.same(await handshake(sidecar, '-servername', unknown), { named: ['local'], isServed: false }, 'the name of no peer')
-  const ofProxy = await handshake(sidecar, '-servername', apiInternalSni, '-alpn', muxProtocol)
-  t.same(ofProxy, { named: ['local'], isServed: false }, 'an isthmus proxy with an internal name')
-  t.same(await handshake(sidecar, '-servername', apiInternalSni), all, 'another client with an internal name')
+  const local = { named: ['local'], isServed: false }
+  t.same(await handshake(sidecar, '-servername', apiInternalSni), local, 'an internal name')
+  t.same(await handshake(sidecar, '-servername', 'api.example', '-alpn', muxProtocol), local, 'an isthmus proxy with another name')
+  t.same(await handshake(sidecar, '-servername', 'api.example'), all, 'another client with another name')
   t.same(await handshake(sidecar, '-noservername'), all, 'no name')
 })
 
@@ -60,8 +61,8 @@ await t.test('no cached context outlives a root', async t => {
 await t.test('more roots than a handshake can name do not lock out local callers', async t => {
   const pems = Array.from({ length: 3000 }, () => northRoot.certPem)
   west.tell('api-sidecar-proxy', [['roots', 'north', { ...rootsOfNorth(northRoot), pems }]])
-  await until(async () => !(await handshake(sidecar, '-servername', apiInternalSni)).named.includes('east'))
-  t.same(await handshake(sidecar, '-servername', apiInternalSni), { named: ['local'], isServed: false })
+  await until(async () => !(await handshake(sidecar, '-noservername')).named.includes('east'))
+  t.same(await handshake(sidecar, '-noservername'), { named: ['local'], isServed: false })
 })
 
 await t.test('a gateway that ends TLS names only the roots of the peer in the server name', async t => {

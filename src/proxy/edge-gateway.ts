@@ -13,9 +13,9 @@ import type { EdgeService } from './edge/edge-call.ts'
 import { OpenPort, type PortOwner } from './edge/open-port.ts'
 import { FailureLog } from './telemetry/failure-log.ts'
 import { serveHttp1 } from './http1/connection.ts'
-import { defaultHttp1Limits, type Http1Limits } from './http1/limits.ts'
+import type { Http1Limits } from './http1/limits.ts'
 import type { Refused } from './http1/request-handler.ts'
-import { defaultHttp2Limits, type Http2Limits } from './http2/limits.ts'
+import type { Http2Limits } from './http2/limits.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
 import { ProviderKeys } from './keys/provider-keys.ts'
 import { noRouter } from './outbound/router.ts'
@@ -24,13 +24,12 @@ import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts
 import { Listener } from './sockets/listener.ts'
 import { LoadBalancers } from './sockets/load-balancers.ts'
 import { RebindingListener } from './sockets/rebinding-listener.ts'
+import { outsideLimits } from './outbound/any-http.ts'
 
 export const edgeLimits = {
   /** Unless MaxInboundConnections says otherwise. */
   connections: 32_768,
   handshakeMs: 10_000,
-  /** Strangers get less time than apps for the head of a request. */
-  headTimeoutMs: 10_000,
 } as const
 
 export interface EdgeGatewayOptions extends ProxyOptions {
@@ -68,8 +67,8 @@ class EdgeGateway extends ProxyBase {
   constructor(options: EdgeGatewayOptions) {
     super('gateway', options)
     const { metrics, recorder, logger, sockets, connections } = this
-    const http1 = { ...defaultHttp1Limits, headTimeoutMs: edgeLimits.headTimeoutMs, ...options.limits }
-    const http2 = { ...defaultHttp2Limits, ...options.limits }
+    const http1 = { ...outsideLimits.http1, ...options.limits }
+    const http2 = { ...outsideLimits.http2, ...options.limits }
     const onChange = () => {
       for (const port of this.#ports.values()) port.updateCertificates()
       if (!this.#applied && sockets.isSuccessor) void this.#open()
@@ -218,7 +217,7 @@ class EdgeGateway extends ProxyBase {
       ...(this.#trouble ? { status: 503, body: `${this.#trouble}\n` } : { status: 200, body: 'ready\n' }),
     })
     socket.on('error', () => {})
-    socket.setTimeout(edgeLimits.headTimeoutMs, () => socket.destroy()).unref()
+    socket.setTimeout(outsideLimits.http1.headTimeoutMs, () => socket.destroy()).unref()
     this.#healthChecks.add(socket)
     const { balancers, limits } = this.#owner
     const proceed = () => {

@@ -13,7 +13,7 @@ import type { RequestLimits } from '../../mesh/routing/routing.ts'
 import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
 import { noWebSockets, type Refused } from '../http1/request-handler.ts'
-import { fitsHttp1 } from '../http2/http1-carrier.ts'
+import { refuseUntranslatable } from '../outbound/any-http.ts'
 import type { RequestTallies } from '../telemetry/metrics.ts'
 import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
 import { noRouter, type Router } from '../outbound/router.ts'
@@ -42,7 +42,6 @@ export interface EdgePort {
 }
 
 const badPath: Refused = { ok: false, status: 400, body: 'apps read this path in different ways', reason: 'malformed-request' }
-const badField: Refused = { ok: false, status: 400, body: 'invalid header name', reason: 'malformed-request' }
 const withoutToken: Record<401 | 403, Refused> = {
   401: { ok: false, status: 401, body: 'a valid token is needed', reason: 'token-needed', headers: ['www-authenticate', 'Bearer'] },
   403: { ok: false, status: 403, body: 'the token lacks a required claim', reason: 'token-needed' },
@@ -91,7 +90,8 @@ export class EdgeCall implements OutboundOptions, Admission {
     this.#proof = undefined
     const decision = admitAtEdge(port, authority, head, this.#client)
     if (decision.result === 'redirect') return redirect(authority, port.redirectPort!, head.target)
-    if (head.host === undefined && !fitsHttp1(head.headers)) return badField
+    const untranslatable = refuseUntranslatable(head)
+    if (untranslatable !== undefined) return untranslatable
     this.#head = head
     this.#routes = port.routes
     this.#authority = authority

@@ -23,8 +23,8 @@ import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { LoadBalancers } from '../sockets/load-balancers.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import type { Certificates } from '../control/certificates.ts'
-import type { EdgePort, EdgeService } from './edge-call.ts'
-import { serveEdgeHttp, type EdgeLimits } from './edge-http.ts'
+import { serveAnyHttp, type HttpLimits } from '../outbound/any-http.ts'
+import { EdgeCall, type EdgePort, type EdgeService } from './edge-call.ts'
 import { EdgeTlsServer } from './edge-tls.ts'
 
 /** What all ports of a gateway share. */
@@ -37,7 +37,7 @@ export interface PortOwner {
   connections: ConnectionRegistry
   balancers: LoadBalancers
   certificates: Certificates
-  limits: EdgeLimits & { handshakeMs: number }
+  limits: HttpLimits & { handshakeMs: number }
   service(name: string): EdgeService
   tokens(): JwtVerifier | undefined
   /** Counts an accepted connection. False if too many are open. */
@@ -185,17 +185,19 @@ export class OpenPort implements EdgePort {
 
   #serve(socket: Socket, plan: EdgeListener, client: EdgeClient): void {
     if (socket.destroyed) return
-    const { recorder, limits } = this.#owner
     useSharedBuffer(socket)
-    const facts = { serverName: (socket as Socket & { servername?: string }).servername }
-    const served =
-      plan.protocol === 'tcp'
-        ? this.#serveTcp(socket)
-        : serveEdgeHttp(socket, this, client, recorder.connection('outbound', '', socket, facts), limits)
+    const served = plan.protocol === 'tcp' ? this.#serveTcp(socket) : this.#serveHttp(socket, client)
     // On a tcp listener a header may be meant for the app.
     if (plan.protocol !== 'tcp') socket.prependOnceListener('data', (first: Buffer) => this.#owner.balancers.diagnose(socket, first))
     this.#connections.add(socket, served)
     if (this.#owner.isDraining()) served?.drain()
+  }
+
+  #serveHttp(socket: Socket, from: EdgeClient): ServedConnection {
+    const { recorder, limits, logger } = this.#owner
+    const connection = recorder.connection('outbound', '', socket, { serverName: (socket as Socket & { servername?: string }).servername })
+    const client = { address: from.address, xfcc: undefined, isIsthmus: false, connection }
+    return serveAnyHttp(socket, () => new EdgeCall(this, from), client, limits, logger)
   }
 
   #serveTcp(socket: Socket): ServedConnection | undefined {

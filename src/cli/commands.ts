@@ -35,6 +35,11 @@ export const commands: readonly CommandGroup[] = [
     listed: ['peering', 'Create and manage peerings with other clusters'],
     load: async () => (await import('./commands/peering.ts')).registerPeering,
   },
+  {
+    names: ['guest'],
+    listed: ['guest', 'Let partners without a mesh call shared services with client certificates'],
+    load: async () => (await import('./commands/guest/guest.ts')).registerGuest,
+  },
   { names: ['share', 'unshare'], load: async () => (await import('./commands/share.ts')).registerShare },
   { names: ['import', 'unimport'], load: async () => (await import('./commands/import.ts')).registerImport },
   {

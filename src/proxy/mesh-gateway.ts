@@ -1,6 +1,6 @@
 /**
- * A mesh gateway: connects control, the TLS router and the admin server. It has a certificate only if it terminates TLS for some service, or
- * for reverse sessions.
+ * A mesh gateway: connects control, the TLS router and the admin server. It has a certificate only if it terminates TLS for some service, for
+ * guests, or for reverse sessions.
  */
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
@@ -8,6 +8,8 @@ import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
 import { gatewayView } from './admin-views.ts'
+import { InternalClient } from '../api-client/internal-client.ts'
+import { Certificates } from './control/certificates.ts'
 
 export interface GatewayProxyOptions extends ProxyOptions {
   limits?: Partial<GatewayLimits>
@@ -32,13 +34,20 @@ export async function startGateway(options: GatewayProxyOptions): Promise<Runnin
 
 class MeshGateway extends ProxyBase implements RunningGateway {
   readonly #gateway: Gateway
+  /** Holds the certificate that is presented to guests. */
+  readonly #certificates: Certificates
+  #guests: Self['guests']
+  #hasTriedCertificate = false
 
   constructor(options: GatewayProxyOptions) {
     const adapt = options.lanOnWan ? { adapt: (self: Self) => ({ ...self, lanNamesOnWan: true }) } : {}
     super('gateway', { ...options, ...adapt, kind: 'mesh-gateway' })
     const { metrics, recorder, logger, sockets } = this
     const reportWay = this.control.reportWay.bind(this.control)
+    const onChange = () => this.checkReady()
+    this.#certificates = new Certificates({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange })
     this.#gateway = new Gateway({
+      guestCertificate: () => this.#guests && this.#certificates.pair(this.#guests.certificate),
       metrics,
       recorder,
       logger,
@@ -64,6 +73,9 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   protected missing(): string[] {
     if (!this.#gateway.listening) return ['an address is not bound']
+    // A missing file must not keep the gateway from serving peers, unless it replaces a process that may still serve guests.
+    const isAwaited = !this.#hasTriedCertificate || this.sockets.isSuccessor
+    if (isAwaited && this.#certificates.missing.length > 0) return [`cannot load ${this.#certificates.missing.join()} for guests`]
     return this.#gateway.hasCertificate ? [] : ['no leaf certificate from the agent yet']
   }
 
@@ -81,9 +93,14 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   protected closeServers(): void {
     this.#gateway.close()
+    this.#certificates.close()
   }
 
-  protected apply(plan: GatewayPlan, identity: ProxyIdentity | undefined): Promise<void> {
-    return this.#gateway.update(plan, () => this.checkReady(), identity)
+  protected async apply(plan: GatewayPlan, identity: ProxyIdentity | undefined): Promise<void> {
+    this.#guests = plan.self.guests
+    const loading = this.#certificates.update(this.#guests ? [this.#guests.certificate] : [], identity)
+    await Promise.all([this.#gateway.update(plan, () => this.checkReady(), identity), loading])
+    this.#hasTriedCertificate = true
+    this.checkReady()
   }
 }

@@ -38,6 +38,8 @@ export interface ShareResult {
   Warnings: string[]
   /** The services, callers and peers of a DELETE for which nothing was revoked. */
   Unmatched?: string[]
+  /** After a PUT: the URLs at which guests call the services. */
+  URLs?: string[]
   /** Absent after a dry run, and after a PUT that changes nothing. */
   Access?: AccessReport | undefined
 }

@@ -45,7 +45,11 @@ t.test('unused counters are dropped, and idle counters send no report', async t 
 t.test('a connection counts from its handshake until the server closes it', async t => {
   const east = { scope: 'exported', peer: 'east' } as GatewayRoute
   const quotas = new GatewayQuotas(new QuotaCounters(), 60)
-  quotas.update({ self: { peerLimits: [{ peer: 'east', maxConnections: 1 }] }, wan: new Map([['', east]]) } as unknown as GatewayPlan)
+  quotas.update({
+    self: { peerLimits: [{ peer: 'east', maxConnections: 1 }] },
+    wan: new Map([['', east]]),
+    guests: new Map(),
+  } as unknown as GatewayPlan)
   const refused: number[] = []
   const servers = [0, 1, 2].map(i => {
     const [client, server] = [new PassThrough(), new EventEmitter()]
@@ -64,7 +68,7 @@ t.test('a gateway reserves connections for each peer, and paces each direction',
   const [east, north] = ['east', 'north'].map(peer => ({ scope: 'exported', peer })) as [GatewayRoute, GatewayRoute]
   const quotas = new GatewayQuotas(new QuotaCounters(), 60)
   const update = (peerLimits: object[]) =>
-    quotas.update({ self: { peerLimits }, wan: new Map(Object.entries({ east, north })) } as unknown as GatewayPlan)
+    quotas.update({ self: { peerLimits }, wan: new Map(Object.entries({ east, north })), guests: new Map() } as unknown as GatewayPlan)
   const fill = (route: GatewayRoute) =>
     Array.from({ length: 100 }, () => new EventEmitter()).filter(each => quotas.admit(route, each, true))
   update([])

@@ -1,9 +1,10 @@
 /** Which stored records are audited, and how. A write that leaves `value` the same is not recorded. Secrets in it are hidden later (redact.ts). */
-import { hash } from 'node:crypto'
+import { hash, X509Certificate } from 'node:crypto'
 import { isObject, wireName } from '../../lib/shape.ts'
 import { configEntryKinds, type ConfigEntry } from '../../mesh/config/config-entry.ts'
 import { keys } from '../catalog/keys.ts'
 import { encodeConfigEntry } from '../../wire/config-entry-json.ts'
+import type { Guest } from '../../mesh/peering/guest.ts'
 
 export type Stored = Record<string, unknown>
 
@@ -39,13 +40,18 @@ export const subjects: readonly Subject[] = [
     kind: 'peering',
     group: 'peerings',
     isDeleted: ({ state }) => state === 'DELETING',
-    value: only('id', 'state', 'meta', 'peerId', 'peerServerName', 'manualServerAddresses'),
+    value: stored => ({
+      ...only('id', 'state', 'meta', 'peerId', 'peerServerName', 'manualServerAddresses')(stored),
+      ...(isObject(stored['guest']) && { Guest: guestCredentials(stored['guest'] as Guest) }),
+    }),
   },
   { prefix: keys.peeringSecrets(''), kind: 'peering-token', group: 'peerings', value: peeringToken },
   {
     prefix: keys.trustBundle(''),
     kind: 'peer-ca',
     group: 'peer-cas',
+    // The bundle of a guest is empty.
+    applies: ({ rootPems }) => (rootPems as string[]).length > 0,
     value: ({ trustDomain, rootPems }) => ({ TrustDomain: trustDomain, Roots: (rootPems as string[]).map(fingerprint) }),
   },
   {
@@ -123,4 +129,11 @@ function inApiCase(members: [string, unknown][]): object {
   const convert = (value: unknown): unknown =>
     Array.isArray(value) ? value.map(convert) : isObject(value) ? inApiCase(Object.entries(value)) : value
   return Object.fromEntries(members.map(([key, value]) => [wireName(key), key === 'meta' || key === 'config' ? value : convert(value)]))
+}
+
+/** Certificates are named by the fingerprints that `guest read` shows. */
+function guestCredentials({ cas, callers }: Guest): object {
+  const named = (pem: string) => new X509Certificate(pem).fingerprint256
+  const Callers = callers.map(each => [each.name, [...each.certificates.map(named), ...each.subjectAltNames]])
+  return { CAs: cas.map(named), Callers: Object.fromEntries(Callers) }
 }

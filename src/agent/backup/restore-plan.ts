@@ -2,6 +2,7 @@
  * Decides what a restore takes from an archive. The CA is replaced only by a caller with the cluster key or a management token, because any local user can send
  * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
  */
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { filterInSlices } from '../../lib/time/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
@@ -118,7 +119,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
   const names = saved.flatMap(record => {
     const peering = openPeering(record)
-    return peering === undefined || remaining.has(peering.secretsKey) ? [] : peering.shown
+    return peering === undefined || peering.guest || remaining.has(peering.secretsKey) ? [] : peering.shown
   })
   const deleted = [...present.keys()]
     .filter(key => isPartition(key) && !partitions.has(key))
@@ -131,7 +132,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
       `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
     )
   }
-  if (sameCluster) notes.push(...reopenedPeeringNotes(request), ...(keepsAcl ? [] : revertedAclNotes(request)))
+  if (sameCluster)
+    notes.push(...reopenedPeeringNotes(request), ...restoredGuestNotes(request), ...(keepsAcl ? [] : revertedAclNotes(request)))
   if (takesCa) notes.push(...takeoverNotes(request))
   const lost = await servicesOfOtherServers(request, whole.saved)
   if (lost.length > 0) {
@@ -199,13 +201,13 @@ function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
 /** Undefined for any other record, and for a peering that has ended. */
 function openPeering(
   record: { key: string; value: Uint8Array } | undefined,
-): { id: string; shown: string; secretsKey: string } | undefined {
+): { id: string; shown: string; secretsKey: string; guest: StoredPeering['guest'] } | undefined {
   if (record === undefined || !keyInPartition(record.key).startsWith(keys.peering(''))) return undefined
-  const { state, id, name } = parse(record.value) as StoredPeering
+  const { state, id, name, guest } = parse(record.value) as StoredPeering
   if (state === 'DELETING' || state === 'TERMINATED') return undefined
   const partition = placeOf(record.key)?.partition
-  if (partition === undefined) return { id, shown: name, secretsKey: keys.peeringSecrets(id) }
-  return { id, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
+  if (partition === undefined) return { id, guest, shown: name, secretsKey: keys.peeringSecrets(id) }
+  return { id, guest, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
 }
 
 /** Such a peer can call the exported services at once, even if it has ended its side. */
@@ -217,6 +219,18 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
   if (names.length === 0) return []
   return [
     `Peerings that were deleted after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. For each that was revoked: isthmus peering offboard --name NAME`,
+  ]
+}
+
+/** A certificate that was removed because its key leaked would otherwise work again unnoticed. */
+function restoredGuestNotes({ saved, present }: RestoreRequest): string[] {
+  const names = saved.flatMap(record => {
+    const peering = openPeering(record)
+    return peering?.guest && !isSameJson(peering.guest, openPeering(present.get(record.key))?.guest) ? peering.shown : []
+  })
+  if (names.length === 0) return []
+  return [
+    `These guests have the callers and certificates of the backup again: ${names.join(', ')}. Review each with: isthmus guest read NAME`,
   ]
 }
 

@@ -242,6 +242,7 @@ export class ConfigEntries {
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
+    if (next?.kind === 'mesh' || (kind === 'file-system-certificate' && !next)) return this.#checkGuestCertificate(name, next)
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
     const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }, together) : undefined
     if (problem !== undefined) throw new MeshError('invalid', problem)
@@ -283,6 +284,23 @@ export class ConfigEntries {
     )
     const problem = hostConflict(imports, destinations)
     if (problem !== undefined) throw new MeshError('invalid', problem)
+  }
+
+  /** The certificate that the mesh entry names for guests must exist. `next` is undefined if the certificate `name` is being deleted. */
+  #checkGuestCertificate(name: string, next: ConfigEntry | undefined): Compare[] {
+    if (next?.kind !== 'mesh') {
+      const mesh = this.#tables.configEntry('mesh', 'mesh').value
+      if (!isSameName(mesh?.guests?.certificate ?? '', name)) return [unchanged(keys.configEntry('mesh', 'mesh'), mesh)]
+      throw new MeshError('invalid', `cannot delete the file-system-certificate ${name}: Guests.Certificate of the mesh entry names it`)
+    }
+    const named = next.guests?.certificate
+    if (!named) return []
+    const certificate = this.#tables.configEntry('file-system-certificate', named).value
+    if (certificate) return [unchanged(keys.configEntry('file-system-certificate', named), certificate)]
+    throw new MeshError(
+      'invalid',
+      `Guests.Certificate: there is no file-system-certificate ${JSON.stringify(named)}; write that entry first`,
+    )
   }
 
   #checkProviders(names: readonly string[]): Compare[] {

@@ -20,6 +20,7 @@ interface NewerField {
 
 const newerFields: readonly NewerField[] = [
   { field: 'imported-services', sinceFormat: importsFormat, risk: 'not enforce', isUsedBy: entry => entry.kind === 'imported-services' },
+  { field: 'Guests', sinceFormat: importsFormat, isUsedBy: entry => entry.kind === 'mesh' && entry.guests !== undefined },
   { field: 'Contains', sinceFormat: newerMembersFormat, isUsedBy: entry => headerMatchesOf(entry).some(each => each.contains) },
   { field: 'IgnoreCase', sinceFormat: newerMembersFormat, isUsedBy: entry => headerMatchesOf(entry).some(each => each.ignoreCase) },
   { field: 'ExpiresAt', sinceFormat: newerMembersFormat, isUsedBy: entry => sourcesOf(entry).some(each => each.expiresAt !== undefined) },
@@ -27,6 +28,11 @@ const newerFields: readonly NewerField[] = [
     field: 'RequestsPerSecond',
     sinceFormat: newerMembersFormat,
     isUsedBy: entry => sourcesOf(entry).some(each => each.limits?.requestsPerSecond !== undefined),
+  },
+  {
+    field: 'MaxConcurrentRequests',
+    sinceFormat: newerMembersFormat,
+    isUsedBy: entry => sourcesOf(entry).some(each => each.limits?.maxConcurrentRequests !== undefined),
   },
   {
     field: 'CaseInsensitive',

@@ -13,6 +13,8 @@ import { isSameName, memberMeta, nameKey } from '../../mesh/names/service-name.t
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { readChain } from './chains.ts'
 import type { Tables } from './tables.ts'
+import { guestHostProblem } from '../../mesh/names/guest-names.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 
 /** A member needs up to five writes, and etcd allows 128 in a transaction. */
 const maxMembers = 20
@@ -55,6 +57,23 @@ export function demandHttp(
   if (hostHeader) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
 }
 
+/** Throws if a guest among the callers could not call one of the services. */
+export function demandReachableByGuests(
+  { services, callers, members }: Shared,
+  tables: Tables,
+  remedy = 'start it with --protocol http',
+): void {
+  for (const { peer } of callers.filter(each => tables.peering(each.peer).value?.guest))
+    for (const service of services.filter(each => each !== '*')) {
+      const problem = isTcp(service, tables)
+        ? `it is a tcp service, and only HTTP can carry the name of a guest's caller to the sidecar. If it speaks HTTP or gRPC, ${remedy}; otherwise the partner needs a peering`
+        : members.length > 0
+          ? 'members are only for peers'
+          : guestHostProblem(service, peer)
+      if (problem !== undefined) throw badRequest(`cannot share ${service} with the guest ${peer}: ${problem}`)
+    }
+}
+
 export interface NotesSource {
   tables: Tables
   /** The tables as the reader of the notes may see them. */
@@ -85,6 +104,13 @@ export function shareNotes({ services, callers, members }: Shared, source: Notes
     notes.push(
       `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
     )
+  for (const { name, peer } of callers) {
+    const { guest } = tables.peering(peer).value ?? {}
+    if (guest && name !== '*' && !guest.callers.some(each => each.name === name))
+      notes.push(
+        `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,
+      )
+  }
   if (tables.gateways().value.length === 0) notes.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
   return notes
 }

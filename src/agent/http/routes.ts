@@ -41,6 +41,7 @@ import { uiRoutes } from './endpoints/ui/ui.ts'
 import { whyRoutes } from './endpoints/traffic/why.ts'
 import { partitionRoutes } from './endpoints/operator/partition.ts'
 import { withScope } from './route-scopes.ts'
+import { guestRoutes } from './endpoints/peering/guests.ts'
 
 export const routes: readonly Route[] = [
   ...agentRoutes,
@@ -55,6 +56,7 @@ export const routes: readonly Route[] = [
   ...configRoutes,
   ...exportRoutes,
   ...shareRoutes,
+  ...guestRoutes,
   offboardRoute,
   importsRoute,
   evictRoute,

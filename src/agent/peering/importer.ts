@@ -14,6 +14,7 @@ import type { PeeringRecords } from './records.ts'
 import { maxNameLength } from './instance-codec.ts'
 import { readRootCertificate } from './root-certificates.ts'
 import { partitionNameProblem, partitionOf } from '../../mesh/names/partition-name.ts'
+import { isGuestTrustDomain } from '../../mesh/names/guest-names.ts'
 
 /** The most that one peer may store here. */
 export interface ImportLimits {
@@ -145,7 +146,8 @@ export class Importer {
 
   async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<string | undefined> {
     const { tables, records, peer, ownTrustDomain } = this.#options
-    const stored = tables.trustBundle(peer).value
+    // The trust domain of a guest is only a placeholder, which its conversion replaces.
+    const stored = tables.peering(peer).value?.guest ? undefined : tables.trustBundle(peer).value
     const partition = partitionOf(exportedPartition)
     const problem = bundleProblem(trustDomain, rootPems, {
       own: ownTrustDomain,
@@ -215,6 +217,7 @@ export function bundleProblem(
   known: { own: string; pinned: string | undefined; others: readonly { peer: string; trustDomain: string }[] },
 ): string | undefined {
   if (!/^[a-z0-9][a-z0-9._-]{0,254}$/.test(trustDomain)) return `"${clip(trustDomain)}" is not a trust domain`
+  if (isGuestTrustDomain(trustDomain)) return `trust domain "${trustDomain}" is reserved for guests`
   if (trustDomain === known.own) return `trust domain "${trustDomain}" is this cluster's own`
   if (known.others.some(other => other.trustDomain === trustDomain)) return `trust domain "${trustDomain}" belongs to another peer`
   if (known.pinned !== undefined && known.pinned !== trustDomain) {

@@ -93,7 +93,8 @@ export class PeeringStatus {
 
   /** For metrics. */
   conditions(): PeeringCondition[] {
-    return this.#options.tables.peerings().value.map(peering => {
+    const peers = this.#options.tables.peerings().value.filter(each => !each.guest)
+    return peers.map(peering => {
       const live = this.#options.live(peering.id)
       const { state, streamStatus, ways } = this.#seen(peering)
       return {
@@ -110,7 +111,9 @@ export class PeeringStatus {
   }
 
   /** Leaves out the terms, which are large, and need `mesh:read`. */
-  #seen({ terms: _terms, ...peering }: StoredPeering): Peering {
+  #seen({ terms: _terms, guest, ...peering }: StoredPeering): Peering {
+    if (guest)
+      return { ...peering, isGuest: true, state: hasEnded(peering) ? peering.state : 'ACTIVE', streamStatus: streamStatusOf(undefined) }
     const live = this.#options.live(peering.id)
     const fails = this.#options.needsToken(peering.id) && !hasEnded(peering)
     const state = fails ? 'FAILING' : (live?.stateOf(peering) ?? peering.state)

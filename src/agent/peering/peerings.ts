@@ -47,6 +47,8 @@ import { SharedFreshness } from './shared-freshness.ts'
 import { tokenWarning } from './warnings.ts'
 import { noteWay, type WayReport } from './ways.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
+import type { Guest } from '../../mesh/peering/guest.ts'
+import { markConverting, putGuest, refuseGuest } from './guests.ts'
 
 /** With `servers`, this one leads between `start` and `halt`. Without, it always does. */
 export interface PeeringsOptions extends PeeringServersOptions {
@@ -191,8 +193,8 @@ export class Peerings {
     else if (isDialer(peering)) await this.#streams.dial(peering, false)
   }
 
-  async #checkSecrets(peering: Peering): Promise<void> {
-    if (hasEnded(peering)) return
+  async #checkSecrets(peering: StoredPeering): Promise<void> {
+    if (hasEnded(peering) || peering.guest) return
     const { secrets } = await this.#records.secrets(peering.id)
     if (secrets) return
     this.#needToken.add(peering.id)
@@ -233,7 +235,7 @@ export class Peerings {
     await this.halt()
     await this.start()
     for (const peering of this.#options.tables.peerings().value) {
-      if (isDialer(peering) || hasEnded(peering) || this.#needToken.has(peering.id)) continue
+      if (isDialer(peering) || hasEnded(peering) || peering.guest || this.#needToken.has(peering.id)) continue
       this.#options.logger.warn(
         { peer: peering.name },
         'after the restore this peering waits for its peer; if the peer was established with a token that is newer than the snapshot, generate a new token here and establish it there again',
@@ -249,7 +251,15 @@ export class Peerings {
     await Promise.all(this.#cleaning)
   }
 
-  async generateToken(request: GenerateTokenRequest): Promise<string> {
+  /** Creates or replaces a guest. `cas` is its stored revision, or 0 if it must be new. */
+  async putGuest(name: string, guest: Guest, cas: number | undefined): Promise<void> {
+    checkEnabled(this.#options.enabled)
+    const nowMs = this.#options.clock.nowMs()
+    await this.#locks.run(name, () => putGuest({ created: newPeering(name, undefined), guest, cas, nowMs }, this.#records))
+  }
+
+  /** `convertsGuest`: the name is that of a guest, which becomes a peer once the token is used. */
+  async generateToken(request: GenerateTokenRequest, { convertsGuest = false } = {}): Promise<string> {
     const { tables, ca, datacenter } = this.#options
     checkTokenRequest(request, this.#options.enabled)
     const name = request.peerName
@@ -261,7 +271,11 @@ export class Peerings {
     }
     checkWritable(tables.peering(name).value)
     const secret = newSecret()
-    const peering = await this.#locks.run(name, () => this.#acceptorFor(name, request.meta, secret))
+    const peering = await this.#locks.run(name, async () => {
+      if (convertsGuest) await markConverting(name, this.#records)
+      else refuseGuest(tables.peering(name).value)
+      return this.#acceptorFor(name, request.meta, secret)
+    })
     return encodeToken({
       ca: roots.map(root => withNewline(root.rootCert)),
       manualServerAddresses: request.serverExternalAddresses ?? [],
@@ -313,6 +327,7 @@ export class Peerings {
   async #establish(name: string, token: PeeringToken, meta: Record<string, string> | undefined): Promise<void> {
     const existing = this.#options.tables.peering(name).value
     checkWritable(existing)
+    refuseGuest(existing)
     if (existing && !isDialer(existing)) {
       throw invalid(`cannot create peering with name: "${name}"; there is an existing peering expecting to be dialed`)
     }

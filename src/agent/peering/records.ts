@@ -23,14 +23,15 @@ export class PeeringRecords {
   update(
     name: string,
     change: (current: StoredPeering | undefined) => StoredPeering | undefined,
-    also: Op[] = [],
+    also: Op[] | ((next: StoredPeering) => Op[]) = [],
   ): Promise<StoredPeering | undefined> {
     return commit(this.#store, this.#tables, (): Proposal<StoredPeering | undefined> => {
       const current = this.#tables.peering(name).value
       const next = change(current)
       if (!next) return { result: current }
       const same = current !== undefined && isSameRecord(stored(current), stored(next))
-      const ops = same ? also : [putRecord(keys.peering(next.name), stored(next)), ...also]
+      const further = typeof also === 'function' ? also(next) : also
+      const ops = same ? further : [putRecord(keys.peering(next.name), stored(next)), ...further]
       return { result: next, ops, compare: [unchanged(keys.peering(next.name), current)] }
     })
   }
@@ -66,7 +67,7 @@ export class PeeringRecords {
     return ok
   }
 
-  /** Stores the trust bundle and the roots used to dial the peer in one transaction. */
+  /** Stores the trust bundle and the roots used to dial the peer in one transaction. A guest that is being converted loses its callers in it. */
   putTrustBundle(bundle: TrustBundle): Promise<void> {
     return actingAs({ operation: 'peer-ca import', name: `peer ${bundle.peer}` }, () => this.#putTrustBundle(bundle))
   }
@@ -81,7 +82,10 @@ export class PeeringRecords {
       const keyOfPeering = keys.peering(peering.name)
       return {
         result: undefined,
-        ops: [putRecord(keyOfBundle, bundle), putRecord(keyOfPeering, stored({ ...peering, peerCaPems: bundle.rootPems }))],
+        ops: [
+          putRecord(keyOfBundle, bundle),
+          putRecord(keyOfPeering, stored({ ...peering, peerCaPems: bundle.rootPems, guest: undefined })),
+        ],
         compare: [unchanged(keyOfBundle, current), unchanged(keyOfPeering, peering)],
       }
     })

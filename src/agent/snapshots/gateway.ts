@@ -30,6 +30,7 @@ import { recordingOf } from './recording.ts'
 import { addExportedToPartitions, addImportedFrom, exportersTo } from './partition-routes.ts'
 import { placeOf } from './place.ts'
 import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
+import { addGuest, guestSettingsOf } from './guests.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
 const lanNamesOnWan = 'isthmus_lan_names_on_wan'
@@ -95,6 +96,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
+    ...guestSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
     ...(dialsOthers && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
@@ -167,23 +169,36 @@ function addExported(
   const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain: context.ca.trustDomain }))
   if (!compiled.ok) return undefined
   const { chain } = compiled
+  const addRouting = () => {
+    const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
+    addChain(
+      withinCluster(chain),
+      undefined,
+      { upstream, proxy: instance.service, client: undefined, locality: undefined },
+      builder,
+      context,
+    )
+  }
+  // A gateway always terminates the TLS of guests. Asking whether one is among the consumers would read every peering.
+  if (isHttpLike(chain.protocol) && builder.read(tables.configEntry('mesh', 'mesh'))?.guests) addRouting()
   if (!readsRequests(chain) && !(isHttpLike(chain.protocol) && isAsked(instance))) {
     const endpoints = passedEndpoints(chain, builder, context)
     return endpoints === undefined ? undefined : { service, endpoints, ...requestsOf(chain) }
   }
   if (!consumers.some(peer => isLivePeer(peer) && builder.read(tables.trustBundle(peer)))) return undefined
-  const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
-  addChain(withinCluster(chain), undefined, { upstream, proxy: instance.service, client: undefined, locality: undefined }, builder, context)
+  addRouting()
   return { service, endpoints: names.upstream(service, ''), upstream: service }
 }
 
 /** Adds the external names for a peer, and the services that it exports. Returns false if its peering has ended. */
 function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const { tables, ca } = context
-  const { isLivePeer, services } = builder.part(part => ({
+  const { isLivePeer, isGuest, services } = builder.part(part => ({
+    isGuest: addGuest(peer, part, context),
     isLivePeer: isLive(part.read(tables.peering(peer))),
     services: rootsOfPeer(peer, part, context) && importedNames(part.read(tables.importedServices(peer))),
   }))
+  if (isGuest) return true
   if (services) addImported(peer, services, builder, context)
   if (!isLivePeer) return false
   builder.part(part => {

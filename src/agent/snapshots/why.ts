@@ -354,6 +354,7 @@ function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringF
     index: modifyIndex,
     datacenter: remote.datacenter,
     ways,
+    guest: tables.peering(name).value?.guest,
     freshness: streamStatus.freshness ?? peerings.freshness(name, ''),
     exports: streamStatus.importedServices ?? [],
     bundle: bundle && { trustDomain: bundle.trustDomain, exportedPartition: bundle.exportedPartition, pems: bundle.rootPems },

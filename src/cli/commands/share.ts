@@ -123,6 +123,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
+  if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)

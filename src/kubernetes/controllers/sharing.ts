@@ -1,7 +1,7 @@
 /** Applies Share, Import and PeerPolicy resources. A Share gets its entries from the same function as `isthmus share`. */
 import { putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { demandHttp, shareNotes } from '../../agent/catalog/share-request.ts'
+import { demandHttp, demandReachableByGuests, shareNotes } from '../../agent/catalog/share-request.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { claimsOf } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf } from '../../mesh/sharing/entry-items.ts'
@@ -38,7 +38,9 @@ async function defineShare(scope: Scope, resource: CustomResource): Promise<Plan
   const allowed = callers.filter(({ peer }) => !policyRefusal(cluster, resource.metadata.namespace!, 'shareFrom', peer))
   if (allowed.length > 0) {
     await claimNames(scope, resource, [...services, ...members])
-    demandHttp({ ...terms, services }, parts.tables, 'set "protocol: http" in its ServiceDefaults')
+    const remedy = 'set "protocol: http" in its ServiceDefaults'
+    demandReachableByGuests({ services, callers: allowed, members }, parts.tables, remedy)
+    demandHttp({ ...terms, services }, parts.tables, remedy)
   }
   if (forMs !== undefined) for (const service of services) for (const caller of allowed) await startPeriod(scope, service, caller, forMs)
   return planning => {

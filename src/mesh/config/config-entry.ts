@@ -113,6 +113,8 @@ export const Mesh = z.object({
   peerLimits: z.array(PeerLimit).optional(),
   /** Peers are not sent the terms of their shares (mesh/sharing/terms.ts). */
   hideTermsFromPeers: z.boolean().optional(),
+  /** Guests call names in `domain`. `certificate` names a `file-system-certificate`; without it, gateways present their own leaf. */
+  guests: z.object({ domain: z.string().optional(), certificate: z.string().optional() }).optional(),
   ...indexes,
 })
 export type Mesh = z.infer<typeof Mesh>

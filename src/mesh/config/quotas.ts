@@ -89,3 +89,7 @@ export function* rateLimitProblems({ instanceLevel }: RateLimits = {}): Iterable
     if (ofRoute !== undefined) yield `${at}: ${ofRoute}`
   }
 }
+
+export function limitsBandwidth(limits: readonly PeerLimit[] | undefined, peer: string): boolean {
+  return Boolean(limitOfPeer(limits, peer)?.bytesPerSecond)
+}

@@ -30,6 +30,7 @@ export function addLeaf(into: Configuration, name: string, leaf: EnvoyLeaf): voi
 
 export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void {
   for (const each of roots) {
+    if (each.pems.length === 0) continue
     const name = `roots:${each.realm}`
     into.add('secret', name, () => ({ name, validation_context: { trusted_ca: bundle(each) } }), [each])
   }
@@ -37,7 +38,8 @@ export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void 
 
 /** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. With `matchers`, only such URIs are accepted. */
 export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[], matchers?: readonly Json[]): Json {
-  const trusted = [...new Set(roots.map(each => each.trustDomain))].flatMap(trustDomain => {
+  // A guest has no roots: its calls arrive only through a gateway.
+  const trusted = [...new Set(roots.flatMap(each => (each.pems.length > 0 ? each.trustDomain : [])))].flatMap(trustDomain => {
     const owners = roots.filter(each => each.trustDomain === trustDomain)
     const pems = commonRoots(owners)
     if (pems.length > 0 || owners.length === 1) return [{ trustDomain, pems }]

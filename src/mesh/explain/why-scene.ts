@@ -12,6 +12,7 @@ import type { CalledSidecar } from './why-intentions.ts'
 import type { LinkFacts } from './why-linked.ts'
 import type { Provenance, ServiceName, WhyCertificate } from './why-report.ts'
 import type { ImportedFacts, ServingInstances } from './why-target.ts'
+import type { Guest } from '../peering/guest.ts'
 
 /** The sidecar of a local caller. */
 export interface CallerFacts {
@@ -38,6 +39,8 @@ export interface PeerFacts {
   index: number
   datacenter: string
   ways?: Peering['ways']
+  /** Set if the peering is a guest. */
+  guest?: Guest | undefined
   freshness: Freshness
   /** Names that the peer says it exports to us, with or without instances. */
   exports: readonly string[]

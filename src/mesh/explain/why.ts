@@ -7,7 +7,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { backendNamed, dialledName } from '../edge/sources.ts'
 import { describeFreshness } from '../peering/freshness.ts'
 import type { PeeringState } from '../peering/peering.ts'
-import { isRefusal, type SidecarPlan, type UpstreamPlan } from '../plan/plan.ts'
+import { isRefusal, type GatewayPlan, type SidecarPlan, type UpstreamPlan } from '../plan/plan.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import { isSameName, shown } from '../names/service-name.ts'
 import { externalSni } from '../names/sni.ts'
@@ -29,6 +29,7 @@ import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from '.
 import { clientOnlyService } from '../catalog/client-only.ts'
 import { hostOf } from '../plan/mesh-names.ts'
 import { partitionOf } from '../names/partition-name.ts'
+import { guestCredentialStep, guestGatewayStep } from './why-guest.ts'
 
 export interface Question {
   source: ServiceName
@@ -204,8 +205,9 @@ class Explanation {
         ),
       )
     } else this.#add({ step: 'export', state: 'ok', text: `${destination.service} is exported to ${source.peer}`, from })
-    if (peer?.bundle !== undefined) this.#add(trustStep(peer.bundle.pems, `peer ${source.peer}`, this.#scene))
-    const targets = this.#atGateway()
+    if (peer?.guest) this.#add(guestCredentialStep(source, peer.guest, this.#scene))
+    else if (peer?.bundle !== undefined) this.#add(trustStep(peer.bundle.pems, `peer ${source.peer}`, this.#scene))
+    const targets = this.#atGateway(peer?.guest !== undefined)
     for (const step of this.steps) if (step.step === 'gateway') step.isLocalGateway = true
     const { trustDomain = '', exportedPartition = '' } = peer?.bundle ?? {}
     // The caller's datacenter does not affect the decision.
@@ -336,7 +338,9 @@ class Explanation {
     if (state === 'DELETING' || state === 'TERMINATED') {
       const next = `the peering was terminated: delete it here and establish it again`
       this.#add({ step: 'peering', state: 'failed', code: 'peering-down', text, from, next })
-    } else if (!flowing.has(state) || freshness.state === 'FROZEN') {
+    } else if (peer.guest)
+      this.#add({ step: 'peering', state: 'ok', text: `${name} is a guest: it calls with client certificates, and exports nothing`, from })
+    else if (!flowing.has(state) || freshness.state === 'FROZEN') {
       const next = `for the cause run: isthmus peering read --name ${name}; until the peering is connected again, calls use the data received last`
       this.#add({ step: 'peering', state: 'warning', code: 'peering-stale', text, from, next })
     } else this.#add({ step: 'peering', state: 'ok', text, from })
@@ -396,8 +400,8 @@ class Explanation {
   }
 
   /** Where the local gateways route a caller of a peer. */
-  #atGateway(): ReachedTarget[] {
-    const { source, destination, request } = this.#question
+  #atGateway(isGuest: boolean): ReachedTarget[] {
+    const { source, destination } = this.#question
     const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
     const gateways = this.#scene.gateways()
     const next =
@@ -414,6 +418,11 @@ class Explanation {
       return this.#passedThrough(undefined)
     }
     const { proxyId, plan } = serving
+    if (isGuest) {
+      const { step, upstream } = guestGatewayStep(destination.service, source.peer, proxyId, plan)
+      this.#add(step)
+      return upstream === undefined ? this.#passedThrough(undefined) : this.#routedAtGateway(upstream, plan)
+    }
     const found = plan.wan.get(sni.toLowerCase())
     if (found === undefined) {
       const problem = plan.problems.find(each => each.includes(sni))
@@ -439,8 +448,13 @@ class Explanation {
       return this.#passedThrough(found.service)
     }
     this.#add({ step: 'gateway', state: 'ok', text: `${proxyId} terminates TLS for ${sni} and routes each request` })
+    return this.#routedAtGateway(found.upstream, plan)
+  }
+
+  #routedAtGateway(upstream: string, plan: GatewayPlan): ReachedTarget[] {
+    const { destination, request } = this.#question
     const compiled = this.#scene.chain(destination.service)
-    const { steps, targets } = explainRoute(found.upstream, compiled, plan, request, entry => this.#from(entry))
+    const { steps, targets } = explainRoute(upstream, compiled, plan, request, entry => this.#from(entry))
     this.steps.push(...steps)
     return targets
   }

@@ -4,6 +4,7 @@ import { peerWays, type GatewayOffer, type PeerWay } from './peer-way.ts'
 import { Freshness } from './freshness.ts'
 import { Locality } from '../catalog/node.ts'
 import type { KnownTerms } from '../sharing/terms.ts'
+import type { Guest } from './guest.ts'
 
 export const peeringStates = ['UNDEFINED', 'PENDING', 'ESTABLISHING', 'ACTIVE', 'FAILING', 'DELETING', 'TERMINATED'] as const
 /** ACTIVE and FAILING are computed from the stream and never stored. */
@@ -58,6 +59,8 @@ export const Peering = z.object({
   ways: z.object({ outgoing: z.enum(peerWays), incoming: z.enum(peerWays) }).optional(),
   /** Only in isthmus, and only when a single peering is read: what is missing or refused, and what to do. */
   warnings: z.array(z.string()).optional(),
+  /** Only in isthmus: the partner runs no mesh (guest.ts). A guest has no stream, and is shown as ACTIVE. */
+  isGuest: z.boolean().optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
   remote: z
@@ -74,6 +77,8 @@ export interface PeeringServers {
 
 /** The stored form, with data for gateways that no API shows. */
 export type StoredPeering = Peering & {
+  /** Set for a guest. `isConverting`: a peering token was generated, and the first trust bundle of its peer ends the guest. */
+  guest?: (Guest & { isConverting?: boolean }) | undefined
   /** Dialers only. If not empty, only these are dialled. */
   manualServerAddresses?: string[]
   /** Dialers only: addresses that the peer no longer lists, kept until a listed one has answered. */

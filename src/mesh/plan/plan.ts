@@ -34,6 +34,7 @@ import {
   names,
   type ChainResource,
   type Endpoint,
+  type GuestResource,
   type JwtProviderResource,
   type LinkedService,
   type NameResource,
@@ -46,6 +47,7 @@ import {
   type UpstreamResource,
 } from '../snapshot/snapshot.ts'
 import { partitionOfId, realmOf, trustDomainOf } from '../names/spiffe.ts'
+import { nameKey } from '../names/service-name.ts'
 
 /** By `resourceKey`. A deleted resource may be missing, or present with a null value. */
 export type Resources = ReadonlyMap<string, Resource>
@@ -197,6 +199,10 @@ export interface GatewayPlan {
   chains: ReadonlyMap<string, ChainPlan>
   /** By peer. */
   reverse: ReadonlyMap<string, ReversePlan>
+  /** By name. They have no routes in the tables above, so an Envoy gateway cannot serve them by accident. */
+  guests: ReadonlyMap<string, GuestResource>
+  /** The names of the upstreams and chains that speak HTTP, by name key. */
+  routable: ReadonlyMap<string, string>
   /** The endpoint with this address, if any service has one, whether or not a route leads to it. */
   listed(endpoint: Endpoint): Endpoint | undefined
   problems: readonly string[]
@@ -236,7 +242,7 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
 }
 
 /** A proxy may have thousands of resources of these kinds. Only the changed ones are compiled. */
-const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots'])
+const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots', 'guest'])
 
 class Compiler {
   readonly #resources: Resources
@@ -333,6 +339,16 @@ class Compiler {
       upstreams,
       chains,
       reverse,
+      guests: patched(
+        (this.#previous as GatewayPlan | undefined)?.guests,
+        this.#changedNames('guest'),
+        name => valueOf(this.#resources, 'guest', name)?.value,
+      ),
+      routable: new Map(
+        [...upstreams.values(), ...chains.values()].flatMap(({ name, resource }) =>
+          isHttpLike(resource.protocol) ? [[nameKey(name), name]] : [],
+        ),
+      ),
       listed: endpoint => (listed ??= new Map(lists.flat().map(each => [addressOf(each), each]))).get(addressOf(endpoint)),
       problems: this.#problems,
       resources: this.#resources,

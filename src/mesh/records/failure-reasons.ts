@@ -115,6 +115,10 @@ const definitions = {
     why: "the peer's gateway closes the connection for this server name (`--live`)",
     call: { flag: 'UH', cause: 'the server name of the upstream is not valid' },
   },
+  'guest-refused': {
+    why: 'the guest has no such caller, or its certificates have expired',
+    call: { flag: '-', cause: "the guest's client certificate is not accepted", advice: 'Compare it with isthmus guest read.' },
+  },
   'unknown-identity': {
     why: "the caller's identity is not accepted: no intention can name it, or its peer may not call the service",
     call: { flag: '-', cause: "the caller's certificate is not accepted" },

@@ -7,7 +7,7 @@ import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../routing/b
 import { EnvoySettings } from '../catalog/envoy-keys.ts'
 import { ImportedService } from '../config/imported-services.ts'
 import { JwtProviderResource } from '../config/jwt-provider.ts'
-import { EdgeListener } from './edge-listener.ts'
+import { EdgeCertificate, EdgeListener } from './edge-listener.ts'
 import { TlsLimits } from '../config/mesh-tls.ts'
 import { MetricsSettings } from '../config/metrics-settings.ts'
 import { PeerLimit, RateLimits } from '../config/quotas.ts'
@@ -20,6 +20,7 @@ import { Locality } from '../catalog/node.ts'
 import { Tracing } from '../config/tracing-settings.ts'
 import { RequestNormalization } from '../config/entry-members.ts'
 import { ConsumerExports } from './consumer-exports.ts'
+import { Guest } from '../peering/guest.ts'
 
 export { JwtProviderResource }
 export { names } from './resource-names.ts'
@@ -41,7 +42,7 @@ export const Self = z.object({
   isTemporary: z.boolean().optional(),
   /** The URI that its certificate must contain. */
   spiffeId: z.string(),
-  /** Ingress gateways that show their certificate to clients: the host names that it must contain, too. */
+  /** Gateways that present their leaf to clients outside the mesh: the host names that it must contain, too. */
   dnsNames: z.array(z.string()).optional(),
   protocol: z.string(),
   /** Where it listens: the sidecar's public port, or the gateway's LAN address. */
@@ -52,6 +53,8 @@ export const Self = z.object({
   lanNamesOnWan: z.boolean().default(false),
   /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
   passesToPeers: z.boolean().optional(),
+  /** Mesh gateways: the domain of the guests' host names, and the certificate to present to guests. */
+  guests: z.object({ domain: z.string(), certificate: EdgeCertificate }).optional(),
   /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/catalog/source-address.ts. `fallback` is dialled if the address refuses. */
   app: address
     .extend({
@@ -336,6 +339,10 @@ export const Reverse = z.object({
 })
 export type Reverse = z.infer<typeof Reverse>
 
+/** The credentials of a guest, which only mesh gateways get. Resource name: the guest's. Its exports are in `Self.consumerExports`. */
+export const GuestResource = Guest.extend({ trustDomain: z.string() })
+export type GuestResource = z.infer<typeof GuestResource>
+
 /**
  * `exported`: local services under external names, on the WAN and LAN address. `server`: the peering servers, likewise. `internal`: local
  * services under internal names, LAN only. `imported`: services of peers (mode local), LAN only, each in its peer's trust domain.
@@ -361,6 +368,7 @@ const kinds = {
   imported: SniRoute,
   'peer-server': SniRoute,
   reverse: Reverse,
+  guest: GuestResource,
   listener: EdgeListener,
   linked: LinkedService,
 } as const

@@ -16,6 +16,7 @@ import { checkResolver, checkRouter, checkSplitter } from './routing-entry-check
 import { partitionProblem, withoutOwnPartition } from '../config/entry-partition.ts'
 import { defaultPartition } from '../names/partition-name.ts'
 import { normalizationProblem } from '../match/normalization.ts'
+import { guestDomainProblem } from '../names/guest-names.ts'
 
 /** The problem of an entry that was normalized by `normaliseConfigEntry`; undefined if it is valid in this partition. */
 export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartition): string | undefined {
@@ -199,6 +200,10 @@ function checkMesh(entry: Mesh, partition: string): string | undefined {
     const problem = direction && checkTls(direction)
     if (problem !== undefined) return `error in ${name} TLS configuration: ${problem}`
   }
+  const { domain, certificate } = entry.guests ?? {}
+  if (certificate && !domain) return 'Guests.Certificate needs Guests.Domain'
+  const domainProblem = domain && guestDomainProblem(domain)
+  if (domainProblem) return `Guests.Domain: ${domainProblem}`
   return several(peerLimitProblems(entry.peerLimits)) ?? normalizationProblem(entry.http?.incoming?.requestNormalization)
 }
 

@@ -21,7 +21,13 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
   if (entry.kind === 'mesh') {
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
     const isHidden = entry.hideTermsFromPeers ?? (stored?.kind === 'mesh' && stored.hideTermsFromPeers)
-    return { ...entry, peerLimits: peerLimits?.length ? peerLimits : undefined, hideTermsFromPeers: isHidden || undefined }
+    const guests = entry.guests ?? (stored?.kind === 'mesh' ? stored.guests : undefined)
+    return {
+      ...entry,
+      peerLimits: peerLimits?.length ? peerLimits : undefined,
+      hideTermsFromPeers: isHidden || undefined,
+      guests: guests?.domain ? guests : undefined,
+    }
   }
   if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
     return { ...entry, rateLimits: stored.rateLimits }
@@ -115,6 +121,7 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
       yield { what: `the limits of the peer ${each.peer}`, value: quotaText(each), removal: 'PeerLimits = []' }
   if (entry?.kind === 'mesh' && entry.hideTermsFromPeers)
     yield { what: 'HideTermsFromPeers', value: 'true', removal: 'HideTermsFromPeers = false' }
+  if (entry?.kind === 'mesh' && entry.guests?.domain) yield { what: 'Guests', value: entry.guests.domain, removal: 'Guests = {}' }
   const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
   if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
   for (const source of sourcesOf(entry)) {

@@ -340,7 +340,7 @@ export class Control {
     this.#problems = problems
     const local = resources.get(resourceKey({ kind: 'roots', name: names.localRoots }))?.value as Roots | undefined
     // A gateway that only forwards TLS needs no certificate.
-    if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0)
+    if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0 || plan.self.guests)
       this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames)
     onChange(plan, this.#usableIdentity(plan))
   }

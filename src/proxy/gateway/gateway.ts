@@ -1,6 +1,6 @@
 /**
  * Forwards TLS connections between clusters. Reads the server name from the ClientHello, looks it up in the table of the address that was
- * dialed, and forwards the bytes unchanged, so that TLS is end to end. Where routing needs requests, TLS ends here (terminator.ts). A
+ * dialed, and forwards the bytes unchanged, so that TLS is end to end. Where routing needs requests, TLS ends here (terminator.ts), as it does for guests. Any other
  * name that is not in the table gets a TCP reset before any TLS byte, so a caller cannot tell unexported names from nonexistent ones.
  */
 import type { Socket } from 'node:net'
@@ -27,7 +27,7 @@ import { ReverseSessions, type ReverseOptions } from './reverse/reverse-sessions
 import { RouteDialer } from './route-dialer.ts'
 import { PeerTerminators } from './peer-terminators.ts'
 import { connectionsWithinDescriptors } from '../quotas/descriptors.ts'
-import { GatewayQuotas } from '../quotas/gateway-quotas.ts'
+import { GatewayQuotas, type Party } from '../quotas/gateway-quotas.ts'
 import { QuotaCounters } from '../quotas/quota-counters.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
@@ -37,6 +37,8 @@ import type { Reason } from '../../mesh/records/request-facts.ts'
 import { dialPlain } from '../upstream/dial.ts'
 import { retireLimits } from '../io/retire.ts'
 import { probeProtocol, probeRefusal } from '../../wire/gateway-probe.ts'
+import { GuestTerminators, type GuestTerminatorsOptions } from './guests/guest-terminators.ts'
+import { wrappedStream } from '../../lib/node-internals/handles.ts'
 
 export interface GatewayLimits {
   /** Time for a complete ClientHello, and for a PROXY protocol header before it. */
@@ -91,7 +93,8 @@ interface ForwardedConnection extends TunnelFacts {
   isEnding: boolean
 }
 
-export interface GatewayOptions extends Partial<Pick<ReverseOptions, 'reportWay'>>, EarliestTime {
+export interface GatewayOptions
+  extends Partial<Pick<ReverseOptions, 'reportWay'>>, Pick<GuestTerminatorsOptions, 'guestCertificate'>, EarliestTime {
   sockets?: ListeningSockets
   connections?: ConnectionRegistry
   firstWorker?: FirstWorker | undefined
@@ -124,6 +127,7 @@ export class Gateway {
   readonly #balancers: LoadBalancers
   readonly #accepted: Tally
   readonly #terminator: PeerTerminators
+  readonly #guests: GuestTerminators
   readonly #quotas: GatewayQuotas<Client>
   #plan: GatewayPlan | undefined
   #onListening = () => {}
@@ -138,7 +142,9 @@ export class Gateway {
     this.#limits = { ...gatewayLimits, ...options.limits }
     this.#balancers = new LoadBalancers(options.logger, options.proxyProtocolFrom)
     this.#accepted = options.metrics.connections('gateway')
-    this.#terminator = new PeerTerminators({ ...options, admit: socket => this.#verifiers.get(remoteOf(socket))?.() ?? true })
+    const admit = (socket: Socket) => this.#verifiers.get(remoteOf((wrappedStream(socket) as Socket | undefined) ?? socket))?.() ?? true
+    this.#terminator = new PeerTerminators({ ...options, admit })
+    this.#guests = new GuestTerminators({ ...options, admit })
     this.#quotas = new GatewayQuotas(options.quotaCounters ?? new QuotaCounters(), this.#limits.maxConnections)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
@@ -174,6 +180,7 @@ export class Gateway {
   drain(how = { hasStopped: false }): void {
     this.#hasStoppedAccepting ||= how.hasStopped
     this.#terminator.drain()
+    this.#guests.drain()
     this.#reverse.drain(how)
   }
 
@@ -186,6 +193,7 @@ export class Gateway {
     this.#plan = plan
     this.#quotas.update(plan)
     this.#terminator.update(plan, identity)
+    this.#guests.update(plan, identity)
     this.#reverse.update(plan, identity)
     this.#dialer.update([...plan.wan.values(), ...plan.lan.values()])
     const { listen, wan } = plan.self
@@ -210,6 +218,7 @@ export class Gateway {
     // Tunnels first, because they reset both sides.
     for (const { tunnel } of this.#forwarded) tunnel.destroy()
     this.#terminator.close()
+    this.#guests.close()
     this.#clients.cut()
     this.#reverse.close()
   }
@@ -349,6 +358,8 @@ export class Gateway {
 
   #dispatch(socket: Socket, table: Table, hello: Buffer, sni: string): void {
     if (this.#hasStoppedAccepting && this.#lacksSession(table, sni)) return void this.#relayToSuccessor(socket, hello, sni)
+    const guest = this.#guests.guestOf(sni)
+    if (guest !== undefined) return this.#acceptGuest(socket, guest, hello, sni)
     if (!this.#reverse.serves(sni)) return void this.#forward(socket, name => this.#table(table).get(name), hello, sni)
     socket.unshift(hello)
     // A session is no call that a drain has to wait for; the calls on it count by themselves.
@@ -363,7 +374,7 @@ export class Gateway {
     if (!this.#quotas.admit(route, client, client instanceof MuxStream)) return this.#refuse(client, 'limit', sni)
     if (route.upstream !== undefined && !this.#terminator.ready)
       return this.#awaitCertificate(client, () => void this.#forward(client, lookUp, hello, sni))
-    if (route.upstream !== undefined) return this.#terminate(client, route, hello)
+    if (route.upstream !== undefined) return this.#terminator.accept(route.peer, this.#streamForTls(client, route, hello))
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service) : undefined
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
     const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client, hello)) ?? {})
@@ -412,28 +423,34 @@ export class Gateway {
     this.#waiting.add(resume)
   }
 
-  /** Ends TLS here. The ClientHello is put back for the handshake. */
-  #terminate(client: Client, route: GatewayRoute, hello: Buffer): void {
-    const socket = this.#quotas.limitsBandwidth(route.peer)
-      ? this.#paced(client, route)
-      : client instanceof MuxStream
-        ? asDuplex(client)
-        : this.#verifiedLater(client, route)
-    socket.unshift(hello)
-    this.#terminator.accept(route.peer, socket as Socket)
+  /** A guest has the limits of a peer. Its connection counts for it only once its certificate is accepted. */
+  #acceptGuest(client: Socket, guest: string, hello: Buffer, sni: string): void {
+    const party = { scope: 'exported', peer: guest } as const
+    if (!this.#quotas.admit(party, client, false)) return this.#refuse(client, 'limit', sni)
+    const open = () => this.#streamForTls(client, party, hello)
+    const accept = () => this.#guests.accept(sni, client, open, () => this.#refuse(client, 'not-ready', sni))
+    if (this.#terminator.ready) accept()
+    else this.#awaitCertificate(client, accept)
   }
 
-  #verifiedLater(client: Socket, route: GatewayRoute): Socket {
-    const key = remoteOf(client)
-    this.#verifiers.set(key, () => this.#quotas.verify(route, client))
-    return client.once('close', () => this.#verifiers.delete(key))
+  /** Returns the stream over which TLS ends here, with the ClientHello put back. */
+  #streamForTls(client: Client, party: Party, hello: Buffer): Socket {
+    // A stream of a reverse session is verified already.
+    if (!(client instanceof MuxStream)) {
+      const key = remoteOf(client)
+      this.#verifiers.set(key, () => this.#quotas.verify(party, client))
+      client.once('close', () => this.#verifiers.delete(key))
+    }
+    const isPaced = this.#quotas.limitsBandwidth(party.peer)
+    const stream = isPaced ? this.#paced(client, party) : client instanceof MuxStream ? asDuplex(client) : client
+    stream.unshift(hello)
+    return stream as Socket
   }
 
   /** TLS would read the socket directly. */
-  #paced(client: Client, route: GatewayRoute): Duplex {
+  #paced(client: Client, party: Party): Duplex {
     const [near, far] = socketPair()
-    openTunnel(client, near, { idleMs: Infinity, pace: this.#quotas.paceOf(route, client) })
-    this.#quotas.verifyBy(near, route, client, () => this.#refuse(client, 'limit'))
+    openTunnel(client, near, { idleMs: Infinity, pace: this.#quotas.paceOf(party, client) })
     const { remoteAddress, remotePort } = client as Socket
     return Object.assign(far, { remoteAddress, remotePort })
   }

@@ -1,6 +1,6 @@
 /** One `Terminator` for each peer that calls, so that peers share no connection pool, circuit breaker or retry budget. */
 import type { Socket } from 'node:net'
-import { limitOfPeer } from '../../mesh/config/quotas.ts'
+import { limitsBandwidth } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan } from '../../mesh/plan/plan.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { isPassedThrough, Terminator, type TerminatorOptions } from './terminator.ts'
@@ -16,9 +16,10 @@ export class PeerTerminators {
     this.#options = options
   }
 
-  /** False while a service needs TLS termination and the gateway has no certificate yet. */
+  /** False while a service or guests need TLS termination and the gateway has no certificate yet. */
   get ready(): boolean {
-    return this.#plan === undefined || this.#plan.upstreams.size === 0 || this.#identity !== undefined
+    const plan = this.#plan
+    return plan === undefined || (plan.upstreams.size === 0 && plan.self.guests === undefined) || this.#identity !== undefined
   }
 
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
@@ -34,7 +35,7 @@ export class PeerTerminators {
         identity,
         passedNow.filter(route => route.peer === peer),
       )
-      if (limitsBandwidth(plan, peer) && !limitsBandwidth(before, peer)) terminator.retireConnections()
+      if (limitsBandwidth(plan.self.peerLimits, peer) && !limitsBandwidth(before?.self.peerLimits, peer)) terminator.retireConnections()
       if (trusted.has(peer)) continue
       terminator.close()
       this.#byPeer.delete(peer)
@@ -60,8 +61,4 @@ export class PeerTerminators {
   close(): void {
     for (const terminator of this.#byPeer.values()) terminator.close()
   }
-}
-
-function limitsBandwidth(plan: GatewayPlan | undefined, peer: string): boolean {
-  return Boolean(limitOfPeer(plan?.self.peerLimits, peer)?.bytesPerSecond)
 }

@@ -1,6 +1,7 @@
 /**
  * Accepts mTLS connections for a sidecar or a gateway: handshake, authentication of the caller, and closing connections whose identity
- * has become void. Only authenticated callers are served. A drain also applies to callers that connect after it began.
+ * has become void. Only authenticated callers are served, unless the owner authenticates them itself, as for guests.
+ * A drain also applies to callers that connect after it began.
  */
 import type { Socket } from 'node:net'
 import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
@@ -10,13 +11,13 @@ import { trustIntermediates } from '../../lib/tls/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
-import { cutConnection } from '../io/retire.ts'
+import { cutConnection, retire } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { HandshakeTrust } from './handshake-trust.ts'
 import { authenticatePeer } from './peer-chain.ts'
 import type { PeerIdentity, RootsOf } from './peer-identity.ts'
-import { contextKey, contextOptions, type ProxyIdentity } from './tls.ts'
+import { contextKey, contextOptions, type PresentedCertificate } from './tls.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 
@@ -27,11 +28,18 @@ export const tlsServerLimits = {
 /** Cached TLS contexts, one for each group of callers. */
 const maxContexts = 2048
 
-/** An authenticated connection. */
-export interface Caller {
+/** A connection that is being served. It is closed when `validUntilMs` has passed. */
+export interface Accepted {
   socket: TLSSocket
-  tlsPeer: PeerIdentity
+  tlsPeer: Pick<PeerIdentity, 'validUntilMs'>
   served: ServedConnection
+  /** The wall clock at which it is drained. */
+  retireAtMs?: number
+}
+
+/** A connection with an authenticated mesh identity. */
+export interface Caller extends Accepted {
+  tlsPeer: PeerIdentity
 }
 
 export interface EarliestTime {
@@ -39,7 +47,24 @@ export interface EarliestTime {
   earliestMs?: (() => number) | undefined
 }
 
-export interface TlsServerOptions<C extends Caller> extends EarliestTime {
+interface MeshAuthentication<C> {
+  /** Roots that this connection is checked against. Undefined closes it. */
+  rootsOf(socket: TLSSocket): RootsOf | undefined
+  /** Starts to serve an authenticated caller. Returning undefined closes the connection. */
+  serve(socket: TLSSocket, tlsPeer: PeerIdentity): C | undefined
+}
+
+interface OwnAuthentication<C> {
+  /**
+   * Gets every connection whose handshake has completed, with any certificate or none. `socket.authorized` says whether `rootPems`, the roots at the start
+   * of the handshake, verify its chain. Returning undefined closes the connection.
+   */
+  authenticateAndServe(socket: TLSSocket, nowMs: number, rootPems: readonly string[]): C | undefined
+}
+
+export type TlsServerOptions<C extends Accepted> = CommonOptions<C> & (MeshAuthentication<C> | OwnAuthentication<C>)
+
+interface CommonOptions<C> extends EarliestTime {
   direction: 'inbound' | 'gateway'
   recorder: Recorder
   metrics: ProxyMetrics
@@ -47,10 +72,6 @@ export interface TlsServerOptions<C extends Caller> extends EarliestTime {
   cpuBudget?: CpuBudget | undefined
   /** Selects the protocol from the client's ALPN offer. `servername` is in lower case, or empty. */
   alpn(offered: readonly string[], servername: string): string | undefined
-  /** Roots that this connection is checked against. Undefined closes it. */
-  rootsOf(socket: TLSSocket): RootsOf | undefined
-  /** Starts to serve an authenticated caller. Returning undefined closes the connection. */
-  serve(socket: TLSSocket, tlsPeer: PeerIdentity): C | undefined
   /** The new caller is drained at once. */
   isDraining(caller: C): boolean
   /** Fails the handshake, which the client may safely repeat elsewhere. `servername` is in lower case. */
@@ -67,7 +88,7 @@ export interface TlsServerOptions<C extends Caller> extends EarliestTime {
 }
 
 interface Settings {
-  identity: ProxyIdentity
+  identity: PresentedCertificate
   trust: HandshakeTrust
   limits: TlsLimits | undefined
 }
@@ -78,7 +99,7 @@ const dateReasons: Readonly<Record<string, Reason>> = {
 }
 const untrusted = { ok: false, reason: 'untrusted' } as const
 
-export class TlsServer<C extends Caller> {
+export class TlsServer<C extends Accepted> {
   readonly #options: TlsServerOptions<C>
   /** By group of callers. An entry of an earlier `revision` is used only if its `key` is still the same. */
   readonly #servers = new RecentMap<{ server: Server; key: string; revision: number }>(maxContexts)
@@ -101,7 +122,7 @@ export class TlsServer<C extends Caller> {
    * Sets the server's certificate and the roots that handshakes accept. `rootsOf` narrows them for each connection. A context is built by the first
    * handshake that needs it, so a change costs nothing for the callers that it does not concern.
    */
-  setIdentity(identity: ProxyIdentity, trust: HandshakeTrust, limits: TlsLimits | undefined): void {
+  setIdentity(identity: PresentedCertificate, trust: HandshakeTrust, limits: TlsLimits | undefined): void {
     this.#settings = { identity, trust, limits }
     this.#revision += 1
   }
@@ -123,7 +144,7 @@ export class TlsServer<C extends Caller> {
 
   /** Whether the caller of an open connection would still be accepted. */
   isStillTrusted({ socket }: C): boolean {
-    const rootsOf = this.#options.rootsOf(socket)
+    const rootsOf = 'rootsOf' in this.#options ? this.#options.rootsOf(socket) : undefined
     return rootsOf !== undefined && authenticatePeer(socket, rootsOf).ok
   }
 
@@ -157,18 +178,18 @@ export class TlsServer<C extends Caller> {
     if (cached?.revision === this.#revision) return cached.server
     const rootPems = trust.rootPemsOf(group)
     const key = `${contextKey(identity, rootPems)} ${JSON.stringify(limits)}`
-    const server = cached?.key === key ? cached.server : this.#createServer(contextOptions(identity, rootPems, limits))
+    const server = cached?.key === key ? cached.server : this.#createServer(contextOptions(identity, rootPems, limits), rootPems)
     this.#servers.set(group, { server, key, revision: this.#revision })
     return server
   }
 
   /** The server never listens itself: `accept` hands it connections. */
-  #createServer(context: SecureContextOptions): Server {
+  #createServer(context: SecureContextOptions, rootPems: readonly string[]): Server {
     const options = this.#options
     const server = createServer({
       ...context,
       requestCert: true,
-      rejectUnauthorized: true,
+      rejectUnauthorized: 'rootsOf' in options,
       handshakeTimeout: tlsServerLimits.handshakeMs,
       ...(options.refusesName && {
         SNICallback: (name: string, done: (error: Error | null) => void) =>
@@ -179,7 +200,7 @@ export class TlsServer<C extends Caller> {
     trustIntermediates(server)
     server.on('secureConnection', socket => {
       try {
-        this.#handshakeDone(socket)
+        this.#handshakeDone(socket, rootPems)
       } catch (error) {
         options.internalError(error)
         socket.destroy()
@@ -196,29 +217,34 @@ export class TlsServer<C extends Caller> {
     return server
   }
 
-  #handshakeDone(socket: TLSSocket): void {
+  #handshakeDone(socket: TLSSocket, rootPems: readonly string[]): void {
     const options = this.#options
     socket.on('error', () => {})
     socket.allowHalfOpen = true
     options.handshakeDone?.(socket)
-    const roots = this.#closed ? undefined : options.rootsOf(socket)
-    if (roots === undefined) return void socket.destroy()
-    const result = socket.authorized ? authenticatePeer(socket, roots) : untrusted
-    if (!result.ok) {
-      this.#countRefused(result.reason, socket)
-      options.logger.debug({ door: options.direction, reason: result.reason, remote: socket.remoteAddress }, 'caller refused')
-      return void socket.destroy()
-    }
-    if (this.#nowMs() >= result.tlsPeer.validUntilMs) {
-      this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
-      return void socket.destroy()
-    }
-    const caller = options.serve(socket, result.tlsPeer)
+    if (this.#closed) return void socket.destroy()
+    const caller =
+      'rootsOf' in options ? this.#serveMeshCaller(socket, options) : options.authenticateAndServe(socket, this.#nowMs(), rootPems)
     if (caller === undefined) return void socket.destroy()
     this.#callers.add(caller)
     sharedTimers.add(this.#expiry)
     socket.once('close', () => this.#callers.delete(caller))
     if (this.#draining || options.isDraining(caller)) caller.served.drain()
+  }
+
+  #serveMeshCaller(socket: TLSSocket, authentication: MeshAuthentication<C>): C | undefined {
+    const roots = authentication.rootsOf(socket)
+    if (roots === undefined) return undefined
+    const result = socket.authorized ? authenticatePeer(socket, roots) : untrusted
+    if (!result.ok) {
+      const { logger, direction } = this.#options
+      this.#countRefused(result.reason, socket)
+      logger.debug({ door: direction, reason: result.reason, remote: socket.remoteAddress }, 'caller refused')
+      return undefined
+    }
+    if (this.#nowMs() < result.tlsPeer.validUntilMs) return authentication.serve(socket, result.tlsPeer)
+    this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
+    return undefined
   }
 
   /**
@@ -228,7 +254,10 @@ export class TlsServer<C extends Caller> {
   #closeExpired(): void {
     if (this.#callers.size === 0) return sharedTimers.delete(this.#expiry)
     const now = this.#nowMs()
-    for (const { socket, tlsPeer, served } of this.#callers) if (now >= tlsPeer.validUntilMs) cutConnection(socket, served.isUnframed)
+    for (const { socket, tlsPeer, served, retireAtMs = Infinity } of this.#callers) {
+      if (now >= tlsPeer.validUntilMs) cutConnection(socket, served.isUnframed)
+      else if (now >= retireAtMs) retire(socket, served)
+    }
   }
 
   #nowMs(): number {

@@ -24,6 +24,8 @@ export interface ProxyIdentity {
   validBeforeMs: number
 }
 
+export type PresentedCertificate = Pick<ProxyIdentity, 'certPem' | 'keyPem' | 'generation'>
+
 /** Prefers AES-128: it has ten rounds instead of the fourteen of AES-256, which costs less CPU for long bodies. */
 const defaultCiphers = `TLS_AES_128_GCM_SHA256:${DEFAULT_CIPHERS}`
 const ciphersOfVersion3 = ['TLS_AES_128_GCM_SHA256', 'TLS_AES_256_GCM_SHA384', 'TLS_CHACHA20_POLY1305_SHA256']
@@ -32,7 +34,7 @@ const ciphersOfVersion3 = ['TLS_AES_128_GCM_SHA256', 'TLS_AES_256_GCM_SHA384', '
  * Options for both clients and servers. The handshake checks a chain against all `rootPems`; `authenticate` (peer-identity.ts) then
  * checks it against the roots of one trust domain.
  */
-export function contextOptions(identity: ProxyIdentity, rootPems: readonly string[], limits = noTlsLimits): SecureContextOptions {
+export function contextOptions(identity: PresentedCertificate, rootPems: readonly string[], limits = noTlsLimits): SecureContextOptions {
   return {
     cert: identity.certPem,
     key: identity.keyPem,
@@ -46,7 +48,7 @@ export function contextOptions(identity: ProxyIdentity, rootPems: readonly strin
 }
 
 /** Identifies the certificate and the roots of a context, so that an equal one is reused. */
-export function contextKey(identity: ProxyIdentity, rootPems: readonly string[]): string {
+export function contextKey(identity: PresentedCertificate, rootPems: readonly string[]): string {
   const hash = createHash('sha256').update(identity.generation)
   for (const pem of rootPems) hash.update('\0').update(pem)
   return hash.digest('hex')

@@ -16,8 +16,16 @@ export const callerHeader = 'x-isthmus-caller'
 export function xfccElement(by: string, tlsPeer: PeerIdentity): string {
   const presented = tlsPeer.chain.filter((certificate, i) => i === 0 || !isRoot(certificate))
   const pems = presented.map(certificate => encodePem(certificate.raw))
-  const hash = tlsPeer.chain[0]!.fingerprint256.replaceAll(':', '').toLowerCase()
-  return `By=${by};Hash=${hash};Cert="${pems[0]!}";Chain="${pems.join('')}";Subject="";URI=${tlsPeer.uri}`
+  return `By=${by};Hash=${hashOf(tlsPeer.chain[0]!)};Cert="${pems[0]!}";Chain="${pems.join('')}";Subject="";URI=${tlsPeer.uri}`
+}
+
+/** The element for a caller of a guest. It leaves out the certificate, whose names the partner chooses and an app could mistake for mesh identities. */
+export function guestXfccElement(by: string, leaf: X509Certificate, uri: string): string {
+  return `By=${by};Hash=${hashOf(leaf)};URI=${uri}`
+}
+
+function hashOf({ fingerprint256 }: X509Certificate): string {
+  return fingerprint256.replaceAll(':', '').toLowerCase()
 }
 
 /** A cross-signed root has another issuer and counts as an intermediate. */

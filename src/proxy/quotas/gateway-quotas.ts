@@ -21,6 +21,9 @@ const overshoot = 2
 /** How a TLS record of application data begins. */
 const dataRecord = Buffer.from([23, 3, 3])
 
+/** The members of a route that decide whose limits apply to a connection. */
+export type Party = Pick<GatewayRoute, 'scope' | 'peer'>
+
 export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   readonly unverified = new UnverifiedClients<Client>()
   /** The party that each of the others counts for. */
@@ -37,9 +40,9 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     this.#capacity = capacity
   }
 
-  update({ self, wan }: GatewayPlan): void {
+  update({ self, wan, guests }: GatewayPlan): void {
     this.#limits = self.peerLimits
-    this.#connections.peers = [...new Set([...wan.values()].map(partyOf))].filter(Boolean)
+    this.#connections.peers = [...new Set([...wan.values()].map(partyOf)), ...guests.keys()].filter(Boolean)
     this.#bandwidth = new Map()
     for (const peer of this.#connections.peers) {
       const rate = this.#limitOf(peer)?.bytesPerSecond
@@ -52,7 +55,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 
   /** False if the route's peer may have no more connections. `isAuthenticated`: it came over a reverse session of that peer. */
-  admit(route: GatewayRoute, client: Client, isAuthenticated: boolean): boolean {
+  admit(route: Party, client: Client, isAuthenticated: boolean): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
     if (!this.#hasRoom(peer, 1)) return false
@@ -62,7 +65,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 
   /** Counts an admitted connection until `forget`. False if it must be closed. */
-  verify(route: GatewayRoute, client: Client): boolean {
+  verify(route: Party, client: Client): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
     if (!this.#hasRoom(peer, overshoot)) return false
@@ -76,7 +79,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
    * Verifies a connection by what its TLS server sends. A handshake flight is one write that begins with a plaintext record. A later write is a session
    * ticket or a response, or else a rejection, after which the server closes.
    */
-  verifyBy(server: Pick<ByteStream, 'on'>, route: GatewayRoute, client: Client & { destroyed: boolean }, refuse: () => void): void {
+  verifyBy(server: Pick<ByteStream, 'on'>, route: Party, client: Client & { destroyed: boolean }, refuse: () => void): void {
     if (this.#verified.has(client)) return
     let isDecided = false
     server.on('data', bytes => {
@@ -102,7 +105,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 
   /** Follows later changes of the limit. An unverified connection is paced by itself. */
-  paceOf(route: GatewayRoute, client: Client): Pace {
+  paceOf(route: Party, client: Client): Pace {
     const peer = partyOf(route)
     let own: TokenBucket | undefined
     return (bytes, isFromLeft, nowMs) => {
@@ -139,6 +142,6 @@ function connectionsOf(peer: string): QuotaKey {
   return quotaKeyOf(`connections of ${peer}`)
 }
 
-function partyOf({ scope, peer }: GatewayRoute): string {
+function partyOf({ scope, peer }: Party): string {
   return scope === 'exported' ? peer : scope === 'server' ? unnamed : ''
 }

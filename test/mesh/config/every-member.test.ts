@@ -32,7 +32,7 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
   'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
   mesh: `transparentProxy.meshDestinationsOnly allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways hideTermsFromPeers
-    ${under('peerLimits', `peer ${rate} maxConcurrentRequests maxConnections bytesPerSecond`)}
+    guests.domain guests.certificate ${under('peerLimits', `peer ${rate} maxConcurrentRequests maxConnections bytesPerSecond`)}
     ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
   'exported-services': 'services.name services.consumers.peer services.consumers.partition',
   'imported-services': 'services.name services.callers services.hosts',

@@ -41,7 +41,7 @@ function partiesOf(cluster: AgentParts): Party[] {
   return partitionsOf(cluster).flatMap(({ tables: { partitionName }, peerings, roster }) => {
     const [where, flag] =
       partitionName === defaultPartition ? ['', ''] : [` of the partition ${partitionName}`, ` --partition ${partitionName}`]
-    const peers = peerings.list().value.filter(each => !hasEnded(each))
+    const peers = peerings.list().value.filter(each => !hasEnded(each) && !each.isGuest)
     const hosts = [...roster.list(), ...roster.absent()].filter(each => !each.isServer && !each.isForcedOut)
     return [
       ...peers.map(each => ({

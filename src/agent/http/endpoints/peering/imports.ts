@@ -15,7 +15,7 @@ import type { Route } from '../../route.ts'
 
 function rowsOf(tables: Tables): ImportRow[] {
   const entries = tables.configEntries('imported-services').value
-  const peers = new Set([...tables.peerings().value.filter(each => !hasEnded(each)), ...entries].map(each => each.name))
+  const peers = new Set([...tables.peerings().value.filter(each => !hasEnded(each) && !each.guest), ...entries].map(each => each.name))
   return [...peers].sort(compareText).flatMap(peer => rowsOfPeer(peer, entries, tables))
 }
 

@@ -32,7 +32,11 @@ async function offboard(call: Call): Promise<Reply> {
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.
   const Removed = [
     ...(peering && peering.state !== 'DELETING'
-      ? [`peering ${peer}${hasEnded(peering) ? '' : ', with its secrets and imported services'}`]
+      ? [
+          peering.guest
+            ? `guest ${peer}, with its callers`
+            : `peering ${peer}${hasEnded(peering) ? '' : ', with its secrets and imported services'}`,
+        ]
       : []),
     ...diffOf(await agent.configEntries.changeShares(compute, true)).map(line => line.slice('- '.length)),
     ...(hasCallers ? [`imported-services/${peer}: its callers`] : []),

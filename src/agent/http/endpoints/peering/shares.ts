@@ -31,6 +31,7 @@ import { changeView, type ChangeView } from '../../../catalog/change-view.ts'
 import {
   callerOf,
   demandHttp,
+  demandReachableByGuests,
   distinct,
   readShareRequest,
   shareNotes,
@@ -43,12 +44,13 @@ import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
+import { guestUrl } from '../../../catalog/guest-urls.ts'
 
 const resumeWarning =
   'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 const texts = { prefix: 'Request decode failed' }
 
-function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
+export function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
   const exports = tables.configEntry('exported-services', partition).value
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
   const importers = new Set(exports?.services.flatMap(each => each.consumers.map(({ peer }) => peer)))
@@ -109,6 +111,7 @@ async function put(call: Call): Promise<Reply> {
   const { dryRun, ttlMs, resume, ...request } = decodeBody(call.body, ShareRequest, texts)
   if (resume.length > 0) return resumeResources(call, resume, { ...request, dryRun })
   const { services, callers, members } = readShareRequest({ ...request, ttlMs })
+  demandReachableByGuests({ services, callers, members }, call.unfiltered)
   demandHttp({ ...request, services }, call.unfiltered)
   const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const hasExpiry = (service: string, caller: PeerCaller) =>
@@ -120,7 +123,10 @@ async function put(call: Call): Promise<Reply> {
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
       result.Warnings.push(`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)
-  return json({ ...result, Access: await reportAccess(call) })
+  const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
+    services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
+  )
+  return json({ ...result, ...(URLs.length > 0 && { URLs }), Access: await reportAccess(call) })
 }
 
 async function resumeResources(

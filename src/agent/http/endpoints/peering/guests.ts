@@ -1,0 +1,148 @@
+/** /v1/isthmus/guests: partners who call with client certificates. A guest is deleted like a peering, or offboarded with its shares. */
+import { MeshError } from '../../../../lib/errors.ts'
+import { hostPort } from '../../../../lib/net/address.ts'
+import { wanAddress } from '../../../../mesh/catalog/service.ts'
+import { Guest } from '../../../../mesh/peering/guest.ts'
+import { hasEnded, type StoredPeering } from '../../../../mesh/peering/peering.ts'
+import {
+  ConvertRequest,
+  guestsPath,
+  type ConvertResult,
+  type GuestList,
+  type GuestResult,
+  type GuestView,
+} from '../../../../wire/guests.ts'
+import type { ShareRow } from '../../../../wire/shares.ts'
+import { guestUrl } from '../../../catalog/guest-urls.ts'
+import { describeCertificate } from '../../../peering/guest-certificates.ts'
+import { reportAccess } from '../../access/report.ts'
+import { badRequest } from '../../errors.ts'
+import { permission, permissions } from '../../needs.ts'
+import { json, type Reply } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { rowsOf } from './shares.ts'
+
+const texts = { prefix: 'Request decode failed' }
+
+/** The shares that the caller may read, by peer. */
+function sharesByPeer(call: Call): Map<string, ShareRow[]> {
+  const byPeer = new Map<string, ShareRow[]>()
+  for (const row of rowsOf(call.agent.tables, call.partition)) byPeer.set(row.Peer, [...(byPeer.get(row.Peer) ?? []), row])
+  return byPeer
+}
+
+function viewOf({ name, guest, modifyIndex }: StoredPeering, shares: readonly ShareRow[] = [], call: Call): GuestView {
+  const exported = shares.filter(row => row.Exported).map(row => row.Service)
+  const services = exported.includes('*') ? [...call.agent.tables.services().value.keys()] : exported
+  const urls = services.map(service => [service, guestUrl(service, name, call.unfiltered)] as const)
+  return {
+    Name: name,
+    CAs: guest!.cas.map(describeCertificate),
+    Callers: guest!.callers.map(each => ({
+      Name: each.name,
+      Certificates: each.certificates.map(describeCertificate),
+      SubjectAltNames: each.subjectAltNames,
+    })),
+    IsConverting: guest!.isConverting === true,
+    URLs: Object.fromEntries(urls.flatMap(([service, url]) => (url ? [[service, url]] : []))),
+    ModifyIndex: modifyIndex,
+  }
+}
+
+function list(call: Call): Reply {
+  const tables = call.unfiltered
+  const { domain = '', certificate = '' } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
+  const asked = call.query.get('name').toLowerCase()
+  const guests = tables.peerings().value.filter(each => each.guest && !hasEnded(each) && (asked === '' || each.name === asked))
+  const shares = sharesByPeer(call)
+  const Gateways = [...new Set(tables.gateways().value.map(each => hostPort(wanAddress(each).address, wanAddress(each).port)))]
+  const Guests = guests.map(each => viewOf(each, shares.get(each.name), call))
+  return json({ Domain: domain, Certificate: certificate, Gateways, Guests } satisfies GuestList)
+}
+
+async function put(call: Call): Promise<Reply> {
+  const { agent, unfiltered: tables } = call
+  const name = call.params['name']!.toLowerCase()
+  const guest = decodeBody(call.body, Guest, texts)
+  const older = agent.configEntries.unawareServers
+  if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} do not know guests; update them first`)
+  const isNew = tables.peering(name).value === undefined
+  if (isNew && !tables.configEntry('mesh', 'mesh').value?.guests?.domain)
+    throw badRequest(
+      'guests need a domain, whose names you point to your mesh gateways. Set it with: isthmus guest configure --domain DOMAIN',
+    )
+  await agent.peerings.putGuest(name, guest, casOf(call))
+  const shares = sharesByPeer(call).get(name) ?? []
+  const inherited = isNew ? shares.filter(row => row.Exported).map(shareLine) : []
+  return json({
+    Guest: viewOf(tables.peering(name).value!, shares, call),
+    Warnings: inherited.map(line => `an earlier share with the name ${name} applies to this guest: ${line}`),
+    Access: await reportAccess(call, { concerned: { services: [], meshGateways: true } }),
+  } satisfies GuestResult)
+}
+
+function casOf({ query }: Call): number | undefined {
+  const text = query.get('cas')
+  if (text !== '' && !/^\d{1,15}$/.test(text)) throw badRequest('cas must be the ModifyIndex of the guest, or 0 for a new one')
+  return text === '' ? undefined : Number(text)
+}
+
+async function convert(call: Call): Promise<Reply> {
+  const name = call.params['name']!.toLowerCase()
+  const { acceptWildcards, serverExternalAddresses, dryRun } = decodeBody(call.body, ConvertRequest, texts)
+  if (!call.unfiltered.peering(name).value?.guest)
+    throw new MeshError('not-found', `there is no guest ${name}; "isthmus guest list" shows the names`)
+  const Shares = (sharesByPeer(call).get(name) ?? []).map(shareLine)
+  if (dryRun) return json({ Shares } satisfies ConvertResult)
+  // The peer names its own services, so a wildcard then admits callers that nobody here has registered.
+  const all = rowsOf(call.unfiltered, call.partition).filter(row => row.Peer === name)
+  const wildcards = all.filter(row => row.Access !== 'denied' && (row.Service === '*' || row.Caller === '*'))
+  if (wildcards.length > 0 && !acceptWildcards) {
+    const named = wildcards.map(shareLine).filter(line => Shares.includes(line))
+    throw badRequest(
+      `the peer would inherit shares with a wildcard (${named.join('; ')}). They then apply to every service of the peer, and to tcp services here. Narrow them, or confirm with --accept-wildcards`,
+    )
+  }
+  const request = { peerName: name, ...(serverExternalAddresses && { serverExternalAddresses }) }
+  return json({ Shares, PeeringToken: await call.agent.peerings.generateToken(request, { convertsGuest: true }) } satisfies ConvertResult)
+}
+
+function shareLine({ Service, Caller, Peer, Access, Limits, ExpiresAt }: ShareRow): string {
+  const terms = [Access, Limits, ExpiresAt && !Access.startsWith('expired') && `until ${ExpiresAt}`].filter(Boolean).join('; ')
+  return `${Service} for ${Caller ? `${Caller}@` : ''}${Peer} (${terms})`
+}
+
+export const guestRoutes: Route[] = [
+  {
+    method: 'GET',
+    path: guestsPath,
+    needs: permission('peering', 'read'),
+    takes: ['name'],
+    what: 'lists guests with their certificates and URLs',
+    handler: list,
+  },
+  {
+    method: 'PUT',
+    path: `${guestsPath}/:name`,
+    atLeader: true,
+    needs: permission('peering', 'write'),
+    takes: ['cas'],
+    body: Guest,
+    what: 'creates a guest, or replaces its CAs and callers',
+    handler: put,
+  },
+  {
+    method: 'POST',
+    path: `${guestsPath}/:name/convert`,
+    atLeader: true,
+    needs: permissions(() => [
+      { resource: 'peering', access: 'write' },
+      { resource: 'mesh', access: 'read' },
+    ]),
+    body: ConvertRequest,
+    what: 'generates the peering token with which a guest becomes a peer, and lists the shares that it inherits',
+    handler: convert,
+    plain: true,
+  },
+]

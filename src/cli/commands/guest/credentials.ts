@@ -1,0 +1,81 @@
+/** Applies the flags of `guest create` and `guest update` to the credentials of a guest. The agent validates the result. */
+import { X509Certificate } from 'node:crypto'
+import { decodeText } from '../../../lib/text/text-file.ts'
+import { certificateBlocks } from '../../../lib/tls/pem.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import type { GuestCertificate, GuestView } from '../../../wire/guests.ts'
+import { readValue, type AgentCall } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+
+export interface CredentialFlags {
+  caller?: string[]
+  ca?: string[]
+  remove?: string[]
+  removeCaller?: string[]
+}
+
+interface Credentials {
+  CAs: string[]
+  Callers: { Name: string; Certificates: string[]; SubjectAltNames: string[] }[]
+}
+
+/** Removals apply first. A removal that matches nothing is an error, so that a typing mistake does not look like a revocation. */
+export async function editedCredentials(
+  guest: Pick<GuestView, 'CAs' | 'Callers'>,
+  { flags, context }: AgentCall<CredentialFlags>,
+): Promise<Credentials> {
+  const removed = new Set((await Promise.all((flags.remove ?? []).map(each => credentialsIn(each, guest, context)))).flat())
+  const kept = (certificates: GuestCertificate[]) => certificates.filter(each => !removed.has(each.Fingerprint)).map(each => each.PEM)
+  const unknown = flags.removeCaller?.find(name => !guest.Callers.some(each => each.Name === name))
+  if (unknown !== undefined) throw new UserError(`There is no caller ${unknown}, so nothing was changed; "isthmus guest read" lists them`)
+  const Callers = guest.Callers.filter(each => !flags.removeCaller?.includes(each.Name)).map(each => ({
+    Name: each.Name,
+    Certificates: kept(each.Certificates),
+    SubjectAltNames: each.SubjectAltNames.filter(name => !removed.has(name)),
+  }))
+  for (const text of flags.caller ?? []) {
+    const [, Name, value] = /^([^=]+)=(.+)$/s.exec(text) ?? []
+    if (Name === undefined || value === undefined)
+      throw new UserError('Write --caller as NAME=@FILE, or with --ca as NAME=DNS-NAME or NAME=URI')
+    if (!Callers.some(each => each.Name === Name)) Callers.push({ Name, Certificates: [], SubjectAltNames: [] })
+    const caller = Callers.find(each => each.Name === Name)!
+    if (value.startsWith('@') || value === '-') caller.Certificates.push(await readPem(value, context))
+    else if (/\.(?:pem|crt|cer|der)$/i.test(value) && !value.includes('://'))
+      throw new UserError(`To pin that file, write: --caller ${Name}=@${value}`)
+    else caller.SubjectAltNames.push(value)
+  }
+  const added = await Promise.all((flags.ca ?? []).map(each => readPem(each === '-' ? each : each.replace(/^@?/, '@'), context)))
+  return {
+    CAs: [...kept(guest.CAs), ...added],
+    Callers: Callers.filter(each => each.Certificates.length + each.SubjectAltNames.length > 0),
+  }
+}
+
+/** Returns the fingerprints or the name that a value of `--remove` stands for. */
+async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Callers'>, context: CliContext): Promise<string[]> {
+  const certificates = [...guest.CAs, ...guest.Callers.flatMap(each => each.Certificates)]
+  const plain = (text: string) => text.replaceAll(/[:\s]/g, '').toLowerCase()
+  const blocks = value.startsWith('@') ? certificateBlocks(await readPem(value, context)).map(plain) : []
+  const found = [
+    ...certificates
+      .filter(each => plain(each.Fingerprint) === plain(value) || blocks.includes(plain(each.PEM)))
+      .map(each => each.Fingerprint),
+    ...guest.Callers.flatMap(each => each.SubjectAltNames).filter(name => name === value || name === value.toLowerCase()),
+  ]
+  if (found.length === 0)
+    throw new UserError(`The guest does not have ${value}, so nothing was changed; "isthmus guest read" lists what it has`)
+  return found
+}
+
+/** Also accepts a certificate in DER, as Java's keytool and Windows export it. */
+async function readPem(value: string, context: CliContext): Promise<string> {
+  const bytes = await readValue(value, context)
+  if (bytes[0] !== 0x30 || bytes[1] !== 0x82) return decodeText(bytes, value)
+  try {
+    return new X509Certificate(bytes).toString()
+  } catch {
+    throw new UserError(
+      `${value.slice(1)} is not a certificate in PEM or DER. If it is a PKCS #12 file, ask the partner for the certificate alone`,
+    )
+  }
+}

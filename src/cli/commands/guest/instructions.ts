@@ -1,0 +1,77 @@
+/** `isthmus guest instructions`: prints a text for the partner. It contains no secret, and also works before the guest exists. */
+import { isIP } from 'node:net'
+import { doing } from '../../../api-client/errors.ts'
+import { splitHostPort } from '../../../lib/net/address.ts'
+import { certificateBlocks } from '../../../lib/tls/pem.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { guestNamePattern } from '../../../mesh/names/guest-names.ts'
+import type { GuestList, GuestView } from '../../../wire/guests.ts'
+import { say, type AgentCall } from '../../command.ts'
+import { printNotes } from '../../known-names.ts'
+import { readGuests } from './settings.ts'
+
+export async function printInstructions({ client, context, args }: AgentCall): Promise<void> {
+  const name = args[0]!.toLowerCase()
+  if (!guestNamePattern.test(name)) throw new UserError(`${name} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
+  const settings = await readGuests(client, name)
+  if (settings.Domain === '') throw new UserError('Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
+  const guest = settings.Guests.find(each => each.Name === name)
+  const caller = guest?.Callers[0]?.Name ?? 'client'
+  const roots = settings.Certificate
+    ? undefined
+    : await doing('reading the CA', client.call('GET', '/v1/connect/ca/roots', { query: { pem: 'true' } }))
+  const caFile = roots && `${settings.Domain}-ca.pem`
+  const steps = [
+    certificateStep(name, caller, guest),
+    ...(roots
+      ? [
+          [
+            `Save our CA certificate. Trust it for these calls only.`,
+            `cat > ${caFile} <<'END'`,
+            ...certificateBlocks(String(roots.body)),
+            'END',
+          ],
+        ]
+      : []),
+    callStep(`curl --cert ${caller}.pem --key ${caller}.key${caFile ? ` --cacert ${caFile}` : ''}`, name, guest, settings),
+  ]
+  const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)
+  say(
+    context,
+    [`# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`, ...text].join('\n\n'),
+  )
+  if (guest === undefined) printNotes(context, [`there is no guest ${name} yet; create it when the partner has sent its certificate`])
+  else if (Object.keys(guest.URLs).length === 0) printNotes(context, [`nothing is shared with ${name} yet, so the text has no real URL`])
+}
+
+function certificateStep(name: string, caller: string, guest: GuestView | undefined): string[] {
+  const named = guest?.Callers.flatMap(each => each.SubjectAltNames) ?? []
+  if (named.length > 0)
+    return [
+      'Get a client certificate from your CA, with one of these subject alternative names and the usage clientAuth.',
+      ...named.map(each => `#      ${each}`),
+      `#    Put it into ${caller}.pem, followed by its intermediate certificates, and its key into ${caller}.key. You may renew it at any time.`,
+    ]
+  const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
+  const command = `${request} -addext extendedKeyUsage=clientAuth -keyout ${caller}.key -out ${caller}.pem`
+  if (guest === undefined) return [`Make a key and a certificate. Send us ${caller}.pem, and keep ${caller}.key secret.`, command]
+  // The command is a comment here, because it would overwrite the key that is registered.
+  return [
+    `We have registered your certificate; this text calls it ${caller}.pem, and its key ${caller}.key.`,
+    '#    To renew it, run this in another folder, send us the new .pem file, and switch once we have registered it:',
+    `#    ${command}`,
+  ]
+}
+
+function callStep(curl: string, name: string, guest: GuestView | undefined, { Domain, Gateways }: GuestList): string[] {
+  const gateway = splitHostPort(Gateways[0] ?? '')
+  const urls = Object.values(guest?.URLs ?? {})
+  if (urls.length === 0)
+    return ['Call a service once we have shared it.', `# ${curl} https://SERVICE--${name}.${Domain}:${gateway?.port ?? 8443}/`]
+  const host = gateway && (isIP(gateway.host) === 6 ? `[${gateway.host}]` : gateway.host)
+  return [
+    'Call the services. A refused call gets status 403 with the reason, and a call over your quota gets 429.',
+    ...urls.map(url => `${curl} ${url}/`),
+    ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ::${host}:${gateway.port}`] : []),
+  ]
+}

@@ -1,0 +1,104 @@
+/**
+ * Admits a request of a guest at a mesh gateway. From there on it is routed like a request of a peer (outbound/outbound-request.ts), and the sidecar of
+ * the service authorizes it by the caller in X-Forwarded-Client-Cert. An HTTP/1.1 connection has one object for all its requests, and HTTP/2 one for each.
+ */
+import type { Logger } from '../../../lib/log.ts'
+import { isHttp2 } from '../../../mesh/config/protocol.ts'
+import { noWebSockets, type Refused } from '../../http1/request-handler.ts'
+import { xfccHeader } from '../../identity/xfcc.ts'
+import { refuseUntranslatable } from '../../outbound/any-http.ts'
+import type { Admission, AdmittedHead, OutboundOptions } from '../../outbound/outbound-request.ts'
+import { noRouter, type Router } from '../../outbound/router.ts'
+import type { FailureLog } from '../../telemetry/failure-log.ts'
+import type { RequestTallies } from '../../telemetry/metrics.ts'
+
+export interface SharedService {
+  name: string
+  protocol: string
+  router: Router
+  requests: RequestTallies
+}
+
+/** The connection of a guest. Its server name has selected the service. */
+export interface GuestConnection {
+  readonly serverName: string
+  readonly address: string
+  /** Empty if the client was not identified. */
+  readonly xfcc: string
+  readonly unrouted: RequestTallies
+  readonly failures: FailureLog
+  readonly logger: Logger
+  /** Returns the service in the present plan, or the response that tells the guest why it is refused. */
+  service(): SharedService | Refused
+  /** False once the export is revoked. A service that only leaves the plan lets its requests finish. */
+  isExported(): boolean
+}
+
+/** Apps and proxies trust these headers. CGI and WSGI servers read `_` as `-`. */
+const trustedHeader = /^(?:x[-_](?:isthmus|envoy|forwarded)[-_]|x[-_]real[-_]ip$|forwarded$)/
+
+/** A client with a wildcard certificate may reuse a connection for another host. This status makes it open a new one. */
+const misdirected: Refused = {
+  ok: false,
+  status: 421,
+  body: 'isthmus: the Host header differs from the TLS server name\n',
+  reason: 'malformed-request',
+}
+
+export class GuestCall implements OutboundOptions, Admission {
+  name = ''
+  readonly entry = ''
+  readonly limits = undefined
+  requests: RequestTallies
+  readonly admission = this
+  readonly failures: FailureLog
+  readonly logger: Logger
+  readonly #connection: GuestConnection
+  #router = noRouter
+
+  constructor(connection: GuestConnection) {
+    this.#connection = connection
+    this.requests = connection.unrouted
+    this.failures = connection.failures
+    this.logger = connection.logger
+  }
+
+  router(): Router {
+    return this.#router
+  }
+
+  admit(head: AdmittedHead): Refused | undefined {
+    const connection = this.#connection
+    this.name = ''
+    this.requests = connection.unrouted
+    if (!isHost(head.host ?? head.authority ?? '', connection.serverName)) return misdirected
+    const service = connection.service()
+    if ('ok' in service) return service
+    this.name = service.name
+    this.requests = service.requests
+    this.#router = service.router
+    if (isHttp2(service.protocol) && head.upgrade?.toLowerCase() === 'websocket') return noWebSockets
+    const refused = refuseUntranslatable(head)
+    if (refused !== undefined) return refused
+    for (const name of head.headers.filter((each, i) => i % 2 === 0 && trustedHeader.test(each))) head.remove(name)
+    head.append(xfccHeader, connection.xfcc)
+    head.append('x-forwarded-for', connection.address)
+    head.append('x-forwarded-proto', 'https')
+    return undefined
+  }
+
+  editResponse(): void {}
+
+  stillAdmits(): boolean {
+    return this.#connection.isExported()
+  }
+
+  admitsUntilMs(): number {
+    return Infinity
+  }
+}
+
+/** HTTP/1.0 needs no Host. */
+function isHost(authority: string, serverName: string): boolean {
+  return authority === '' || authority.toLowerCase().replace(/\.?(?::\d*)?$/, '') === serverName
+}

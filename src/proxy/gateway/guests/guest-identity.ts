@@ -1,0 +1,101 @@
+/**
+ * Identifies the caller of a guest after its TLS handshake, which has proved that the client holds the key of its certificate. A pin is compared by
+ * fingerprint. A name counts only if OpenSSL has verified the chain against the guest's CAs, because `isTrustedChain` ignores name constraints, path
+ * lengths and critical extensions.
+ */
+import { generateKeyPairSync, type X509Certificate } from 'node:crypto'
+import type { TLSSocket } from 'node:tls'
+import { decode, encode, kindOf, membersOf, pem } from '../../../lib/tls/der.ts'
+import { peerLeaf } from '../../../lib/tls/peer-leaf.ts'
+import { isUriName } from '../../../mesh/peering/guest.ts'
+import type { GuestResource } from '../../../mesh/snapshot/snapshot.ts'
+import { readBundle } from '../../identity/peer-identity.ts'
+
+export interface GuestIdentity {
+  caller: string
+  leaf: X509Certificate
+  isPinned: boolean
+  validUntilMs: number
+}
+
+/** The client is told `cause`, so it must not reveal anything about other callers. It comes from a small set of texts. */
+export interface Unidentified {
+  cause: string
+  leaf: X509Certificate | undefined
+}
+
+const chainErrors: Readonly<Record<string, string>> = {
+  CERT_HAS_EXPIRED: 'the client certificate or its issuer has expired',
+  CERT_NOT_YET_VALID: 'the client certificate or its issuer is not valid yet',
+  INVALID_PURPOSE: 'the client certificate is not for client authentication (extended key usage clientAuth)',
+  UNABLE_TO_VERIFY_LEAF_SIGNATURE: 'the client certificate is not registered for this host, or its intermediate certificates were not sent',
+}
+
+export class GuestCredentials {
+  readonly cas: readonly X509Certificate[]
+  readonly #pins: readonly X509Certificate[]
+  /** Callers by the fingerprint of a pin, and by a name in the form of `subjectAltName`. */
+  readonly #callers = new Map<string, string>()
+
+  constructor({ cas, callers }: Pick<GuestResource, 'cas' | 'callers'>) {
+    this.cas = readBundle(cas)
+    this.#pins = callers.flatMap(each => readBundle(each.certificates))
+    for (const { name, certificates, subjectAltNames } of callers) {
+      for (const pin of readBundle(certificates)) this.#callers.set(pin.fingerprint256, name)
+      for (const each of subjectAltNames) this.#callers.set(`${isUriName(each) ? 'URI' : 'DNS'}:${each}`, name)
+    }
+  }
+
+  /**
+   * The trust anchors of the handshake. OpenSSL sends their names to the client, and Go and Java present only a certificate from one of those issuers,
+   * unless the list is empty. So pins need no anchor on their own, but beside a CA each needs one with the name of its issuer.
+   */
+  anchors(): string[] {
+    if (this.cas.length === 0) return []
+    const unlisted = this.#pins.filter(pin => !this.cas.some(ca => ca.subject === pin.issuer))
+    const byIssuer = new Map(unlisted.map(pin => [pin.issuer, pin]))
+    return [...this.cas.map(String), ...[...byIssuer.values()].flatMap(pin => issuerPlaceholder(pin) ?? [])]
+  }
+
+  /** False if one of the CAs among these earlier anchors was removed. */
+  hasCasOf(anchors: readonly string[]): boolean {
+    return readBundle(anchors).every(anchor => !anchor.ca || this.cas.some(each => each.fingerprint256 === anchor.fingerprint256))
+  }
+
+  identify(socket: TLSSocket, nowMs: number, leaf = peerLeaf(socket)): GuestIdentity | Unidentified {
+    const refused = (cause: string) => ({ cause, leaf })
+    if (leaf === undefined) return refused('no client certificate was presented')
+    const pinned = this.#callers.get(leaf.fingerprint256)
+    if (pinned === undefined && (this.cas.length === 0 || !socket.authorized)) {
+      const known = this.cas.length > 0 ? chainErrors[String(socket.authorizationError)] : undefined
+      return refused(known ?? 'the client certificate is not registered for this host')
+    }
+    const [caller, ...others] = pinned === undefined ? this.#callersNamedIn(leaf) : [pinned]
+    if (caller === undefined) return refused('no DNS name or URI in the client certificate is registered for this host')
+    if (others.length > 0) return refused('the client certificate has the names of several callers')
+    const caEndMs = pinned === undefined ? Math.max(...this.cas.map(each => Date.parse(each.validTo))) : Infinity
+    const validUntilMs = Math.min(Date.parse(leaf.validTo), caEndMs)
+    if (!(nowMs < validUntilMs)) return refused(`the certificate of ${caller} has expired`)
+    if (nowMs < Date.parse(leaf.validFrom)) return refused(`the certificate of ${caller} is not valid yet`)
+    return { caller, leaf, isPinned: pinned !== undefined, validUntilMs }
+  }
+
+  #callersNamedIn({ subjectAltName = '' }: X509Certificate): Set<string> {
+    // Node quotes and escapes a name that contains a comma, so such a name matches nothing.
+    const names = subjectAltName.split(', ').map(each => (each.startsWith('DNS:') ? `DNS:${each.slice(4).toLowerCase()}` : each))
+    return new Set(names.flatMap(each => (/^(?:DNS|URI):/.test(each) && this.#callers.get(each)) || []))
+  }
+}
+
+/** Returns a certificate whose subject is the issuer of `pin`. Its private key is discarded, so no chain can lead to it. */
+function issuerPlaceholder(pin: X509Certificate): string | undefined {
+  const certificate = decode(pin.raw)
+  const fields = membersOf(membersOf(certificate, 'sequence')?.[0], 'sequence')
+  if (!certificate || !fields) return undefined
+  // RFC 5280, 4.1: an optional version, then serial, signature, issuer, validity, subject and public key.
+  const issuer = kindOf(fields[0]) === '[0]' ? 3 : 2
+  const { publicKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
+  // Without extensions it is not a CA, which tells it from the guest's real ones.
+  fields.splice(issuer + 2, Infinity, fields[issuer]!, decode(publicKey.export({ type: 'spki', format: 'der' }))!)
+  return pem('CERTIFICATE', encode(certificate))
+}

@@ -1,0 +1,219 @@
+/**
+ * Terminates TLS at a mesh gateway for one guest, with a TLS context, connection pools and a CPU budget of its own. It authenticates, and the sidecar of
+ * the service authorizes. A client that is not identified gets one response with the cause, because a failed handshake would tell it nothing.
+ */
+import type { Socket } from 'node:net'
+import type { TLSSocket } from 'node:tls'
+import { logInternalError } from '../../../lib/internal-error.ts'
+import { wrappedStream } from '../../../lib/node-internals/handles.ts'
+import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
+import { guestCallerId, parseGuestHost } from '../../../mesh/names/guest-names.ts'
+import type { GatewayPlan } from '../../../mesh/plan/plan.ts'
+import type { GuestResource } from '../../../mesh/snapshot/snapshot.ts'
+import type { KeyPair } from '../../control/certificates.ts'
+import type { Refused } from '../../http1/request-handler.ts'
+import { defaultHttp2Limits } from '../../http2/limits.ts'
+import { presentedChain } from '../../identity/peer-chain.ts'
+import { isTrustedChain } from '../../identity/peer-identity.ts'
+import { normalizedServerName, TlsServer, type Accepted } from '../../identity/tls-server.ts'
+import type { ProxyIdentity } from '../../identity/tls.ts'
+import { guestXfccElement } from '../../identity/xfcc.ts'
+import { CpuBudget } from '../../io/cpu-budget.ts'
+import { cutConnection, retire } from '../../io/retire.ts'
+import { outsideLimits, serveAnyHttp } from '../../outbound/any-http.ts'
+import { Upstreams } from '../../outbound/upstreams.ts'
+import { FailureLog } from '../../telemetry/failure-log.ts'
+import type { TerminatorOptions } from '../terminator.ts'
+import { GuestCall, type GuestConnection, type SharedService } from './guest-call.ts'
+import { GuestCredentials, type GuestIdentity, type Unidentified } from './guest-identity.ts'
+
+export const guestConnectionLimits = {
+  /** A client that is not identified has this long to send a request and read the refusal. */
+  refusedMs: 5000,
+  /** A connection is drained this long before its certificate expires, so that the client moves to a renewed one without a failed call. */
+  drainBeforeExpiryMs: 30_000,
+}
+
+interface GuestCaller extends Accepted {
+  /** Undefined for a client that is refused. */
+  identity: GuestIdentity | undefined
+  trustDomain: string
+  /** The trust anchors with which its handshake began. */
+  anchors: readonly string[]
+}
+
+const nobody: GuestResource = { trustDomain: '', cas: [], callers: [] }
+
+export class GuestTerminator {
+  readonly #name: string
+  readonly #options: TerminatorOptions
+  readonly #tlsServer: TlsServer<GuestCaller>
+  readonly #failures: FailureLog
+  /** Refused clients must not use up the budget of the guest whose host name they dial. */
+  readonly #budgets: { identified: CpuBudget; refused: CpuBudget }
+  /** Created for the first identified caller. */
+  #upstreams: Upstreams | undefined
+  /** By the name in the host. It holds only exported services, and is cleared with each plan. */
+  readonly #services = new Map<string, SharedService>()
+  #plan: GatewayPlan
+  #identity: ProxyIdentity
+  #guest = nobody
+  #credentials = new GuestCredentials(nobody)
+  #presented: KeyPair | undefined
+
+  /** For a name that is not that of a guest, every client is refused in the same way as one with an unknown certificate. */
+  constructor(name: string, plan: GatewayPlan, identity: ProxyIdentity, refusedBudget: CpuBudget, options: TerminatorOptions) {
+    this.#name = name
+    this.#options = options
+    this.#plan = plan
+    this.#identity = identity
+    this.#failures = new FailureLog(options.logger)
+    this.#budgets = { identified: new CpuBudget(), refused: refusedBudget }
+    this.#tlsServer = new TlsServer<GuestCaller>({
+      direction: 'gateway',
+      earliestMs: options.earliestMs,
+      recorder: options.recorder,
+      metrics: options.metrics,
+      logger: options.logger,
+      alpn: offered => ['h2', 'http/1.1', 'http/1.0'].find(each => offered.includes(each)),
+      authenticateAndServe: (socket, nowMs, anchors) => this.#serve(socket, nowMs, anchors),
+      helloWasRead: true,
+      isDraining: () => this.#plan.self.draining,
+      internalError: error => logInternalError(options.logger, error, 'accepting a connection; it is closed'),
+    })
+    this.update(plan, identity)
+  }
+
+  /** Applies a new plan or leaf, and closes the connections and requests that it revokes. */
+  update(plan: GatewayPlan, identity: ProxyIdentity): void {
+    const before = this.#guest
+    if (plan.self.incomingTls !== this.#plan.self.incomingTls) this.#presented = undefined
+    this.#plan = plan
+    this.#identity = identity
+    this.#guest = plan.guests.get(this.#name) ?? nobody
+    this.#services.clear()
+    const releaseOld = this.#upstreams?.update(plan, identity)
+    if (this.#guest !== before) {
+      this.#credentials = new GuestCredentials(this.#guest)
+      this.#presented = undefined
+      for (const caller of this.#tlsServer.callers) this.#review(caller)
+    }
+    for (const { served } of this.#tlsServer.callers)
+      if (plan.self.draining) served.drain()
+      else served.reauthorize()
+    releaseOld?.()
+  }
+
+  /** Takes over a connection whose ClientHello was put back, and presents `pair` to it. */
+  accept(socket: Socket, pair: KeyPair): void {
+    if (pair !== this.#presented) {
+      const credentials = this.#credentials
+      const trust = { rootPemsOf: () => credentials.anchors() }
+      this.#tlsServer.setIdentity({ ...pair, generation: pair.certPem }, trust, this.#plan.self.incomingTls)
+      this.#presented = pair
+    }
+    this.#tlsServer.accept(socket)
+  }
+
+  /** Moves the callers to new connections, because only those can get a bandwidth limit. */
+  retireConnections(): void {
+    for (const { socket, served } of this.#tlsServer.callers) retire(socket, served)
+  }
+
+  drain(): void {
+    this.#tlsServer.drain()
+  }
+
+  close(): void {
+    this.#tlsServer.close()
+    this.#upstreams?.close()
+  }
+
+  #serve(socket: TLSSocket, nowMs: number, anchors: readonly string[]): GuestCaller | undefined {
+    const { recorder, metrics, logger, admit } = this.#options
+    const found = this.#credentials.identify(socket, nowMs)
+    const identity = 'caller' in found ? found : undefined
+    if (identity && admit?.(socket) === false) return undefined
+    const serverName = normalizedServerName(socket.servername)
+    const asked = parseGuestHost(serverName, this.#plan.self.guests?.domain ?? '')
+    // A second ClientHello may have another server name than the one that selected this guest.
+    if (identity && asked?.guest !== this.#name) return undefined
+    const service = asked?.service ?? ''
+    const peerUri = identity ? guestCallerId(this.#guest.trustDomain, identity.caller) : ''
+    // With a bandwidth limit, TLS runs over a stream in memory, which has the client's address.
+    const origin = (wrappedStream(socket) as Socket | undefined) ?? socket
+    const connection = recorder.connection('gateway', (identity && this.#plan.routable.get(service)) ?? '', origin, { peerUri, serverName })
+    const address = (origin.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
+    const refusal = 'cause' in found ? this.#refuseClient(found) : undefined
+    if ('cause' in found) connection.refused('guest-refused', describe(found))
+    const guestConnection: GuestConnection = {
+      serverName,
+      address,
+      xfcc: identity ? guestXfccElement(this.#identity.uri, identity.leaf, peerUri) : '',
+      unrouted: metrics.requests('gateway', ''),
+      failures: this.#failures,
+      logger,
+      service: () => refusal ?? this.#services.get(service) ?? this.#findService(service),
+      isExported: () => this.#isExported(service),
+    }
+    useSharedBuffer(socket)
+    this.#budgets[identity ? 'identified' : 'refused'].add(socket)
+    const client = { address, xfcc: undefined, isIsthmus: false, connection }
+    const served = serveAnyHttp(socket, () => new GuestCall(guestConnection), client, outsideLimits, logger)
+    const common = { socket, served, identity, anchors, trustDomain: this.#guest.trustDomain }
+    if (!identity) return { ...common, tlsPeer: { validUntilMs: nowMs + guestConnectionLimits.refusedMs } }
+    const caller = { ...common, tlsPeer: identity, retireAtMs: identity.validUntilMs - guestConnectionLimits.drainBeforeExpiryMs }
+    // A client can stall its handshake until after a CA was removed.
+    this.#review(caller)
+    return caller
+  }
+
+  #isExported(service: string): boolean {
+    const names = this.#plan.self.consumerExports?.[this.#name]?.names ?? []
+    return names.includes(service) || names.includes('*')
+  }
+
+  #findService(key: string): SharedService | Refused {
+    const plan = this.#plan
+    if (!this.#isExported(key)) return this.#refuse('the service is not shared with this guest, or its share has expired', 'share-ended')
+    const name = plan.routable.get(key)
+    if (name === undefined) return this.#refuse('the shared service does not exist, or does not speak HTTP', 'gateway-route-missing', 503)
+    if (this.#upstreams === undefined) {
+      this.#upstreams = new Upstreams(this.#options.metrics, defaultHttp2Limits)
+      this.#upstreams.update(plan, this.#identity)
+    }
+    const { protocol } = (plan.chains.get(name) ?? plan.upstreams.get(name)!).resource
+    const service = { name, protocol, router: this.#upstreams.router(name)!, requests: this.#options.metrics.requests('gateway', name) }
+    this.#services.set(key, service)
+    return service
+  }
+
+  #refuseClient(found: Unidentified): Refused {
+    this.#options.metrics.refused('gateway', found.leaf ? 'untrusted' : 'no-certificate').count += 1
+    return { ...this.#refuse(found.cause, 'guest-refused'), body: `isthmus: ${describe(found)}\n` }
+  }
+
+  /** Reports a refusal to the operator, and returns the response for the guest. */
+  #refuse(cause: string, reason: Refused['reason'], status = 403): Refused {
+    const who = this.#guest === nobody ? 'a client for an unknown guest' : `the guest ${this.#name}`
+    this.#failures.report('warn', '', `refused ${who}: ${cause}`)
+    return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
+  }
+
+  /** Closes a connection whose caller would no longer be identified as the same one. */
+  #review({ socket, served, identity, trustDomain, anchors }: GuestCaller): void {
+    // The client reconnects, and may be known by then.
+    if (identity === undefined) return retire(socket, served)
+    const now = this.#credentials.identify(socket, Date.now(), identity.leaf)
+    const isSame = trustDomain === this.#guest.trustDomain && 'caller' in now && now.caller === identity.caller
+    if (!isSame) return cutConnection(socket, served.isUnframed)
+    if (now.isPinned || this.#credentials.hasCasOf(anchors)) return
+    // The handshake does not say which CA verified the chain. If a remaining one has signed it, requests may finish before a new handshake checks the rest.
+    if (isTrustedChain(presentedChain(socket), this.#credentials.cas, Date.now())) retire(socket, served)
+    else cutConnection(socket, served.isUnframed)
+  }
+}
+
+function describe({ cause, leaf }: Unidentified): string {
+  return leaf ? `${cause} (SHA-256 ${leaf.fingerprint256})` : cause
+}

@@ -1,0 +1,57 @@
+/**
+ * Schedules the TLS handshakes of guests, which anyone on the internet can cause. One begins in each turn of the event loop, so open connections and
+ * peers are served in between. Source addresses take turns, so a flood delays mostly its own handshakes.
+ */
+import { isIPv6, type Socket } from 'node:net'
+import { addressBytes } from '../../../lib/net/address-bytes.ts'
+import { tlsServerLimits } from '../../identity/tls-server.ts'
+
+export class HandshakeQueue {
+  /** The source that is next comes first. No set is empty. */
+  readonly #bySource = new Map<string, Set<() => void>>()
+  #isScheduled = false
+
+  /** Calls `begin` in its turn. A connection that waits for longer than the time limit of a handshake is closed. */
+  add(socket: Socket, begin: () => void): void {
+    const source = sourceOf(socket.remoteAddress ?? '')
+    const waiting = this.#bySource.get(source) ?? new Set()
+    const timer = setTimeout(() => socket.destroy(), tlsServerLimits.handshakeMs).unref()
+    const leave = () => {
+      clearTimeout(timer)
+      socket.off('close', leave)
+      waiting.delete(start)
+      if (waiting.size === 0) this.#bySource.delete(source)
+    }
+    const start = () => {
+      leave()
+      if (!socket.destroyed) begin()
+    }
+    socket.once('close', leave)
+    this.#bySource.set(source, waiting.add(start))
+    this.#schedule()
+  }
+
+  #schedule(): void {
+    if (this.#isScheduled || this.#bySource.size === 0) return
+    this.#isScheduled = true
+    setImmediate(() => {
+      this.#isScheduled = false
+      this.#startNext()
+      this.#schedule()
+    })
+  }
+
+  #startNext(): void {
+    const [next] = this.#bySource
+    if (next === undefined) return
+    const [source, waiting] = next
+    this.#bySource.delete(source)
+    this.#bySource.set(source, waiting)
+    waiting.values().next().value!()
+  }
+}
+
+/** One IPv6 host usually has a whole /64 network. */
+function sourceOf(address: string): string {
+  return isIPv6(address) && !address.includes('.') ? addressBytes(address).toString('hex', 0, 8) : address
+}

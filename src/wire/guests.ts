@@ -1,0 +1,58 @@
+/** The bodies of /v1/isthmus/guests. The body of a PUT is a `Guest` (mesh/peering/guest.ts), with its members in upper camel case. */
+import * as z from 'zod'
+import type { AccessReport } from './access-report.ts'
+
+export const guestsPath = '/v1/isthmus/guests'
+
+export interface GuestCertificate {
+  PEM: string
+  /** SHA-256, as `openssl x509 -fingerprint -sha256` prints it. */
+  Fingerprint: string
+  Subject: string
+  /** RFC 3339. */
+  NotAfter: string
+}
+
+export interface GuestView {
+  Name: string
+  CAs: GuestCertificate[]
+  Callers: { Name: string; Certificates: GuestCertificate[]; SubjectAltNames: string[] }[]
+  /** A peering token was generated for it. The guest becomes a peer when that token is used. */
+  IsConverting: boolean
+  /** The services that it can call, by name. Empty for a token without `mesh:read`. */
+  URLs: Record<string, string>
+  ModifyIndex: number
+}
+
+/** The response to GET /v1/isthmus/guests. */
+export interface GuestList {
+  /** Empty until `Guests.Domain` is set in the mesh entry. */
+  Domain: string
+  /** The name of the `file-system-certificate` that gateways present. If empty, they present a certificate of the cluster's CA. */
+  Certificate: string
+  /** The WAN addresses of the mesh gateways, as `host:port`. */
+  Gateways: string[]
+  Guests: GuestView[]
+}
+
+/** The response to PUT /v1/isthmus/guests/NAME. */
+export interface GuestResult {
+  Guest: GuestView
+  Warnings: string[]
+  Access?: AccessReport | undefined
+}
+
+export const ConvertRequest = z.object({
+  /** Confirms the shares with `*` as their service or caller. */
+  acceptWildcards: z.boolean().optional(),
+  serverExternalAddresses: z.array(z.string()).optional(),
+  dryRun: z.boolean().optional(),
+})
+
+/** The response to POST /v1/isthmus/guests/NAME/convert. */
+export interface ConvertResult {
+  /** The shares that the peer inherits, one line each. */
+  Shares: string[]
+  /** Absent after a dry run. */
+  PeeringToken?: string
+}

@@ -1,0 +1,272 @@
+// Guests with real processes: who is identified, what the app sees, and what ends access.
+import { X509Certificate } from 'node:crypto'
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { Agent } from 'node:https'
+import { connect } from 'node:net'
+import { Duplex } from 'node:stream'
+import { text } from 'node:stream/consumers'
+import { connect as connectTls } from 'node:tls'
+import t from 'tap'
+import { oids } from '../../src/lib/tls/der.ts'
+import { externalSni } from '../../src/mesh/names/sni.ts'
+import { domain, startGuestScene } from '../support/guest-scene.ts'
+import { dayMs, issue, type Issued } from '../support/partner-pki.ts'
+import { until } from '../support/processes.ts'
+import { within } from '../support/until.ts'
+
+const scene = await startGuestScene()
+t.teardown(() => scene.stop())
+const { west, cli, must, call, hold, file } = scene
+const pin = (name: string, issued: Issued) => `--caller ${name}=@${file(issued.cert)}`
+const status = async (...args: Parameters<typeof call>) => (await call(...args)).status
+const why = async (caller: string) => JSON.parse((await cli(`why ${caller} api --format json`)).stdout)
+/** Like the certificate that `openssl req -x509` makes, it is a CA. */
+const billing = issue('billing', { isCa: true })
+
+await t.test('without a domain, the error gives the command that sets it', async t => {
+  const { code, stderr } = await cli(`guest create acme ${pin('billing', billing)}`)
+  t.equal(code, 1, 'the command fails')
+  t.match(stderr, /Set it with: isthmus guest configure --domain DOMAIN/, 'it names the next step')
+  t.match((await cli('guest configure --domain example')).stderr, /at least two labels/, 'a top-level domain is refused')
+})
+
+await t.test('a pinned caller reaches a shared service, which learns who called', async t => {
+  await must(`guest create acme --domain ${domain} ${pin('billing', billing)}`)
+  const { stdout } = await must('share api rpc --with billing@acme')
+  t.match(stdout, `URL: https://api--acme.${domain}:${scene.port}`, 'share prints the URL')
+  const forged = {
+    'x-forwarded-client-cert': 'By=x;URI=spiffe://forged',
+    x_forwarded_client_cert: 'forged',
+    'x-isthmus-caller': 'forged',
+    'x-forwarded-for': 'forged',
+    'x-envoy-internal': 'forged',
+  }
+  const response = await call('api--acme', billing, { headers: forged })
+  t.equal(response.status, 200, 'the first call after the command succeeds')
+  const seen = JSON.parse(response.body)
+  const hash = billing.fingerprint.replaceAll(':', '').toLowerCase()
+  const element = new RegExp(`^By=[^;]+;Hash=${hash};URI=spiffe://[\\w-]+\\.guest/ns/default/dc/guest/svc/billing,`)
+  t.match(seen['x-forwarded-client-cert'], element, 'the first element names the caller and the hash of its certificate')
+  t.notMatch(response.body, /forged/, 'no header that apps trust comes from the guest')
+  t.equal(seen['x-forwarded-for'], '127.0.0.1', 'the app gets the address that the gateway saw')
+})
+
+await t.test('either version of HTTP reaches either kind of service, and upgrades pass', async t => {
+  t.equal(await status('rpc--acme', billing), 200, 'HTTP/1.1 to an HTTP/2 service')
+  for (const label of ['api--acme', 'rpc--acme']) {
+    const session = scene.http2(label, billing)
+    t.equal((await once(session.request().resume(), 'response'))[0][':status'], 200, `HTTP/2 to ${label}`)
+    const [reused] = await once(session.request({ ':authority': `db--acme.${domain}` }).resume(), 'response')
+    t.equal(reused[':status'], 421, 'a connection is not reused for another host')
+    session.destroy()
+  }
+  const socket = connectTls(scene.tlsOptions('api--acme', billing))
+  socket.write(`GET /echo HTTP/1.1\r\nHost: api--acme.${domain}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n`)
+  t.match(String((await once(socket, 'data'))[0]), /^HTTP\/1.1 101/, 'the upgrade is accepted')
+  socket.write('ping')
+  t.equal(String((await once(socket, 'data'))[0]), 'ping', 'bytes pass after it')
+  socket.destroy()
+})
+
+await t.test('a refused client learns why, and so does the operator', async t => {
+  const other = issue('other')
+  await must(`guest create globex ${pin('billing', other)} ${pin('audit', issue('audit'))}`)
+  await must('share api --with billing@globex --path /v1')
+  const child = issue('billing', { issuer: billing })
+  const cases: [string, string, Issued | undefined, RegExp][] = [
+    ['no certificate', 'api--acme', undefined, /no client certificate was presented/],
+    ["another guest's certificate", 'api--acme', other, /not registered for this host \(SHA-256 /],
+    ['a child of the pinned certificate', 'api--acme', child, /not registered for this host/],
+    ['a guest that does not exist', 'api--nobody', billing, /not registered for this host/],
+    ['a service that is not shared', 'db--acme', billing, /not shared with this guest/],
+    ['a service that does not exist', 'nothing--acme', billing, /not shared with this guest/],
+    ['a path outside the share', 'api--globex', other, /does not include this path or method/],
+  ]
+  for (const [what, label, as, cause] of cases) t.match(await call(label, as), { status: 403, body: cause }, what)
+  const session = scene.http2('rpc--acme', other)
+  const [grpc] = await once(session.request({ ':method': 'POST', 'content-type': 'application/grpc' }).end().resume(), 'response')
+  t.match(grpc, { 'grpc-status': '7', 'grpc-message': /registered/ }, 'a gRPC client gets PERMISSION_DENIED with the cause')
+  await within('the refused connection is closed', once(session, 'close'))
+  t.match(scene.gateway.log(), /refused the guest acme: no client certificate was presented/, "the gateway's log names guest and cause")
+})
+
+await t.test("a guest's certificate opens neither a sidecar nor the name of a peer", async t => {
+  const { ID } = (await west.api('GET', '/v1/peering/acme')).json as { ID: string }
+  const { TrustDomain } = (await west.api('GET', '/v1/connect/ca/roots')).json as { TrustDomain: string }
+  const claiming = issue('billing', { issuer: billing, names: [`spiffe://${ID}.guest/ns/default/dc/guest/svc/billing`] })
+  const [{ ServicePort }] = (await west.api('GET', '/v1/catalog/connect/api')).json as [{ ServicePort: number }]
+  const outcome = (as: Issued, port: number, servername: string) => {
+    const socket = connectTls({ ...scene.tlsOptions('', as), port, servername, checkServerIdentity: () => undefined })
+    socket.write('GET / HTTP/1.0\r\n\r\n')
+    return text(socket).catch(() => '')
+  }
+  for (const as of [billing, claiming])
+    for (const port of [ServicePort, scene.port])
+      t.equal(await outcome(as, port, externalSni('api', 'acme', TrustDomain, 'default')), '', `no response at the port ${port}`)
+})
+
+await t.test('a tcp service is not shared with a guest, and a guest is no peer', async t => {
+  t.match((await cli('share db --with billing@acme')).stderr, /cannot share db with the guest acme: it is a tcp service/, 'tcp')
+  t.match((await cli('peering generate-token --name acme')).stderr, /acme is a guest; .*isthmus guest convert acme/, 'a token for its name')
+  await must('peering generate-token --name east')
+  t.match((await cli(`guest create east ${pin('billing', billing)}`)).stderr, /east is the name of a peer/, "a guest with a peer's name")
+})
+
+await t.test("callers are identified by the partner's CA and one exact name", async t => {
+  const root = issue('root', { isCa: true })
+  const issuer = issue('issuing', { isCa: true, issuer: root })
+  const named = (...names: string[]) => issue('leaf', { issuer, names })
+  const id = 'spiffe://initech.example/orders'
+  await must(`guest create initech --ca @${file(root.cert)} --caller orders=${id} --caller stock=stock.initech.example`)
+  await must(`guest create hooli --ca @${file(root.cert)} --caller orders=orders.hooli.example`)
+  await must('share api --with *@initech,*@hooli')
+  t.match((await call('api--initech', named(id))).body, /svc\/orders,/, 'a SPIFFE ID')
+  t.match((await call('api--initech', named('Stock.Initech.example'))).body, /svc\/stock,/, 'a DNS name, in any case')
+  const refused: [string, Issued][] = [
+    ['a longer URI', named(`${id}/x`)],
+    ['a wildcard', named('*.initech.example')],
+    ['the common name', issue('stock.initech.example', { issuer })],
+    ['a name that contains the separator of names', named('x, DNS:stock.initech.example')],
+    ['the names of two callers', named(id, 'stock.initech.example')],
+    ['a caller of another guest with the same CA', named('orders.hooli.example')],
+    ['another CA with the same name', issue('leaf', { issuer: issue('root', { isCa: true }), names: [id] })],
+    ['a certificate for servers only', issue('leaf', { issuer, names: [id], usages: [oids.serverAuth] })],
+  ]
+  for (const [what, as] of refused) t.equal(await status('api--initech', as), 403, `${what} is refused`)
+  t.equal(await status('api--acme', named(id)), 403, 'the CA authenticates nobody at another guest')
+
+  const pinned = issue('legacy', { isCa: true })
+  await must(`guest update initech ${pin('legacy', pinned)}`)
+  t.equal(await status('api--initech', pinned), 200, 'a pin works beside the CA')
+  t.equal(await status('api--initech', issue('leaf', { issuer: pinned, names: [id] })), 403, 'the pin cannot issue the names of others')
+
+  const next = issue('next root', { isCa: true })
+  await must(`guest update initech --ca @${file(next.cert)}`)
+  const [old, renewed] = [await hold('api--initech', named(id)), await hold('api--initech', issue('leaf', { issuer: next, names: [id] }))]
+  // This handshake begins with the old CA, and sends its certificate only after the CA is removed.
+  const raw = connect(scene.port, '127.0.0.1')
+  const stalled = await stalledHandshake(raw, named(id))
+  await must(`guest update initech --remove ${root.fingerprint}`)
+  t.equal(await within('the stream ends', old.ended), 'cut', 'removing a CA cuts the streams of its certificates')
+  t.notMatch(await stalled.finish(), /200 OK/, 'and a handshake that had begun with it')
+  scene.release()
+  t.equal(await renewed.ended, 'begun and ended', 'streams of the remaining CA finish')
+})
+
+/** Holds back the gateway's first flight, so that the client sends its certificate only in `finish`. */
+async function stalledHandshake(raw: ReturnType<typeof connect>, as: Issued) {
+  const inner = new Duplex({ read() {}, write: (chunk, _encoding, done) => void raw.write(chunk, done) })
+  const socket = connectTls({ ...scene.tlsOptions('api--initech', as), socket: inner })
+  raw.on('error', () => {})
+  await once(raw, 'readable')
+  return {
+    finish() {
+      raw.on('data', chunk => inner.push(chunk)).on('close', () => inner.push(null))
+      socket.write(`GET / HTTP/1.1\r\nHost: api--initech.${domain}\r\nConnection: close\r\n\r\n`)
+      return text(socket).catch(() => '')
+    },
+  }
+}
+
+await t.test('a pin is renewed without a failed call, and its removal cuts open streams', async t => {
+  const renewed = issue('billing')
+  const before = await hold('api--acme', billing)
+  await must(`guest update acme --caller billing=@${file(new X509Certificate(renewed.cert).raw)}`)
+  const after = await hold('api--acme', renewed)
+  t.equal(await status('api--acme', billing), 200, 'both certificates work in between')
+  t.match((await cli(`guest update acme --remove @${file(issue('x').cert)}`)).stderr, /nothing was changed/, 'a wrong removal fails')
+  await must(`guest update acme --remove @${file(billing.cert)}`)
+  t.equal(await within('the stream ends', before.ended), 'cut', 'the stream of the removed pin is cut')
+  t.equal(await status('api--acme', billing), 403, 'it is refused when the command returns')
+  scene.release()
+  t.equal(await after.ended, 'begun and ended', 'the stream of the new pin finishes')
+  const audit = (await must('audit --format json')).stdout
+  t.match(audit, renewed.fingerprint, 'the audit log has the fingerprint')
+  await must(`guest update acme ${pin('billing', billing)}`)
+})
+
+await t.test('a connection is drained before its certificate expires, and cut when it does', async t => {
+  const expiring = issue('brief', { notAfterMs: Date.now() + 12_000 })
+  await west.api('PUT', '/v1/isthmus/guests/brief', { Callers: [{ Name: 'job', Certificates: [expiring.cert] }] })
+  await west.api('PUT', '/v1/isthmus/shares', { Services: ['api'], Callers: ['job@brief'] })
+  const session = scene.http2('api--brief', expiring)
+  const drained = once(session, 'goaway')
+  const stream = await hold('api--brief', expiring)
+  await within('GOAWAY arrives', drained)
+  t.ok(Date.now() < Date.parse(new X509Certificate(expiring.cert).validTo), 'the client is asked to reconnect in time')
+  t.equal(await within('the stream ends', stream.ended), 'cut', 'the open stream is cut')
+  t.match(await call('api--brief', expiring), { status: 403, body: /the certificate of job has expired/ }, 'a new call learns why')
+  t.match(await why('job@brief'), { Code: 'certificate-expired' }, 'why names the certificate')
+  const stale = issue('old', { notBeforeMs: Date.now() - 2 * dayMs, notAfterMs: Date.now() - dayMs })
+  t.match((await cli(`guest update brief ${pin('old', stale)}`)).stderr, /expired at/, 'an expired pin is not added')
+  await must(`guest update brief ${pin('job', issue('next'))}`)
+})
+
+await t.test('quota, expiry and unshare apply as to a peer', async t => {
+  await must('share api --with billing@acme --rate 1/m --burst 2')
+  const agent = new Agent({ keepAlive: true })
+  t.teardown(() => agent.destroy())
+  const statuses = []
+  for (let i = 0; i < 3; i++) statuses.push(await status('api--acme', billing, { agent }))
+  t.strictSame(statuses, [200, 200, 429], 'the call over the quota gets 429')
+  await must('share api --with billing@acme --replace')
+  const stream = await hold('api--acme', billing)
+  t.match(await why('billing@acme'), { Verdict: 'allow' }, 'why allows the call')
+  t.match(await why('nobody@acme'), { Code: 'guest-refused' }, 'why knows the callers')
+  await must('unshare api --with billing@acme')
+  t.equal(await within('the stream ends', stream.ended), 'cut', 'unshare cuts an open stream')
+  t.equal(await status('api--acme', billing, { agent }), 403, 'and refuses the next request on an open connection')
+  t.match(await why('billing@acme'), { Code: 'not-exported' }, 'why refuses the call')
+  await must('share api --with billing@acme --for 2s')
+  await until('the share expires', async () => (await status('api--acme', billing, { agent })) === 403)
+  t.match((await call('api--acme', billing)).body, /expired/, 'the guest learns of the expiry')
+  await must('share api --with billing@acme --replace')
+})
+
+await t.test("clients that are refused do not use up a guest's connections", async t => {
+  for (const limits of ['--connections 1', '--connections 1 --bandwidth 10MB/s']) {
+    await must(`guest create limited ${pin('billing', billing)}`)
+    await must(`peering limit --name limited ${limits}`)
+    await must('share api --with billing@limited')
+    const agent = new Agent({ keepAlive: true })
+    await Promise.all([1, 2, 3].map(() => call('api--limited', undefined, { agent })))
+    const stream = await hold('api--limited', billing)
+    await t.rejects(call('api--limited', billing), /ECONNRESET|socket/, `${limits}: only the guest's own second connection is refused`)
+    await must('guest delete limited')
+    t.equal(await within('the stream ends', stream.ended), 'cut', 'deleting the guest cuts its streams')
+    agent.destroy()
+  }
+  t.notMatch((await must('share')).stdout, /limited/, 'and removes its shares')
+})
+
+await t.test('gateways present a certificate from files, and follow its renewal', async t => {
+  const [first, second] = [issue('public 1', { isCa: true }), issue('public 2', { isCa: true })]
+  const [leaf, renewed] = [first, second].map(issuer => issue('wildcard', { issuer, names: [`*.${domain}`] })) as [Issued, Issued]
+  const path = file(leaf.cert + leaf.key)
+  const stream = await hold('api--acme', billing)
+  await must(`guest configure --cert-file ${path} --key-file ${path}`)
+  await until('the file is presented', async () => (await status('api--acme', billing, { ca: first.cert })) === 200)
+  writeFileSync(path, renewed.cert + renewed.key)
+  await until('the renewed file is presented', async () => (await status('api--acme', billing, { ca: second.cert })) === 200)
+  scene.release()
+  t.equal(await stream.ended, 'begun and ended', 'an open stream outlasts both changes')
+  t.match(
+    (await cli('config delete --kind file-system-certificate --name guests')).stderr,
+    /Guests.Certificate/,
+    'the entry cannot be deleted',
+  )
+  await west.api('PUT', '/v1/config', { Kind: 'mesh' })
+  t.match((await must('guest configure')).stdout, domain, 'a mesh entry without Guests keeps the settings')
+  await west.cli('guest', 'configure', '--cert-file', '')
+  await until("the cluster's CA is used again", async () => (await status('api--acme', billing)) === 200)
+})
+
+await t.test('TLS sessions are not resumed', async t => {
+  const first = connectTls(scene.tlsOptions('api--acme', billing)).resume()
+  const [session] = await once(first, 'session')
+  const second = connectTls({ ...scene.tlsOptions('api--acme', billing), session })
+  await once(second, 'secureConnect')
+  t.notOk(second.isSessionReused(), 'the second handshake is a full one')
+  for (const each of [first, second]) each.destroy()
+})

@@ -61,6 +61,16 @@ await t.test('either version of HTTP reaches either kind of service, and upgrade
     t.equal(reused[':status'], 421, 'a connection is not reused for another host')
     session.destroy()
   }
+  t.equal(
+    await status('API--Acme', billing, { headers: { host: `api--ACME.${domain}.:443` } }),
+    200,
+    'case and port of the host do not matter',
+  )
+  t.equal(
+    await status('api--acme', billing, { headers: { host: `api--globex.${domain}` } }),
+    421,
+    "Host cannot select another guest's name",
+  )
   const socket = connectTls(scene.tlsOptions('api--acme', billing))
   socket.write(`GET /echo HTTP/1.1\r\nHost: api--acme.${domain}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n`)
   t.match(String((await once(socket, 'data'))[0]), /^HTTP\/1.1 101/, 'the upgrade is accepted')
@@ -135,6 +145,16 @@ await t.test("callers are identified by the partner's CA and one exact name", as
   ]
   for (const [what, as] of refused) t.equal(await status('api--initech', as), 403, `${what} is refused`)
   t.equal(await status('api--acme', named(id)), 403, 'the CA authenticates nobody at another guest')
+
+  const deep = issue('leaf', { issuer: issue('third', { isCa: true, issuer }), names: [id] })
+  t.equal(await status('api--initech', deep), 200, 'a chain may have several intermediates')
+  const alone = { ...deep, cert: new X509Certificate(deep.cert).toString() }
+  t.match((await call('api--initech', alone)).body, /intermediate certificates were not sent/, 'a client that omits them is told so')
+  await must(`guest create unit --ca @${file(issuer.cert)} --caller orders=${id}`)
+  await must('share api --with orders@unit')
+  const ofSibling = issue('leaf', { issuer: issue('sibling', { isCa: true, issuer: root }), names: [id] })
+  t.equal(await status('api--unit', named(id)), 200, 'an intermediate may be the CA')
+  t.equal(await status('api--unit', ofSibling), 403, 'its root and its siblings are then not trusted')
 
   const pinned = issue('legacy', { isCa: true })
   await must(`guest update initech ${pin('legacy', pinned)}`)

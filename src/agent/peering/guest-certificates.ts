@@ -18,9 +18,11 @@ const refused = (text: string) => new MeshError('bad-request', text)
 const descriptions = new LRUCache<string, GuestCertificate>({
   max: 16_384,
   memoMethod(pem) {
-    const { fingerprint256, subject = '', validTo } = new X509Certificate(pem)
+    const { fingerprint256, subject, validTo } = new X509Certificate(pem)
+    // Node returns undefined for an empty subject.
+    const Subject = (subject || '').replaceAll('\n', ', ')
     const NotAfter = new Date(validTo).toISOString().replace('.000', '')
-    return { PEM: pem, Fingerprint: fingerprint256, Subject: subject.replaceAll('\n', ', '), NotAfter }
+    return { PEM: pem, Fingerprint: fingerprint256, Subject, NotAfter }
   },
 })
 

@@ -22,8 +22,8 @@ interface RouteContext {
   /** Names of the upstreams and chains that requests may be routed to. */
   routableNames: ReadonlySet<string>
   memo: Memo
+  /** Returns the same object as in the previous compilation while the endpoints are unchanged. */
   endpoints(name: string): EndpointsPlan
-  endpointsVersion(name: string): string
 }
 
 interface Tables {
@@ -36,42 +36,24 @@ interface Tables {
 }
 
 export function compileRoutes(rows: readonly RouteRow[], context: RouteContext): Tables {
-  const { self, memo } = context
+  const { self } = context
   const problems: string[] = []
   const claims = new Map<string, number>()
-  const checked = rows.map(row => ({ row, fault: rowProblem(row.scope, row.value, context) }))
+  const checked = rows.map(row => ({ row, sni: row.value.sni.toLowerCase(), fault: rowProblem(row.scope, row.value, context) }))
   // A peer must not disable the route of another one by naming its server name.
-  for (const {
-    row: { value },
-    fault,
-  } of checked)
-    if (fault === undefined) claims.set(value.sni.toLowerCase(), (claims.get(value.sni.toLowerCase()) ?? 0) + 1)
+  for (const { sni, fault } of checked) if (fault === undefined) claims.set(sni, (claims.get(sni) ?? 0) + 1)
+  const routeOf = routeCompiler(context)
   const wan = new Map<string, GatewayRoute>()
   const lan = new Map<string, GatewayRoute>()
   const shared = new Map<string, GatewayRoute>()
-  for (const { row, fault } of checked) {
-    const { scope, version, value } = row
-    const sni = value.sni.toLowerCase()
+  for (const { row, sni, fault } of checked) {
+    const { scope, value } = row
     const problem = fault ?? (claims.get(sni)! > 1 ? 'claimed more than once' : undefined)
     if (problem !== undefined) {
       problems.push(`${scope} ${value.sni}: ${problem}: refused`)
       continue
     }
-    const route = memo.part(`${scope}/${sni}`, `${version}/${context.endpointsVersion(value.endpoints)}`, (): GatewayRoute => {
-      const { endpoints, picker } = context.endpoints(value.endpoints)
-      const { service, peer, partition, upstream, hasRequests } = value
-      return {
-        sni,
-        service,
-        peer,
-        scope,
-        endpoints,
-        picker,
-        ...(partition && { partition }),
-        ...(upstream === undefined ? {} : { upstream }),
-        ...(hasRequests && { hasRequests }),
-      }
-    })
+    const route = routeOf(row, sni)
     lan.set(sni, route)
     const isForPeers = scope === 'exported' || scope === 'server' || self.lanNamesOnWan
     if (isForPeers) wan.set(sni, route)
@@ -79,6 +61,30 @@ export function compileRoutes(rows: readonly RouteRow[], context: RouteContext):
     if (isForPeers || (isToPeer && context.passesTo(value.peer))) shared.set(sni, route)
   }
   return hasOwnLan(self) ? { wan, lan, shared, problems } : { wan: shared, lan: shared, shared, problems }
+}
+
+/** The returned function reuses the route of the previous compilation if its row and its endpoints are unchanged. */
+function routeCompiler(context: RouteContext): (row: RouteRow, sni: string) => GatewayRoute {
+  type Compiled = Map<string, { version: string; route: GatewayRoute }>
+  const previous = context.memo.previous('routes') as Compiled | undefined
+  const compiled = context.memo.store<Compiled>('routes', new Map())
+  const targets = new Map<string, EndpointsPlan>()
+  return ({ scope, version, value }, sni) => {
+    if (!targets.has(value.endpoints)) targets.set(value.endpoints, context.endpoints(value.endpoints))
+    const { endpoints, picker } = targets.get(value.endpoints)!
+    let known = previous?.get(value.sni)
+    if (known?.version !== version || known.route.scope !== scope || known.route.picker !== picker) {
+      const { service, peer, partition, upstream, hasRequests } = value
+      const optional = {
+        ...(partition && { partition }),
+        ...(upstream === undefined ? {} : { upstream }),
+        ...(hasRequests && { hasRequests }),
+      }
+      known = { version, route: { sni, service, peer, scope, endpoints, picker, ...optional } }
+    }
+    compiled.set(value.sni, known)
+    return known.route
+  }
 }
 
 function hasOwnLan({ listen, wan }: Self): boolean {

@@ -21,9 +21,13 @@ export class Memo {
     return part
   }
 
-  /** Like `part`, for one that each compilation derives from the previous one. */
-  next<T>(key: string, build: (before: T | undefined) => T): T {
-    const part = build(this.#before?.get(key)?.part as T | undefined)
+  /** What the previous compilation has passed to `store`. */
+  previous(key: string): unknown {
+    return this.#before?.get(key)?.part
+  }
+
+  /** For a part without a version, which each compilation derives from the previous one. */
+  store<T>(key: string, part: T): T {
     this.#parts.set(key, { version: '', part })
     return part
   }

@@ -244,6 +244,11 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
 /** A proxy may have thousands of resources of these kinds. Only the changed ones are compiled. */
 const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots', 'guest'])
 
+interface OfferedRoots {
+  plan: RootsPlan
+  isWellFormed: boolean
+}
+
 class Compiler {
   readonly #resources: Resources
   /** The resources that are not of `patchedKinds`. */
@@ -254,7 +259,7 @@ class Compiler {
   readonly #memo: Memo
   readonly #problems: string[] = []
   /** By the name of their resource, including refused ones. */
-  readonly #offeredRoots: ReadonlyMap<string, { plan: RootsPlan; isWellFormed: boolean }>
+  readonly #offeredRoots: ReadonlyMap<string, OfferedRoots>
 
   constructor(resources: Resources, self: Self, previous: Plan | undefined) {
     this.#resources = resources
@@ -263,9 +268,9 @@ class Compiler {
     this.#changed = changedResources(this.#previous?.resources, resources)
     this.#self = self
     this.#memo = new Memo(previous?.memo)
-    this.#offeredRoots = this.#memo.next('roots', before =>
-      patched(this.#previous && before, this.#changedNames('roots'), name => compileRoots(valueOf(resources, 'roots', name))),
-    )
+    const before = this.#previous && (this.#memo.previous('roots') as Map<string, OfferedRoots> | undefined)
+    const offered = patched(before, this.#changedNames('roots'), name => compileRoots(valueOf(resources, 'roots', name)))
+    this.#offeredRoots = this.#memo.store('roots', offered)
     for (const { service, owner } of self.unreachable ?? []) {
       this.#problems.push(`service ${service}: unreachable, because ${owner} was registered first and differs only in case; rename one`)
     }
@@ -323,7 +328,6 @@ class Compiler {
       routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
       memo: this.#memo,
       endpoints: name => this.#endpoints(name),
-      endpointsVersion: name => this.#version('endpoints', name),
     })
     this.#problems.push(...problems)
     const lists = [...this.#resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? [each.value.endpoints] : []))
@@ -486,7 +490,7 @@ class Compiler {
   }
 }
 
-function compileRoots(found: Found<'roots'> | undefined): { plan: RootsPlan; isWellFormed: boolean } | undefined {
+function compileRoots(found: Found<'roots'> | undefined): OfferedRoots | undefined {
   if (found === undefined) return undefined
   const { name, version, value } = found
   const { trustDomain, pems } = value

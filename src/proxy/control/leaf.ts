@@ -42,6 +42,8 @@ export class Leaf {
   readonly #abort = new AbortController()
   #identity: ProxyIdentity | undefined
   #uri = ''
+  /** The certificates of `#identity`. Each plan checks them, and parsing costs more than the rest of a small change. */
+  #chain: readonly X509Certificate[] = []
   #roots: readonly string[] = []
   #dnsNames: readonly string[] = []
   /** The next scheduled request, and when it is due (monotonic). */
@@ -125,7 +127,7 @@ export class Leaf {
   #isUsable(): boolean {
     const identity = this.#identity
     if (identity === undefined || identity.uri !== this.#uri) return false
-    const chain = readBundle([identity.certPem])
+    const chain = this.#chain
     const named = chain[0]?.subjectAltName?.split(', ') ?? []
     if (this.#dnsNames.some(name => !named.includes(`DNS:${name}`))) return false
     return isTrustedChain(chain, readBundle(this.#roots), this.#clock.nowMs())
@@ -212,6 +214,7 @@ export class Leaf {
   #apply(identity: ProxyIdentity, receivedMs?: number): void {
     if (this.#abort.signal.aborted) return
     this.#identity = identity
+    this.#chain = readBundle([identity.certPem])
     this.#renewalWanted = false
     this.#renewAtMs = renewalTime(identity, 0.6 + 0.3 * this.#random(), receivedMs)
     this.#watchUntil(identity, this.#renewAtMs)

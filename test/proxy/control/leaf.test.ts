@@ -1,5 +1,6 @@
 // When a proxy renews its leaf: in the middle of its life, soon after the roots changed, at once when its chain no longer holds; and
 // that it keeps the one it has while the agent does not sign. Time is a fake clock; the CA is the agent's own.
+import { X509Certificate } from 'node:crypto'
 import t from 'tap'
 import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
@@ -210,4 +211,15 @@ t.test("where the agent's clock is 61 minutes ahead, the first leaf is kept unti
   t.match([taken.length, leaf.problem], [1, /^is not valid before/])
   for (let i = 0; i < 5; i += 1) await pass(15_000)
   t.equal(leaf.problem, undefined)
+})
+
+t.test('a plan with the same roots does not verify the certificate again', async t => {
+  const { leaf, taken, uri, roots, pass } = await scene(t, 0.5)
+  leaf.setIdentity(uri, roots())
+  await pass(1)
+  await eventually(() => taken.length === 1)
+  leaf.setIdentity(uri, roots())
+  const verifications = t.capture(X509Certificate.prototype, 'verify', () => true)
+  leaf.setIdentity(uri, roots())
+  t.equal(verifications.calls.length, 0, 'signatures that were verified')
 })

@@ -5,6 +5,7 @@ import { findEnvoy, versionOf, which } from '../machine/programs.ts'
 import { startAppsWithMesh, startAppsWithProxies, startPlainApps } from './pairs/apps.ts'
 import { startHaproxyEdge, startIsthmusEdge, startNginxEdge } from './pairs/edge.ts'
 import { startEnvoyPair, startEnvoysWithGateway } from './pairs/envoy.ts'
+import { startIsthmusForGuest, startNginxForGuest } from './pairs/guests.ts'
 import { startHaproxyPair } from './pairs/haproxy.ts'
 import { startIsthmusPair, thisBuild, type Build } from './pairs/isthmus.ts'
 import { startNginxPair } from './pairs/nginx.ts'
@@ -62,6 +63,7 @@ export function fieldOf(hop: Hop, wish: Wish): Field {
   const field = new FieldOf(wish)
   if (hop === 'gateway') gateways(field, wish)
   else if (hop === 'edge') edges(field, wish)
+  else if (hop === 'guest') forGuest(field, wish)
   else if (hop === 'nat') twoGateways(field, wish)
   else if (hop === 'peer-tcp') fromPeer(field, wish)
   else if (hop === 'app') apps(field, wish)
@@ -184,6 +186,14 @@ function edges(field: FieldOf, wish: Wish): void {
   field.other('haproxy', nginx && which('haproxy'), 'install haproxy and nginx', (haproxy, ground) =>
     startHaproxyEdge(haproxy, nginx!, ground),
   )
+}
+
+function forGuest(field: FieldOf, wish: Wish): void {
+  const nginx = which('nginx')
+  if (nginx === undefined) return void field.absent.push({ name: 'guest', reason: 'install nginx, which presents the client certificate' })
+  for (const { name, version, build } of builds(wish))
+    field.contenders.push({ name, version, ours: true, start: ground => startIsthmusForGuest(build, nginx, ground) })
+  field.other('nginx', nginx, '', startNginxForGuest)
 }
 
 /** nginx sends and receives the traffic, HAProxy is the gateway to compare with. */

@@ -31,11 +31,11 @@ export interface Pair {
 }
 
 /** A pair of two started processes. */
-export function pairOf(port: number, outbound: Running, inbound: Running): Pair {
+export function pairOf(port: number, outbound: Running, inbound: Running, role: 'outbound' | 'gateway' = 'outbound'): Pair {
   return {
     port,
     processes: [
-      { role: 'outbound', pid: outbound.child.pid! },
+      { role, pid: outbound.child.pid! },
       { role: 'inbound', pid: inbound.child.pid! },
     ],
     async stop() {

@@ -4,7 +4,7 @@ import { loadGrpc, loadHttp, loadHttps, type Loaded } from './load.ts'
 import { loadFromApp } from './pairs/apps.ts'
 import { loadPostgres } from './postgres.ts'
 
-export const hops = ['http', 'grpc', 'tcp', 'peer-tcp', 'postgres', 'gateway', 'edge', 'nat', 'app'] as const
+export const hops = ['http', 'grpc', 'tcp', 'peer-tcp', 'postgres', 'gateway', 'edge', 'guest', 'nat', 'app'] as const
 export type Hop = (typeof hops)[number]
 
 export interface Scenario {
@@ -97,6 +97,8 @@ export const scenarios: readonly Scenario[] = [
   body('gateway-download', 'GET of 1 MiB through a gateway', '/large', 16, undefined, 'gateway'),
   edge('HTTP/1.1'),
   edge('HTTP/2'),
+  get(64, 'guest'),
+  connect('guest-connect', 16, 'guest'),
   get(64, 'nat'),
   body('nat-download', 'GET of 1 MiB through two gateways', '/large', 16, undefined, 'nat'),
   ...[1, 8, 64].map(connections => app(connections)),

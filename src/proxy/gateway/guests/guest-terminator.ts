@@ -60,6 +60,8 @@ export class GuestTerminator {
   #guest = nobody
   #credentials = new GuestCredentials(nobody)
   #presented: KeyPair | undefined
+  /** Includes the connections whose handshake is in progress. */
+  #connections = 0
 
   /** For a name that is not that of a guest, every client is refused in the same way as one with an unknown certificate. */
   constructor(name: string, plan: GatewayPlan, identity: ProxyIdentity, refusedBudget: CpuBudget, options: TerminatorOptions) {
@@ -82,6 +84,10 @@ export class GuestTerminator {
       internalError: error => logInternalError(options.logger, error, 'accepting a connection; it is closed'),
     })
     this.update(plan, identity)
+  }
+
+  get isIdle(): boolean {
+    return this.#connections === 0
   }
 
   /** Applies a new plan or leaf, and closes the connections and requests that it revokes. */
@@ -112,6 +118,8 @@ export class GuestTerminator {
       this.#tlsServer.setIdentity({ ...pair, generation: pair.certPem }, trust, this.#plan.self.incomingTls)
       this.#presented = pair
     }
+    this.#connections += 1
+    socket.once('close', () => (this.#connections -= 1))
     this.#tlsServer.accept(socket)
   }
 

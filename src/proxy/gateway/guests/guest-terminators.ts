@@ -38,12 +38,14 @@ export class GuestTerminators {
     return asked && (guests.has(asked.guest) ? asked.guest : unknownGuest)
   }
 
+  /** Closes the terminators without a connection, so that a change costs nothing for guests that are not connected. */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     const before = this.#plan
     this.#plan = plan
     this.#identity = identity
     for (const [guest, terminator] of this.#byGuest) {
-      if (identity === undefined || plan.self.guests === undefined || (guest !== unknownGuest && !plan.guests.has(guest))) {
+      const isDeleted = guest !== unknownGuest && !plan.guests.has(guest)
+      if (terminator.isIdle || isDeleted || identity === undefined || plan.self.guests === undefined) {
         terminator.close()
         this.#byGuest.delete(guest)
         continue

@@ -27,7 +27,7 @@ export class BodyReader {
   to = 0
   /** The message is complete. */
   done = true
-  /** Trailers and final blank line, if they are not part of the forwarded bytes. */
+  /** Trailer lines and the final blank line, if they are not part of the forwarded bytes. */
   trailer = ''
   private kind: Framing = 'none'
   private keepFraming = true
@@ -41,7 +41,7 @@ export class BodyReader {
   /** The trailers are being parsed. */
   private collecting = false
   private readonly limits: Http1Limits
-  /** Responses may have spaces after a chunk size. They are dropped like extensions. */
+  /** True for the body of a response, which may have spaces after a chunk size. The spaces are dropped like chunk extensions. */
   private readonly isResponse: boolean
 
   constructor(limits: Http1Limits, isResponse = false) {
@@ -62,14 +62,14 @@ export class BodyReader {
     this.size = this.digits = this.extensionBytes = 0
   }
 
-  /** What must be written after the body. */
+  /** Trailer text that the caller must write after the body; empty if there is none. */
   get trailerToSend(): string {
     return this.kind === 'chunked' && this.keepFraming ? this.trailer : ''
   }
 
   /**
-   * Reads body bytes from `at`. Returns the position after them, or a refusal. After each call, forward the bytes from `from` to `to`,
-   * and call again unless `done` or at `end`.
+   * Reads body bytes from `at`. Returns the position after them, or a negative refusal code (refusals.ts). After each call, forward the
+   * bytes from `from` to `to`, and call again unless `done` or at `end`.
    */
   read(buffer: Buffer, at: number, end: number): number {
     if (this.kind === 'length') {
@@ -173,7 +173,7 @@ export class BodyReader {
     }
   }
 
-  /** Parses the end after the last chunk. Usually this is only a blank line, which is forwarded as received. */
+  /** Parses the trailer section after the last chunk. Usually it is only a blank line, which is forwarded as received. */
   private ending(buffer: Buffer, at: number, end: number): number {
     if (!this.collecting && buffer[at] === CR && at + 1 < end && buffer[at + 1] === LF) {
       this.done = true

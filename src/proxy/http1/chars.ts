@@ -71,7 +71,7 @@ export function valueIs(buffer: Buffer, from: number, to: number, value: string)
 
 /**
  * Returns the first position from `start` with a byte that is not allowed in a field value, or `stop`. Values are most of a head, so four
- * bytes are checked at a time as long as all are printable ASCII. This takes a third of the time of a table.
+ * bytes are checked at a time as long as all are printable ASCII. This takes a third of the time of a table lookup for each byte.
  */
 export function valueEnd(buffer: Buffer, start: number, stop: number): number {
   const last = stop - 4

@@ -56,7 +56,10 @@ const disconnected = 5
 
 /** Most empty lines accepted before a request line (RFC 9112 2.2). */
 const maxEmptyLines = 4
-/** So few bytes leave the send buffer at once, where a reset could not discard them. */
+/**
+ * A connection that has written fewer bytes than this may close without lingering: they leave the send buffer at once, so a reset cannot
+ * discard them.
+ */
 const unlingeredBytes = 8 * 1024
 
 class Connection implements HttpConnection, ExchangeOwner, Watched {
@@ -68,11 +71,11 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   private readonly exchange: Exchange
   private readonly pending = new GrowingBuffer()
   private phase = idle
-  /** Data received too early. Part of the current request while its upstream is being connected, or of the next one. */
+  /** Client data that cannot be handled yet: the body of the current request while its upstream is being connected, or the next request. */
   private heldData: Buffer | undefined
   private clientPaused = false
   private consuming = false
-  /** The next request is held until its handler is prepared. */
+  /** The next request waits for the promise that the handler's `prepare` returned. */
   private preparing = false
   private tunnel: UpgradeTunnel | undefined
   /** When the current phase times out; 0 means never. */
@@ -81,7 +84,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   private movedAt = 0
   private lingered = 0
   private lingerEndsMs = 0
-  /** The client has ended its half, and may wait for its responses. */
+  /** The client has half-closed the connection, and may still be waiting for its responses. */
   private halfClosed = false
   private closesWhenIdle = false
   /** Start of the head in `pending`, and the number of empty lines before it. */
@@ -106,7 +109,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     stream.on('close', () => this.closed())
   }
 
-  /** `disconnected` includes a stream that was handed over after CONNECT. */
+  /**
+   * True if the client could mistake a normal close for the end of the data. The phase `disconnected` counts because it includes a stream
+   * that was handed over after CONNECT.
+   */
   get isUnframed(): boolean {
     return this.phase === tunnelling || this.phase === disconnected || this.exchange.isResponseUnframed
   }
@@ -128,7 +134,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
 
   reauthorize(): void {
     if (this.tunnel === undefined && this.phase !== exchanging) return
-    // Read before authorizing, so that a token that expires in between is noticed.
+    // Read the expiry before authorizing, so that a token that expires in between is noticed.
     this.exchange.allowedUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
     if (this.stillAllowed()) return
     if (this.tunnel === undefined) this.exchange.deny()
@@ -308,7 +314,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     else if (this.stream.isPaused()) this.stream.resume()
   }
 
-  /** The client has announced its last request and sent nothing after its head, and the system has the whole response. */
+  /**
+   * True if the connection can close at once: the client has announced its last request and sent nothing after its head, and the whole
+   * response was written to the kernel.
+   */
   private get needsNoLinger(): boolean {
     const { stream } = this
     const { keepAlive, framing } = this.exchange.request
@@ -377,7 +386,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     }
   }
 
-  /** The client has ended its half. It may still read (RFC 9112 9.6), so each complete request gets its response. */
+  /** Handles a half-close by the client. The client may still read (RFC 9112 9.6), so each complete request gets its response. */
   private ended(): void {
     if (this.phase === tunnelling) return this.tunnel!.clientEnd()
     if (this.phase !== exchanging && this.heldData === undefined) return this.linger()
@@ -386,7 +395,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     else if (this.phase === exchanging && this.exchange.hasWaited) this.exchange.probeClient()
   }
 
-  /** For a half-closed client: it is known to be gone, or its request can never be completed. */
+  /** True if a half-closed client is known to be gone, or if its request can never be completed. */
   private get isAbandoned(): boolean {
     return this.stream.isPeerClosed === true || (!this.exchange.hasWholeRequest && this.heldData === undefined)
   }
@@ -395,7 +404,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (this.phase === disconnected) return
     const { tunnel } = this
     if (tunnel?.isEnding === true) {
-      // A stream closes once both halves have ended. The tunnel closes when the upstream has taken the last bytes.
+      // A stream closes once both halves have ended. The tunnel closes when the upstream has accepted the last bytes.
       this.deadline = this.nowMs() + this.limits.lingerTotalMs
       return
     }
@@ -426,7 +435,8 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     } else if (isIdle) this.exchange.timeout()
     else if (this.halfClosed && this.isAbandoned) this.stream.destroy()
     else {
-      // Only after a quiet tick, so that a prompt response arrives in one piece.
+      // Probe only after a timer tick without traffic: the probe sends the first byte early, and a prompt response should arrive in one
+      // piece.
       if (this.halfClosed && nowMs > this.movedAt) this.exchange.probeClient()
       this.exchange.retryIfStranded()
     }

@@ -1,8 +1,8 @@
 /**
  * Forwards one request and its response. The object is reused for all requests of a connection. The upstream stream is released for reuse
  * only if both messages ended completely and nothing followed them. The client gets exactly one final response, or its connection is
- * aborted so that an incomplete response cannot look complete. A stream that has carried a connection login (NTLM, Negotiate) is never
- * released: it stays private to this client, and ends with its connection.
+ * aborted so that an incomplete response cannot look complete. A stream that has carried connection-based authentication (NTLM, Negotiate)
+ * is never released: it stays private to this client, and ends with its connection.
  */
 import type { ByteStream } from '../io/byte-stream.ts'
 import { BodyReader } from './body.ts'
@@ -55,7 +55,7 @@ const probeAtOnceMs = 20
 
 export class Exchange implements UpstreamOwner, ResponseReceiver {
   readonly request: RequestHead
-  /** When the request or its tunnel has to be authorized again (wall clock). */
+  /** Wall-clock time at which the request or its tunnel has to be authorized again. */
   allowedUntilMs = Infinity
   private readonly requestBody: BodyReader
   private readonly relay: ResponseRelay
@@ -80,9 +80,9 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private opened: Opened | undefined
   private upstream: UpstreamStream | undefined
   private listeners: StreamListeners | undefined
-  /** The client has logged in on the stream of this attempt, now or before. */
+  /** The client has used connection-based authentication on the upstream stream of this attempt, in this request or an earlier one. */
   private isPrivate = false
-  /** Such a stream between two requests. */
+  /** The upstream stream that this client has authenticated on, held between two of its requests. */
   private privateStream: UpstreamStream | undefined
   private sent = false
   /** An app may have received an earlier attempt. */
@@ -100,7 +100,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.relay = new ResponseRelay(this.request, owner.stream, this, limits)
   }
 
-  /** Begins with the head in `request`, which has the bytes [base, at). Returns the position after the bytes used. */
+  /** Starts the exchange for the head in `request`, which was parsed from the bytes [base, at). Returns the position after the bytes used. */
   begin(buffer: Buffer, base: number, at: number, end: number): number {
     const { request, outcome } = this
     this.active = true
@@ -145,13 +145,12 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.finish()
   }
 
-  /** The client sends no more requests. */
+  /** Closes the upstream stream that is private to this client. Call it when the client will send no more requests. */
   dropPrivateStream(): void {
     this.privateStream?.destroy()
     this.privateStream = undefined
   }
 
-  /** Handles a timeout. */
   timeout(): void {
     if (!this.active) return
     if (!this.requestBody.done && !this.relay.headDone) this.fail(408, 'request timeout', 'downstream', 'request-timeout')
@@ -164,7 +163,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     if (this.opened?.attempts.isStranded === true && !this.relay.hasData && this.mayRetry('broken')) this.retry()
   }
 
-  /** How long no data may be transferred; 0 means no limit. */
+  /** Idle timeout of the exchange: how long it may go without transferring data. 0 means no limit. */
   get idleLimitMs(): number {
     const { opened, requestBody, relay, upstream, owner } = this
     if (opened === undefined) return 0
@@ -183,19 +182,22 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return this.requestBody.done
   }
 
-  /** A client that ends its half this late has probably given up. That decides only how soon it is probed, never whether it gets its response. */
+  /**
+   * True if the request has waited so long that a client which half-closes now has probably given up. This decides only how soon the client
+   * is probed, never whether it gets its response.
+   */
   get hasWaited(): boolean {
     return this.owner.nowMs() - this.startedAt > probeAtOnceMs
   }
 
-  /** Makes the stream of a half-closed client fail if that client is gone. Nothing reads it any more, so only a write reveals a reset. */
+  /** Makes the stream of a half-closed client fail if that client is gone. The stream is no longer read, so only a write reveals a reset. */
   probeClient(): void {
     const { stream } = this.owner
     this.relay.probeClient()
     if (stream.writable && stream.writableLength === 0) stream.write(nothing)
   }
 
-  /** The request has lost its permission. */
+  /** Fails the request because its permission was revoked. */
   deny(): void {
     if (this.active) this.fail(denied.status, denied.body, 'internal', denied.reason)
   }
@@ -204,7 +206,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.upstream?.stream.resume()
   }
 
-  /** If the handler throws, the request is answered 500 and not forwarded. */
+  /** Asks the handler to authorize and route the request. If the handler throws, the request is answered 500 and not forwarded. */
   private authorize(): Opened | Refused {
     try {
       return this.handler.open(this.request, this.startedAt)
@@ -297,7 +299,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     let more = replay.send(stream)
     if (upstream.appUnreached === undefined) replay.forget()
     if (requestBody.done && requestBody.trailerToSend !== '') more = stream.write(requestBody.trailerToSend, 'latin1')
-    // The previous server may have stopped reading.
+    // The client may have been paused because the previous server stopped reading.
     if (more) this.owner.resumeClient()
     else this.owner.pauseClient()
   }
@@ -333,7 +335,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return at
   }
 
-  /** The timeout for the response starts now. */
+  /** Starts the response timeout, once the whole request was received. */
   private requestComplete(nowMs: number): void {
     const { attempts } = this.opened!
     const deadline = attempts.startTimeout(this.limits.requestTimeoutMs, nowMs)
@@ -391,7 +393,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     else this.fail(status, body, 'upstream', reason, told ? unreachedFields : undefined)
   }
 
-  /** In place of a report that no app was reached, which would be false: see app-unreached.ts. */
+  /**
+   * Aborts the client's connection instead of reporting that no app was reached, because an earlier attempt may have reached one
+   * (app-unreached.ts).
+   */
   private breakOff(): void {
     this.outcome.status = 503
     this.abort('upstream', 'upstream-reset')
@@ -431,7 +436,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return this.opened!.attempts.retryAfter(end, isSafe, isSafe)
   }
 
-  /** Starts another attempt. `fresh`: not on a stream that may have broken together with the last one. */
+  /** Starts another attempt. `fresh`: do not reuse a pooled stream, which may have broken together with the last one. */
   private retry(fresh = true): void {
     this.dropUpstream()
     this.outcome.retried = true
@@ -497,7 +502,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.fail(502, resetText('protocol error'), 'upstream', reason)
   }
 
-  /** The tunnel of this exchange was closed. */
+  /** Records the outcome when the upgrade tunnel of this exchange has closed. */
   tunnelClosed(requestBytes: number, responseBytes: number, reason: string): void {
     this.outcome.requestBytes = requestBytes
     this.outcome.responseBytes = responseBytes

@@ -18,12 +18,12 @@ const timeoutIs = 'timeout='
 export class Fields {
   /** The whole head as latin1, including the start line. Set when the head is complete. */
   text = ''
-  /** -1 if absent. */
+  /** Value of Content-Length, or -1 if absent. */
   contentLength = -1
   chunked = false
   /** The header of app-unreached.ts was present. It is never forwarded. */
   unreached = false
-  /** Authorization has a scheme that logs the connection in, not the request (RFC 4559 6). */
+  /** The Authorization header has a scheme that authenticates the connection, not the request (RFC 4559 6). */
   hasConnectionLogin = false
   /** How long the other side keeps an idle connection, from `Keep-Alive: timeout`; -1 if it does not say. */
   keepAliveSeconds = -1
@@ -58,7 +58,7 @@ export class Fields {
     this.limits = limits
   }
 
-  /** Forgets the previous message. */
+  /** Clears the state of the previous message. */
   protected reset(): void {
     this.text = this.added = ''
     this.contentLength = this.keepAliveSeconds = -1
@@ -155,7 +155,7 @@ export class Fields {
 
   /**
    * Parses field lines from where it stopped. `base` is the start of the head in this buffer and `stop` the end of its bytes. Returns the
-   * position after the blank line, 0 if more bytes are needed, or a refusal.
+   * position after the blank line, 0 if more bytes are needed, or a negative refusal code.
    */
   protected scan(buffer: Buffer, base: number, stop: number): number {
     for (;;) {
@@ -232,10 +232,7 @@ export class Fields {
     this.keepAliveSeconds = seconds
   }
 
-  /**
-   * Handles fields that concern framing or the connection. They are told apart by the length of their name first, which makes all others
-   * cheap.
-   */
+  /** Handles fields that concern framing or the connection. The length of the name is compared first, so that all other fields cost little. */
   private inspectField(buffer: Buffer, line: number, name: number, length: number, from: number, to: number): number {
     switch (length) {
       case 2:
@@ -380,7 +377,7 @@ export class Fields {
     return true
   }
 
-  /** The same for a line that was dropped. */
+  /** True if a line that was dropped has this name (lower case). */
   private lineWas(line: number, name: string): boolean {
     const start = this.table[line * 4]!
     return start < 0 && this.text.slice(~start, this.table[line * 4 + 1]).toLowerCase() === name
@@ -417,7 +414,8 @@ const endToEnd = new Set([
 ])
 
 /**
- * A tab around a value is white space (RFC 9110 5.5), but nginx treats it as part of the value, and node:http refuses it after a length.
+ * True if a tab precedes or follows the value. Such a tab is white space (RFC 9110 5.5), but nginx treats it as part of the value, and
+ * node:http refuses it after a Content-Length.
  */
 function tabBeside(buffer: Buffer, colon: number, from: number, to: number): boolean {
   for (let at = colon + 1; at < from; at++) if (buffer[at] === TAB) return true
@@ -425,7 +423,7 @@ function tabBeside(buffer: Buffer, colon: number, from: number, to: number): boo
   return false
 }
 
-/** NTLM, Negotiate, Nego2 or Kerberos. */
+/** True if an Authorization value has a scheme that authenticates the connection: NTLM, Negotiate, Nego2 or Kerberos. */
 function isConnectionScheme(buffer: Buffer, from: number, to: number): boolean {
   const end = Math.min(from + 4, to)
   return valueIs(buffer, from, end, 'ntlm') || valueIs(buffer, from, end, 'nego') || valueIs(buffer, from, end, 'kerb')

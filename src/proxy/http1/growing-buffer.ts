@@ -21,7 +21,7 @@ export class GrowingBuffer {
     this.length = needed
   }
 
-  /** All bytes, without a copy. */
+  /** Returns the collected bytes without copying them. */
   bytes(): Buffer {
     return this.buffer.subarray(0, this.length)
   }

@@ -19,7 +19,7 @@ const reasonBytes = 512
 
 export class RequestHead extends Fields {
   method = ''
-  /** As it will be forwarded, in origin-form or `*`. */
+  /** The request target as it will be forwarded, in origin-form or `*`. */
   target = ''
   /** The target without its query, not decoded. */
   path = ''
@@ -79,7 +79,7 @@ export class RequestHead extends Fields {
     this.isStartLineUnchanged = false
   }
 
-  /** Also valid after the refusal of a CONNECT request. */
+  /** The target as received, and the length of the head in bytes. Also valid after `parse` has refused a CONNECT request. */
   get received(): { target: string; length: number } {
     return { target: this.text.slice(this.targetAt, this.targetEnd), length: this.text.length }
   }
@@ -140,7 +140,7 @@ export class RequestHead extends Fields {
     return buffer[at + 9] === LF ? at + 10 : bad.bareCr
   }
 
-  /** Checks that need the whole head. */
+  /** Runs the checks that need the whole head. Returns 0 or a refusal code. */
   private finishHead(buffer: Buffer, base: number): number {
     this.method = methodName(buffer, base, this.targetAt - 1, this.text)
     this.isStartLineUnchanged = this.version === 1
@@ -217,7 +217,10 @@ export class ResponseHead extends Fields {
     this.hasRewrittenLines = false
   }
 
-  /** As for a request. Whether there is a body depends on the `method` of the request (RFC 9112 6.3). */
+  /**
+   * Parses the head at `base`, with the same results as `RequestHead.parse`. Whether there is a body depends on the `method` of the request
+   * (RFC 9112 6.3).
+   */
   parse(buffer: Buffer, base: number, end: number, method: string): number {
     const at = this.hasRewrittenLines ? bad.bareLf : this.parseStrictly(buffer, base, end, method)
     if (at >= 0) return at
@@ -318,7 +321,7 @@ export class ResponseHead extends Fields {
     this.keepAlive = this.version === 1 ? !this.wantsClose : this.wantsKeepAlive && !this.wantsClose
     this.upgrade = this.status === 101 && this.upgradeLine >= 0 && this.wantsUpgrade ? this.valueAt(this.upgradeLine) : ''
     if (this.status < 200 || this.status === 204) {
-      // These must not have framing fields (RFC 9110 8.6, RFC 9112 6.1). A client that believed them would wait for a body.
+      // 1xx and 204 responses must not have framing fields (RFC 9110 8.6, RFC 9112 6.1). A client that believed them would wait for a body.
       this.dropFraming()
       this.framing = 'none'
     } else if (this.status === 304 || method === 'HEAD') this.framing = 'none'
@@ -332,7 +335,10 @@ export class ResponseHead extends Fields {
   }
 }
 
-/** An app that copies the fields of another response has its framing field twice, because its server adds one. Only equal ones are dropped. */
+/**
+ * Drops exact repetitions of the first framing field. An app that copies the fields of another response sends that field twice, because its
+ * HTTP server adds one too.
+ */
 function withoutRepeatedFraming(lines: readonly string[]): string[] {
   const isFraming = (line: string) => /^(?:content-length|transfer-encoding):/i.test(line)
   const first = lines.findIndex(isFraming)
@@ -340,7 +346,7 @@ function withoutRepeatedFraming(lines: readonly string[]): string[] {
   return lines.filter((line, at) => at === first || line.toLowerCase() !== framing)
 }
 
-/** The version is not complete yet. Distinct from all refusals. */
+/** Result of `scanVersion` when more bytes are needed. Distinct from all refusal codes. */
 const needVersion = -1_000_000
 
 /** Parses `HTTP/1.0` or `HTTP/1.1`. Returns the minor version, `needVersion`, or a refusal. */
@@ -357,7 +363,7 @@ function scanVersion(buffer: Buffer, at: number, stop: number): number {
   return isDigit(minor + 48) ? bad.version : bad.requestLine
 }
 
-/** The method. Common ones are returned as constants, which saves creating a string. */
+/** Returns the request method. Common methods are returned as constants, which saves creating a string. */
 function methodName(buffer: Buffer, base: number, length: number, text: string): string {
   const name = commonMethods[(buffer[base]! + 3 * length) & 31]
   if (name !== undefined && name.length === length && text.startsWith(name)) return name

@@ -16,9 +16,9 @@ export interface Http1Limits {
   trailerBytes: number
   /** Bytes of all chunk extensions in a body. Extensions are not forwarded. */
   chunkExtensionBytes: number
-  /** Interim (1xx) responses of a request that are all forwarded. Of further ones, one a second is. */
+  /** Number of interim (1xx) responses of a request that are always forwarded. After that, one per second is forwarded. */
   interimResponses: number
-  /** Interim responses within a second. With more, the request is answered 502. */
+  /** Most interim responses within a second. With more, the request is answered 502. */
   interimFlood: number
   /** Time from the first byte of a request head to its last. */
   headTimeoutMs: number
@@ -43,7 +43,7 @@ export interface Http1Limits {
   lingerBytes: number
   /** Bytes of a request body that are buffered until the response begins, to repeat the request elsewhere if no app was reached. */
   replayBytes: number
-  /** Up to so many body bytes are copied behind the head and written with it. Larger pieces are written separately without a copy. */
+  /** Most body bytes that are copied behind the head and written with it. Larger pieces are written separately, without a copy. */
   coalesceBytes: number
 }
 

@@ -28,7 +28,7 @@ export class ReplayBuffer {
     return this.first === undefined
   }
 
-  /** `length` is the Content-Length, or -1. The bytes may be in the shared read buffer. */
+  /** Buffers a copy of the bytes [from, to), so they may be in the shared read buffer. `length` is the Content-Length, or -1. */
   append(buffer: Buffer, from: number, to: number, length: number): void {
     if (!this.isWhole || to === from) return
     this.bytes += to - from
@@ -45,7 +45,7 @@ export class ReplayBuffer {
     if (this.rest.length > 0) this.rest.clear()
   }
 
-  /** Returning false means to wait for `drain`. */
+  /** Writes the buffered body to `stream`. If it returns false, the caller must wait for `drain`. */
   send(stream: ByteStream): boolean {
     const more = this.first === undefined || stream.write(this.first)
     return this.rest.length > 0 ? stream.write(this.rest.bytes()) : more

@@ -21,11 +21,14 @@ export interface RequestHandler {
   editResponse?(head: ResponseHead): void
   /** Returns whether the current request or its tunnel is still allowed. Called when the plan has changed. */
   stillAllowed?(): boolean
-  /** Wall clock at which `stillAllowed` must be called even if the plan stays. */
+  /** Returns the wall-clock time at which `stillAllowed` must be called even if the plan has not changed. */
   allowedUntilMs?(): number
   /** Called once for every `open`, also for refused requests. `outcome` is reused and must not be stored. */
   finished(outcome: Outcome): void
-  /** Takes the stream over after a CONNECT request: paused, with the following bytes put back. Without it, CONNECT is refused. */
+  /**
+   * Takes over the stream after a CONNECT request. The stream is paused, and the bytes after the head were put back. Without this method,
+   * CONNECT is refused.
+   */
   tunnel?(authority: string, head: string): void
   /** Called for a message that could not be parsed. */
   malformed?(status: number, reason: string): void
@@ -40,7 +43,10 @@ export interface Opened {
    * returned on which nothing was sent yet. If it throws or rejects, the request is answered 500.
    */
   connect(fresh: boolean): UpstreamStream | ConnectFailure | Promise<UpstreamStream | ConnectFailure>
-  /** Called instead of `connect` if a stream is private to this client. Returns false if the request has to go elsewhere. */
+  /**
+   * Called instead of `connect` if the client has authenticated on an upstream stream (NTLM, Negotiate). Returns false if the request has
+   * to go elsewhere.
+   */
   resume?(stream: UpstreamStream): boolean
   /** Decides about retries and timeouts. */
   attempts: RequestAttempts
@@ -48,14 +54,17 @@ export interface Opened {
   reportUnreached?: boolean | undefined
   /** Replaces the body of the 503 for a connection that closes without a response. */
   unansweredBody?: string | undefined
-  /** A failure resets the client's connection. A client that does not know of the proxy would take an error response for the server's. */
+  /**
+   * A failure resets the client's connection instead of sending an error response, which a client that does not know of the proxy would
+   * attribute to the server.
+   */
   resetsOnFailure?: boolean | undefined
 }
 
 export interface Refused {
   ok: false
   status: number
-  /** Sent as text/plain. */
+  /** Response body, sent as text/plain. */
   body: string
   /** Reason for the outcome; `ok` for a redirect. */
   reason: FailureReason | 'ok' | typeof noWebSocketsText
@@ -65,7 +74,7 @@ export interface Refused {
 
 /** A failed connection attempt. Without `status` and `body`, the client gets Envoy's 503 with `reset` as the reason. */
 export interface ConnectFailure {
-  /** In Envoy's words: `remote connection failure`, `connection timeout`, `overflow`, … */
+  /** The reset reason in Envoy's words: `remote connection failure`, `connection timeout`, `overflow`, … */
   reset: string
   status?: number
   body?: string
@@ -76,10 +85,10 @@ export interface ConnectFailure {
  * released stream and destroys it if it receives data while idle, so a pool must not read from it; `close` tells that it is gone.
  */
 export interface UpstreamStream {
-  /** Set while it carries a tunnel, so that a pool that closes resets it. */
+  /** Set while the stream carries an upgrade tunnel, so that the pool resets the stream when the pool closes. */
   isUpgraded?: boolean
   stream: ByteStream
-  /** The pooled connection that carries the stream. Absent if the stream takes only one request. */
+  /** The pooled connection that carries the stream. Absent if the stream carries only one request. */
   readonly connection?: PooledConnection
   /** The stream was used before, so it may have been closed in the meantime. */
   reusable: boolean
@@ -117,7 +126,7 @@ export interface Outcome {
   retried: boolean
 }
 
-/** The same 19 bytes as Envoy's. */
+/** The response to a request that is not authorized. Its body is the same as Envoy's. */
 export const denied: Refused = { ok: false, status: 403, body: 'RBAC: access denied', reason: 'denied' }
 
 /** Answers a request whose handler has thrown, in `open` or in `connect`. */

@@ -13,7 +13,10 @@ import { InterimRate } from './interim-rate.ts'
 import { refusalOf } from './refusals.ts'
 import { sliceForWrite, writeChunk, writeHead } from './writer.ts'
 
-/** Notified about the response. Each call may start the next request at once, so nothing of the current one may be used after it. */
+/**
+ * Receives the events of a response. Each call may start the next request at once, so the relay must not use the state of the current one
+ * afterwards.
+ */
 export interface ResponseReceiver {
   /** Returns true if this response is discarded because the request is repeated. */
   discardsResponse(head: ResponseHead): boolean
@@ -72,14 +75,17 @@ export class ResponseRelay {
     return this.request.version === 0 && (this.head.framing === 'until-close' || this.head.framing === 'chunked')
   }
 
-  /** Sends the byte that every response starts with. A client that has closed its socket resets the connection; others see the same response. */
+  /**
+   * Tests whether a half-closed client is still there, by sending the `H` that every response starts with. A client that has closed its
+   * socket resets the connection; any other client sees an unchanged response.
+   */
   probeClient(): void {
     if (this.headDone || this.isAhead) return
     this.isAhead = true
     this.client.write('H', 'latin1')
   }
 
-  /** The part of a head that remains to be written. */
+  /** Returns the part of a head that remains to be written, without the byte that `probeClient` may have sent. */
   unsent(head: string): string {
     if (!this.isAhead) return head
     this.isAhead = false

@@ -19,7 +19,7 @@ export interface UpstreamOwner {
 const slot = Symbol('isthmus.http1.link')
 
 export class StreamListeners {
-  /** Used for bodies. Heads and other text are written to the stream directly. */
+  /** Writer for bodies. Heads and other text are written to the stream directly. */
   readonly writer: WriteCoalescer
   owner: UpstreamOwner | undefined
   /** The upstream has ended its half. */

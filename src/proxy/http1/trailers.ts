@@ -4,14 +4,14 @@ import { Fields } from './fields.ts'
 import { GrowingBuffer } from './growing-buffer.ts'
 import { bad } from './refusals.ts'
 
-/** Fields for framing, routing, authentication, request modifiers and content (RFC 9110 6.5.1). */
+/** Fields that must not be in trailers: those for framing, routing, authentication, request modifiers and content (RFC 9110 6.5.1). */
 const forbidden: readonly string[] = [
   'age authorization cache-control connection content-encoding content-length content-range content-type cookie date expect expires host if-match',
   'if-modified-since if-none-match if-range if-unmodified-since keep-alive location max-forwards pragma range retry-after set-cookie te trailer',
   'transfer-encoding upgrade vary warning www-authenticate x-forwarded-client-cert x-forwarded-for x-forwarded-host x-forwarded-proto',
 ].flatMap(line => line.split(' '))
 
-/** The same, for HTTP/2. */
+/** The forbidden fields as a set, for the HTTP/2 code. */
 export const neverInTrailers: ReadonlySet<string> = new Set(forbidden)
 
 export class Trailers extends Fields {
@@ -41,7 +41,7 @@ export class Trailers extends Fields {
     return this.text !== ''
   }
 
-  /** The remaining lines and the blank line. */
+  /** Returns the trailer lines that were not dropped, and the final blank line. */
   forwarded(): string {
     return this.textFrom(0, '')
   }

@@ -17,9 +17,9 @@ export interface AttemptOwner {
 export class Attempt implements StreamOwner {
   readonly closesWindow = true
   readonly channel: Carrier
-  /** All connections had recently reported an unreachable app. */
+  /** The attempt uses a connection that recently reported an unreachable app, because all connections had. */
   readonly isLastResort: boolean
-  /** Undefined if the connection accepts no more streams. Nothing was sent then. */
+  /** The upstream stream. Undefined if the connection accepted no more streams, in which case nothing was sent. */
   readonly stream: CarrierStream | undefined
   /** Body bytes sent so far. */
   sentBytes = 0

@@ -1,4 +1,4 @@
-/** What carries one attempt of an HTTP/2 request to its upstream: a stream of a `Channel`, or a connection of HTTP/1.1 (http1-carrier.ts). */
+/** A carrier transports one attempt of an HTTP/2 request to its upstream. It is a `Channel`, or an HTTP/1.1 connection (http1-carrier.ts). */
 import type { RequestFields } from './fields.ts'
 import type { Http2Stream, StreamOwner } from './wire/stream.ts'
 
@@ -6,22 +6,22 @@ export type CarrierStream = Pick<Http2Stream, 'sendData' | 'sendTrailers' | 'end
   Partial<Pick<Http2Stream, 'window'>>
 
 export interface Carrier {
-  /** The bytes below it. */
+  /** The underlying byte stream. */
   readonly stream: unknown
-  /** The server is a proxy of this program, so its reports that it could not reach the app are used. */
+  /** The server is an isthmus proxy, so its reports of an unreachable app are trusted. */
   readonly own: boolean
-  /** No app was reached through it lately. */
+  /** The server has recently reported that it could not reach its app. */
   readonly isAvoided: boolean
   /** The server has asked for no more requests. */
   readonly isClosing: boolean
-  /** Sends the head. Undefined if no more requests are taken; nothing was sent then. `end`: there is no body. */
+  /** Sends the request head. Returns undefined, and sends nothing, if the carrier accepts no more requests. `end`: there is no body. */
   request(fields: RequestFields, end: boolean, owner: StreamOwner): CarrierStream | undefined
-  /** Called once, when the attempt is over or was not begun. */
+  /** Must be called once, when the attempt has ended or could not begin. */
   release(): void
-  /** Gives a multiplexed connection no further requests. */
+  /** Stops assigning new requests to a multiplexed connection. */
   drain?(): void
-  /** A request on it timed out. */
+  /** Called when a request has timed out, so that the carrier can check whether its connection is still alive. */
   suspect(): void
-  /** Records a report of the server that it could not reach the app. Returns false if there was one lately. */
+  /** Records the server's report that it could not reach its app. Returns false if the server had already reported that recently. */
   appUnreached(): boolean
 }

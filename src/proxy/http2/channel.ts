@@ -18,7 +18,7 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
   readonly stream: Duplex
   readonly session: Http2Session
   override readonly link: LinkMonitor
-  /** The server is a proxy of this program, so its reports that it could not reach the app are used. */
+  /** The server is an isthmus proxy, so its reports of an unreachable app are trusted. */
   readonly own: boolean
   private readonly limits: ChannelLimits
   private emptySinceMs: number
@@ -43,7 +43,10 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     if ('allowHalfOpen' in stream) stream.allowHalfOpen = false
   }
 
-  /** Holds until the server's own SETTINGS arrive. Otherwise each new connection would send again what the server has just refused. */
+  /**
+   * Applies the stream limit that the server set on another connection, until its SETTINGS arrive on this one. Otherwise each new connection
+   * would resend the requests that the server has just refused.
+   */
   override expectLimit(maxRequests: number): void {
     if (!this.session.started) this.allow(Math.min(this.limits.maxStreams, maxRequests))
   }
@@ -62,7 +65,7 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     return this.session.request(fields.outgoing(), fields.sensitive, end, owner)
   }
 
-  /** Gives a reserved stream back. */
+  /** Releases a reserved stream. */
   release(): void {
     this.end()
   }

@@ -107,7 +107,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     const head = this.head === undefined ? chunk : Buffer.concat([this.head, chunk])
     const length = Math.min(head.length, preface.length)
     if (head.compare(preface, 0, length, 0, length) !== 0) {
-      // Possibly the incomplete first line of an HTTP/1.1 request.
+      // The bytes may be the incomplete first line of an HTTP/1.1 request.
       if (!this.handler.expectsHttp1 && head[0] !== tlsHandshakeRecord && !head.includes(10) && head.length < this.limits.targetBytes + 64)
         this.head = head
       else this.serveHttp1OrClose(head)
@@ -211,7 +211,10 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     if (!this.resets.take(this.nowMs())) this.closeFlooded()
   }
 
-  /** Requests in progress may end: a connection between proxies also carries those of clients that cancelled nothing. */
+  /**
+   * Closes the connection of a client that reset too many streams. In-flight requests may finish, because a connection between proxies also
+   * carries requests of clients that cancelled nothing.
+   */
   private closeFlooded(): void {
     if (this.session === undefined || this.session.isClosed) return
     if (!this.session.closing) this.flooded()
@@ -240,8 +243,8 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     if (this.exchanges.size > 0) return
     const idleMs = nowMs - this.idleSinceMs
     if (session.closing) {
-      // Responses that the client has not read yet get as much time as any stream without progress. Across a network, they may be in the
-      // socket's buffer, which a reset would discard.
+      // Responses that the client has not read yet get as much time as any stream without progress. Across a network, they may still be in
+      // the socket's buffer, which a reset would discard.
       const mayHaveUnread = session.backlog > 0 || (this.hasServed && (isIsthmus || session.tuner.isLongLink))
       if (idleMs >= (mayHaveUnread ? limits.bodyIdleTimeoutMs : limits.lingerMs)) this.socket.destroy()
     } else if (idleMs >= limits.idleTimeoutMs) session.close()

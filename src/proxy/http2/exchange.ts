@@ -29,7 +29,7 @@ export interface ExchangeOwner {
 
 const timeoutText = 'upstream request timeout'
 
-/** Stands for a request whose authorization has thrown. */
+/** Placeholder for a request whose handler threw in `open`. It is answered 500. */
 const internalErrorRequest: HandledRequest = {
   refused: internalErrorRefusal,
   attempts: new RequestAttempts(),
@@ -66,7 +66,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private connectingAt = 0
   /** Incremented for each attempt, to ignore a `connect` that completes too late. */
   private generation = 0
-  /** The outcome was reported. What remains is to send queued data. */
+  /** The outcome was reported. Only queued data remains to be sent. */
   private isFinished = false
   private requestEnded: boolean
   private requestTrailers: string[] | undefined
@@ -87,7 +87,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private interims: InterimRate | undefined
   /** When the response times out; 0 means never. */
   private deadline = 0
-  /** When the request has to be authorized again (wall clock). */
+  /** Wall-clock time at which the request has to be authorized again. */
   private allowedUntilMs = Infinity
   private hasMoved = true
   private movedAt = 0
@@ -130,7 +130,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   /** Called when the plan has changed or a token has expired. Ends the request if it is no longer allowed. */
   reauthorize(): void {
     if (this.isFinished) return
-    // Read before authorizing, so that a token that expires in between is noticed.
+    // Read the expiry before authorizing, so that a token that expires in between is noticed.
     this.allowedUntilMs = this.request.allowedUntilMs?.() ?? Infinity
     let allowed = false
     try {
@@ -313,7 +313,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.hasBody) this.sendBufferedBody(attempt)
   }
 
-  /** Starts another attempt. `fresh`: not where the last one failed. */
+  /** Starts another attempt. `fresh`: avoid the connection on which the last attempt failed. */
   private retry(fresh: boolean): void {
     this.outcome.retried = true
     this.dropUpstream(errorCode.cancel)
@@ -395,7 +395,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.stopRequest()
   }
 
-  /** Ends a gRPC call whose response has begun with the status UNAVAILABLE, at which clients reconnect. */
+  /** Ends a gRPC call whose response has already begun. It sends the status UNAVAILABLE, which makes clients reconnect. */
   private endGrpc(reason: string, message: string): void {
     this.outcome.source = 'upstream'
     this.outcome.reason = reason
@@ -413,14 +413,13 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.stopRequest()
   }
 
-  /** The response is complete, so the rest of the request is unwanted (RFC 9113 8.1). */
+  /** Tells the client to stop sending the request, once the response is complete (RFC 9113 8.1). */
   private stopRequest(): void {
     if (this.requestEnded) return
     this.dropUpstream(errorCode.cancel)
     this.client.stop()
   }
 
-  /** Ends the request after an internal error. */
   private internalErrorIn(error: unknown): void {
     this.handler.internalError(error)
     this.fail(internalErrorRefusal.status, internalErrorRefusal.body, 'internal', internalErrorRefusal.reason, errorCode.internalError)
@@ -432,20 +431,23 @@ export class Exchange implements StreamOwner, AttemptOwner {
     else this.fail(503, resetText('connection termination'), 'upstream', 'upstream-reset', errorCode.internalError)
   }
 
-  /** Answers a request that reached no app. Tells an isthmus client so. */
+  /** Answers a request that got no upstream connection. Tells an isthmus client if no app was reached. */
   private connectFailed({ status = 503, reset, body = resetText(reset) }: ConnectFailure): void {
     const told = this.handler.reportUnreached === true && isAppUnreached(status, reset)
     if (told && this.mayHaveRun) this.breakOff()
     else this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : undefined)
   }
 
-  /** In place of a report that no app was reached, which would be false: see http1/app-unreached.ts. */
+  /**
+   * Resets the client's stream instead of reporting that no app was reached, because an earlier attempt may have reached one
+   * (http1/app-unreached.ts).
+   */
   private breakOff(): void {
     this.outcome.status = 503
     this.reset('upstream', 'upstream-reset', errorCode.internalError)
   }
 
-  /** Returns true if the request is repeated or broken off instead of forwarding this response. */
+  /** Returns true if this response is not forwarded, because the request is retried or its stream is reset. */
   private retriesInstead(attempt: Attempt, { status, fields }: ResponseHead, unreached: boolean, end: boolean): boolean {
     const { attempts } = this.request
     if (unreached) {
@@ -524,7 +526,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   }
 }
 
-/** Error codes that are passed on unchanged. */
+/** True for the error codes that are forwarded unchanged from one side to the other. */
 function isForwardable(code: number): boolean {
   return code > errorCode.noError && code <= errorCode.http11Required
 }

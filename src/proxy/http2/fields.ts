@@ -22,14 +22,14 @@ const length = 7
 
 /** Fields that are not forwarded unchanged. */
 const special = new Map<string, number>([
-  // Only for connections of HTTP/1.1 (RFC 9113 8.2.2).
+  // These fields belong to HTTP/1.1 connections, and are forbidden in HTTP/2 (RFC 9113 8.2.2).
   ...['connection', 'keep-alive', 'transfer-encoding', 'upgrade', 'proxy-connection'].map(name => [name, forbidden] as const),
   // Hop-by-hop fields (RFC 9110 7.6.1), and `proxy`, which CGI applications read as HTTP_PROXY.
   ...['http2-settings', 'proxy', 'proxy-authenticate', 'proxy-authorization', 'proxy-authentication-info'].map(
     name => [name, dropped] as const,
   ),
   [unreachedHeader, dropped],
-  // Clients may split this field for compression (RFC 9113 8.2.3). Joined again, so that it is authorized as the app reads it.
+  // Clients may split this field for compression (RFC 9113 8.2.3). It is joined again, so that it is authorized as the app reads it.
   ['cookie', cookie],
   ['host', host],
   ['expect', expectation],
@@ -37,7 +37,7 @@ const special = new Map<string, number>([
   ['content-length', length],
 ])
 
-/** CGI applications treat these as the same if written with `_`. */
+/** Framing fields. CGI applications also recognize them when they are written with `_` for `-`. */
 const framing = new Set(['content-length', 'transfer-encoding'])
 
 export class RequestFields {
@@ -54,7 +54,7 @@ export class RequestFields {
   readonly headers: string[] = []
   /** Content-Length, or -1. */
   length = -1
-  /** Names of fields that must never be put into a table (RFC 7541 7.1.3), also on the next hop. */
+  /** Names of fields that must never be put into an HPACK table (RFC 7541 7.1.3), also on the next hop. */
   sensitive: ReadonlySet<string> | undefined
   private hasAuthority = false
   /** A regular field was read. */
@@ -64,7 +64,7 @@ export class RequestFields {
   read(head: Head, end: boolean, limits: Http2Limits): number {
     const { fields } = head
     if (head.tooLarge !== 0) {
-      // Needed to know whether the response may have a body.
+      // The method decides whether the error response may have a body.
       this.method = valueOf(fields, ':method') ?? ''
       return head.tooLarge === 1 ? bad.headLong : bad.headCount
     }
@@ -102,7 +102,6 @@ export class RequestFields {
     removeField(this.headers, name)
   }
 
-  /** Adds a field. */
   append(name: string, value: string): void {
     addField(this.headers, name, value, special.get(name))
   }
@@ -162,7 +161,7 @@ export class RequestFields {
     }
   }
 
-  /** Checks that need the whole list. */
+  /** Runs the checks that need the whole header list. Returns 0 or a refusal code. */
   private finishRequest(hostField: string | undefined, limits: Http2Limits): number {
     if (this.method === 'CONNECT') return this.target === '' && this.scheme === '' && this.hasAuthority ? bad.connect : bad.malformed
     if (this.method === '' || this.scheme === '' || this.target === '') return bad.malformed
@@ -289,7 +288,7 @@ function valueOf(flat: readonly string[], name: string): string | undefined {
 function isGrpc(type: string): boolean {
   if (!type.startsWith('application/grpc')) return false
   const next = type.charCodeAt('application/grpc'.length)
-  // The end, or `+proto`, or `;` with parameters.
+  // The media type must end here, or continue with a suffix such as `+proto` or with `;` and parameters.
   return Number.isNaN(next) || next === 43 || next === 59
 }
 

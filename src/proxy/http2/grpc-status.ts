@@ -1,6 +1,9 @@
-/** The status of gRPC calls: in trailers, and for local replies. */
+/** Reads the status of a gRPC call from its trailers, and chooses the gRPC status of local replies. */
 
-/** Maps an HTTP status to a gRPC status, as gRPC's http-grpc-status-mapping does. A quota is RESOURCE_EXHAUSTED, which clients do not retry at once. */
+/**
+ * Maps an HTTP status to a gRPC status, as gRPC's http-grpc-status-mapping does. An exceeded quota (429) becomes RESOURCE_EXHAUSTED, which
+ * clients do not retry at once.
+ */
 export function grpcStatusFor(status: number): number {
   switch (status) {
     case 400:

@@ -1,6 +1,7 @@
 /**
- * Sends an HTTP/2 request over a connection of HTTP/1.1, so that browsers can call services that speak only that. The framing is made here and never
- * taken from the client: a length that the client's stream enforces, or chunks. The connection is reused only after a complete request and response.
+ * Sends an HTTP/2 request over an HTTP/1.1 connection, so that browsers can call services that speak only HTTP/1.1. The body is framed
+ * here, never by the client: with a Content-Length that the client's stream enforces, or in chunks. The connection is reused only after a
+ * complete request and response.
  */
 import { unreachedHeader } from '../http1/app-unreached.ts'
 import { BodyReader } from '../http1/body.ts'
@@ -15,18 +16,21 @@ import type { RequestFields } from './fields.ts'
 import { errorCode } from './wire/frames.ts'
 import type { EndedBy, StreamOwner } from './wire/stream.ts'
 
-/** Response bytes that the client has not taken yet, above which the upstream is not read. */
+/** The upstream is paused while the client has more than this many response bytes left to read. */
 const maxUnreadBytes = 64 * 1024
 const ofConnection = new Set(['connection', 'keep-alive', 'transfer-encoding', 'upgrade', 'proxy-connection'])
 const expectsBody = new Set(['POST', 'PUT', 'PATCH'])
 const connectionLogin = /^(?:ntlm|negotiate)\b/i
 const fieldName = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 const nothing = Buffer.alloc(0)
-/** Of connections that were released after a complete response. */
+/** Parsers available for reuse, from carriers that were released after a complete response. */
 const freeParsers: { head: ResponseHead; body: BodyReader }[] = []
 const maxFreeParsers = 128
 
-/** False if a field has a name that HTTP/2 allows and HTTP/1.1 does not. Line breaks were refused with the header block. */
+/**
+ * False if a field has a name that HTTP/2 allows and HTTP/1.1 does not. Values need no check: line breaks were refused when the header
+ * block was decoded.
+ */
 export function fitsHttp1(headers: readonly string[]): boolean {
   for (let i = 0; i < headers.length; i += 2) if (!fieldName.test(headers[i]!)) return false
   return true
@@ -49,7 +53,7 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
   private requestEnded = false
   private hasFinalHead = false
   private isReusable = false
-  /** The server ties a login to the connection, which no other client may get. */
+  /** The request authenticates the connection (NTLM, Negotiate), so the connection must not be reused for another client. */
   private isPrivate = false
   /** Request bytes that wait for `drain`. */
   private unsent = 0
@@ -134,7 +138,7 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
     this.close(code, 'us')
   }
 
-  /** The body reader keeps to the length. */
+  /** Does nothing, because the body reader already enforces the Content-Length. */
   expect(): void {}
 
   consumed(length: number): void {
@@ -178,7 +182,7 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
     if (this.isChunked) this.stream.write(`0\r\n${trailers}\r\n`, 'latin1')
   }
 
-  /** Returns the bytes after a head; none while it is incomplete. */
+  /** Parses a response head and passes it to the owner. Returns the bytes after the head, or none while it is incomplete. */
   private readHead(chunk: Buffer): Buffer {
     const { head, partial } = this
     partial?.append(chunk, 0, chunk.length)
@@ -187,7 +191,7 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
     if (at === 0 && partial === undefined) (this.partial = new GrowingBuffer()).append(chunk, 0, chunk.length)
     if (at === 0) return nothing
     this.partial = undefined
-    // A list without a status is answered as a malformed response.
+    // The owner treats a header list without a status as a malformed response.
     if (at < 0) {
       this.tell([], true)
       return nothing
@@ -235,7 +239,7 @@ export class Http1Carrier implements Carrier, CarrierStream, UpstreamOwner {
   }
 }
 
-/** Of lines that the body reader has checked. */
+/** Splits trailer lines into names and values. The body reader must have validated the lines. */
 function trailerFields(text: string): string[] {
   return text.split('\r\n').flatMap(line => {
     const colon = line.indexOf(':')

@@ -16,7 +16,7 @@ import { errorCode } from './wire/frames.ts'
 import type { Head } from './wire/session.ts'
 import type { Http2Stream, StreamOwner } from './wire/stream.ts'
 
-/** Fields of the client connection, or expressed differently in HTTP/2. */
+/** Fields that concern only the client's connection, or that HTTP/2 expresses differently. */
 const notForwarded = new Set(['host', 'transfer-encoding', 'connection', 'upgrade'])
 const fieldName = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 // oxlint-disable-next-line no-control-regex

@@ -9,9 +9,9 @@ export interface Http2Limits extends WireLimits {
   targetBytes: number
   /** Bytes of a method. */
   methodBytes: number
-  /** Interim (1xx) responses of a request that are all forwarded. Of further ones, one a second is. */
+  /** Number of interim (1xx) responses of a request that are always forwarded. After that, one per second is forwarded. */
   interimResponses: number
-  /** Interim responses within a second. With more, the request is answered 502. */
+  /** Most interim responses within a second. With more, the request is answered 502. */
   interimFlood: number
   /** Time for the preface after a connection was accepted. */
   prefaceTimeoutMs: number
@@ -22,13 +22,17 @@ export interface Http2Limits extends WireLimits {
   /** Time without progress of a body, as in HTTP/1.1. */
   bodyIdleTimeoutMs: number
   /**
-   * Streams of a client that may end by a reset (CVE-2023-44487, CVE-2025-8671): `resetBurst` at once and `resetsPerSecond` after that. After more, the
-   * connection takes no new streams. A client may cancel any number of requests whose response has begun, or that are `earlyResetMs` old.
+   * Rate limit on streams of a client that end by a reset (CVE-2023-44487, CVE-2025-8671): `resetBurst` at once and `resetsPerSecond` after
+   * that. Above the limit, the connection accepts no new streams. Cancelling a request does not count if its response has begun or it is
+   * `earlyResetMs` old.
    */
   resetBurst: number
   resetsPerSecond: number
   earlyResetMs: number
-  /** Most streams on a connection of the app to its own sidecar. Up to this, it gets as many as its upstream allows requests. */
+  /**
+   * Most streams on a connection from the app to its own sidecar. Below this cap, the limit is the number of requests that the upstream
+   * allows.
+   */
   appStreams: number
   /** Bytes of a request body that are buffered until the response begins, to repeat a refused request. */
   replayBytes: number
@@ -63,9 +67,9 @@ export interface ChannelLimits {
   maxStreams: number
   /** Measures the link, and sends a PING on silent connections to an address with requests in progress. */
   probe: boolean
-  /** How long nothing may arrive before the PING. */
+  /** How long the connection may be silent before a PING is sent. */
   pingAfterMs: number
-  /** How long a draining connection may be without a stream before it is closed here: its server should close it. */
+  /** How long a draining connection without streams waits for the server to close it, before this side does. */
   farewellMs: number
 }
 
@@ -76,5 +80,8 @@ export const upstreamChannelLimits: Readonly<ChannelLimits> = {
   farewellMs: 5000,
 }
 
-/** No PINGs to the app: it is on this machine, so its connections do not break silently, and gRPC servers may refuse PINGs (`too_many_pings`). */
+/**
+ * Limits for connections to the app, which gets no PINGs: it is on this machine, so its connections do not break silently, and gRPC servers
+ * may refuse PINGs (`too_many_pings`).
+ */
 export const appChannelLimits: Readonly<ChannelLimits> = { ...upstreamChannelLimits, probe: false }

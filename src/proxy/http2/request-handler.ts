@@ -19,7 +19,10 @@ export interface Http2RequestHandler {
   malformed?(status: number, reason: string): void
   /** Serves a client that turns out to speak HTTP/1.1. Without this method it is answered 505. */
   serveHttp1?(socket: Socket): HttpConnection
-  /** `serveHttp1` gets whatever is not the preface, so that a malformed first request is answered like a later one. */
+  /**
+   * If true, every connection that does not start with the HTTP/2 preface goes to `serveHttp1`, so that a malformed first request is
+   * answered like a later one.
+   */
   readonly expectsHttp1?: boolean
   /** Called when the connection is closed because the client exceeded a limit on what it may do. */
   flooded?(): void
@@ -44,7 +47,7 @@ export interface HandledRequest {
   editResponse?(head: EditableResponse): void
   /** Returns whether the request is still allowed. Called when the plan has changed. */
   stillAllowed(): boolean
-  /** Wall clock at which `stillAllowed` must be called even if the plan stays. */
+  /** Returns the wall-clock time at which `stillAllowed` must be called even if the plan has not changed. */
   allowedUntilMs?(): number
   /** Called once. `outcome` may be stored. */
   finished(outcome: Outcome): void

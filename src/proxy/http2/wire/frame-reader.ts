@@ -9,7 +9,7 @@ export interface FrameSink {
   readonly isClosed: boolean
   /** Start of a DATA frame. `length` is that of its payload including padding. */
   dataBegins(streamId: number, length: number, flags: number): void
-  /** So many bytes of the DATA frame are padding. */
+  /** Reports how many bytes of the DATA frame are padding. */
   dataPadding(length: number): void
   /** Bytes of the DATA frame, valid until this returns; empty for an empty frame. `last`: the frame ends with them. */
   dataPart(bytes: Buffer, last: boolean): void
@@ -30,10 +30,7 @@ export class FrameReader {
   private headerLength = 0
   private whole: Buffer | undefined
   private wholeLength = 0
-  /**
-   * Of the current DATA frame: bytes of the body and of the padding still to come, and whether the byte with the padding length is still
-   * to come.
-   */
+  /** State of the current DATA frame: the body bytes and padding bytes still to come, and whether the Pad Length byte is still to come. */
   private left = 0
   private padding = 0
   private padded = false

@@ -54,7 +54,7 @@ export class HeaderBlock {
     return true
   }
 
-  /** Returns the whole block and forgets it. */
+  /** Returns the whole block and discards its fragments. */
   close(): Buffer {
     const block = Buffer.concat(this.fragments!)
     this.fragments = undefined

@@ -8,7 +8,7 @@ import { badName, badValue, forbidden } from './octets.ts'
 import { fieldOverhead, firstDynamicIndex, noField, staticFields, TableField } from './static-table.ts'
 
 export interface ListLimits {
-  /** Counted as in RFC 9113 6.5.2. */
+  /** Most bytes of a header list, counted as in RFC 9113 6.5.2. */
   readonly headerListBytes: number
   readonly headerCount: number
 }
@@ -36,7 +36,7 @@ export class HpackDecoder {
 
   /** Largest size that an update may set. */
   private readonly maxTableBytes: number
-  /** A ring buffer. The newest field is at `newest`, older ones before it. */
+  /** The dynamic table, as a ring buffer. The newest field is at `newest`, older ones before it. */
   private readonly table: TableField[]
   private readonly mask: number
   private newest = 0
@@ -159,7 +159,7 @@ export class HpackDecoder {
     this.tableBytes += field.size
   }
 
-  /** Removes the oldest fields until at most so many bytes are left. */
+  /** Evicts the oldest fields until the table holds at most `bytes`. */
   private evict(bytes: number): void {
     while (this.tableBytes > bytes && this.count > 0) {
       this.count -= 1

@@ -11,7 +11,7 @@ const maxTableBytes = 4096
 const slots = maxTableBytes / fieldOverhead
 /** Most names that are remembered: at least twice what the table can hold, so that names are rarely forgotten. */
 const maxNames = 2 * slots
-/** A field larger than this share of the table is not added to it. */
+/** A field larger than this fraction of the table is not added to it. */
 const maxShare = 1 / 4
 
 /** Fields whose values change with each message or are unique to a client. */
@@ -35,7 +35,7 @@ const textLength: Representation = { flag: 0x00, prefix: 0x7f }
 const boundOfUpdates = 8
 const boundOfText = 8
 
-/** For up to so many characters, a loop is faster than a call into Node. */
+/** Up to this many characters, a loop copies a string faster than a call into Node. */
 const maxLooped = 16
 
 interface Entry {
@@ -49,13 +49,13 @@ class KnownName {
   readonly name: string
   readonly fixed: StaticName | undefined
   readonly insertable: boolean
-  /** Shorter values are never indexed. */
+  /** Values shorter than this are never indexed. */
   readonly secretBelow: number
-  /** Numbers of its entries in the table, by value. */
+  /** Numbers of this name's entries in the dynamic table, by value. */
   entries: Map<string, number> | undefined
   /** Number of the newest entry with this name. */
   newest = 0
-  /** It was sent with a value that was in no table. */
+  /** This name was sent before with a value that was in no table. */
   seen = false
   /** The last value that may be indexed. */
   value: string | undefined
@@ -75,11 +75,11 @@ export class HpackEncoder {
   /** Entries are numbered from 1. These are the numbers of the newest entry and of the last evicted one. */
   private inserted = 0
   private evicted = 0
-  /** Indexed by entry number modulo `slots`. */
+  /** The dynamic table, indexed by entry number modulo `slots`. */
   private readonly table: (Entry | undefined)[] = Array.from({ length: slots }, () => undefined)
   private tableBytes = 0
   private capacity = maxTableBytes
-  /** The capacity that the other side knows, and the smallest one since. */
+  /** The table capacity last announced to the other side, and the smallest capacity since then. */
   private announced = maxTableBytes
   private least = maxTableBytes
 
@@ -167,7 +167,7 @@ export class HpackEncoder {
     known.entries.set(value, this.inserted)
   }
 
-  /** Removes the oldest entries until at most so many bytes are left. */
+  /** Evicts the oldest entries until the table holds at most `bytes`. */
   private evict(bytes: number): void {
     while (this.tableBytes > bytes) {
       this.evicted += 1

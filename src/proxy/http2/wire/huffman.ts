@@ -21,14 +21,14 @@ const eos = 256
 const forbiddenFlag = 1 << 26
 const faultFlag = 1 << 27
 
-/** Indexed by state and octet. */
+/** The steps of the machine, indexed by state and octet. */
 const steps = new Int32Array(256 * 256)
 /** For each state, whether a string may end in it: after at most seven bits of padding, all ones. */
 const mayEnd = new Uint8Array(256)
 /** The machine is built when the first string is decoded, so a proxy without HTTP/2 has none. */
 let isBuilt = false
 
-/** Buffer size that `decodeHuffman` needs for so many bytes: the shortest code has five bits, and each step writes two bytes. */
+/** Buffer size that `decodeHuffman` needs for an input of this length: the shortest code has five bits, and each step writes two bytes. */
 export function huffmanRoom(bytes: number): number {
   return Math.ceil((bytes * 8) / 5) + 2
 }
@@ -89,8 +89,8 @@ function buildMachine(): void {
 }
 
 /**
- * Fills in all steps from `state` for octets that begin with `octet` (so many `bits`), which have led to `node` and decoded what `step`
- * contains.
+ * Fills in the steps from `state` for all octets whose first `bits` bits are `octet`. Those bits have led to the tree node `node`, and have
+ * decoded the symbols in `step`.
  */
 function fill(next: Int32Array, state: number, node: number, octet: number, bits: number, step: number): void {
   if (bits === 8) {

@@ -7,7 +7,7 @@ export interface WireLimits extends BatchLimits {
    * is reset. X-Forwarded-Client-Cert alone has about 5 KiB.
    */
   headerListBytes: number
-  /** Fields of a header list, including pseudo-header fields. Exceeding it has the same result. */
+  /** Most fields of a header list, including pseudo-header fields. Exceeding it has the same result as exceeding `headerListBytes`. */
   headerCount: number
   /** Streams that a client may have open on a connection. One more is refused. */
   maxConcurrentStreams: number
@@ -15,9 +15,10 @@ export interface WireLimits extends BatchLimits {
   streamWindowBytes: number
   connectionWindowBytes: number
   /**
-   * Body bytes that a connection may make this side buffer. Above this its receive window stays shut, which stops all its streams, and
-   * while so much waits to be sent it gets no new streams. As large as the windows of all streams that a pooled connection can have
-   * (`maxStreams` in ../limits.ts), so that slow readers do not stop the other streams on a shared connection.
+   * Most body bytes that a connection may make this side buffer. While more received bytes are buffered, the connection's receive window
+   * stays closed, which stops all its streams. While more bytes wait to be sent, new streams are refused. The value covers the windows of
+   * all streams that a pooled connection can have (`maxStreams` in ../limits.ts), so that slow readers do not stop the other streams on a
+   * shared connection.
    */
   heldBytes: number
   /** Bytes of an encoded header block, and CONTINUATION frames of it. Exceeding either closes the connection. */

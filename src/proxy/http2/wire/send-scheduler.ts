@@ -48,7 +48,7 @@ export class SendScheduler {
     this.isRunning = false
   }
 
-  /** Sends nothing until `run` is called after `change`. */
+  /** Runs `change` without sending anything. The caller must call `run` afterwards. */
   pauseDuring(change: () => void): void {
     this.isRunning = true
     change()

@@ -24,7 +24,7 @@ import { Http2Stream, type StreamOwner } from './stream.ts'
 export interface Head {
   /** Names and values in turn, in order. Names are in lower case; each character is a byte. */
   readonly fields: string[]
-  /** Names of fields that must never be put into a table (RFC 7541 7.1.3). */
+  /** Names of fields that must never be put into an HPACK table (RFC 7541 7.1.3). */
   readonly sensitive: ReadonlySet<string> | undefined
   /** The list exceeded the limit on bytes (1) or fields (2) and is incomplete. */
   readonly tooLarge: 0 | 1 | 2
@@ -33,7 +33,7 @@ export interface Head {
 export interface SessionOwner {
   /** Server only: the client has opened a stream. It must get an owner or be reset before this returns. `end`: there is no body. */
   request?(stream: Http2Stream, head: Head, end: boolean): void
-  /** The other side has set how many streams it accepts. */
+  /** Called when the other side announces how many concurrent streams it accepts. */
   allowed?(maxStreams: number): void
   /** The session accepts no more streams, because of a GOAWAY or the end of the connection. Called before its streams are closed. */
   leaving?(): void
@@ -52,7 +52,7 @@ export class Http2Session implements FrameSink {
   readonly socket: Duplex
   readonly streamWindow: number
   readonly streams = new Map<number, Http2Stream>()
-  /** No new streams: either side has sent a GOAWAY. */
+  /** The session accepts no new streams, because one side has sent a GOAWAY. */
   closing = false
   isClosed = false
   /** The preface of the other side is complete. */
@@ -76,7 +76,7 @@ export class Http2Session implements FrameSink {
   private lastAcceptedId = 0
   private readonly resets = new Set<number>()
   private peerStreamWindow = initialWindow
-  /** The acknowledgement of the first SETTINGS is the first measurement of the link. */
+  /** True while the acknowledgement of the first SETTINGS is awaited as the first measurement of the round-trip time. */
   private timesSettings = false
   /** The stream of the current DATA frame, unless it was closed, and whether its body ends with this frame. */
   private current: Http2Stream | undefined
@@ -163,7 +163,7 @@ export class Http2Session implements FrameSink {
     setTimeout(() => socket.destroy(), this.limits.lingerMs).unref()
   }
 
-  /** Measures the link, and tunes the windows to it, which takes PINGs. Call it right after the constructor. */
+  /** Starts measuring the link with PINGs, and tuning the windows to it. Call it right after the constructor. */
   measureLink(): void {
     this.timesSettings = true
     this.link.expectPong()

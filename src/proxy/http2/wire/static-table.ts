@@ -84,7 +84,7 @@ export interface StaticName {
 /** Placeholder for an empty slot. */
 export const noField = new TableField('', '', badName | badValue)
 
-/** By index, starting at 1. */
+/** The fields of the static table by index, starting at 1. */
 export const staticFields: readonly TableField[] = [
   noField,
   ...lines.split('\n').flatMap(line => {

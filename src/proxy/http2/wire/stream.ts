@@ -24,7 +24,7 @@ export interface StreamOwner {
    * follows them.
    */
   data(bytes: Buffer, end: boolean): void
-  /** Called when so many of the queued bytes were sent. */
+  /** Called when `length` of the queued bytes were sent. */
   sent(length: number): void
   closed(code: number, by: EndedBy): void
 }
@@ -46,7 +46,7 @@ export class Http2Stream {
   /** The Content-Length of the received body, or -1, and how much of it has arrived. */
   private expected = -1
   private received = 0
-  /** Bytes that wait for a window, and what follows them. */
+  /** Bytes that wait for a send window, and whether the end of the stream or trailers follow them. */
   private unsent: ByteQueue | undefined
   private endsBehind = false
   private trailers: { fields: readonly string[]; sensitive: ReadonlySet<string> | undefined } | undefined
@@ -132,7 +132,7 @@ export class Http2Stream {
     this.expected = length
   }
 
-  /** Called by the owner when it has consumed so many bytes. */
+  /** Called by the owner when it has consumed `length` bytes. */
   consumed(length: number): void {
     if (this.isClosed || length === 0) return
     this.held -= length

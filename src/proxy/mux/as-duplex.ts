@@ -1,4 +1,4 @@
-/** A stream of a session as one of Node's, for a TLS server, which takes no other kind. */
+/** Wraps a multiplexed stream in a Node `Duplex`, because a TLS server accepts no other kind of stream. */
 import { Duplex } from 'node:stream'
 import type { MuxStream } from './stream.ts'
 

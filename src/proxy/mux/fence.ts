@@ -6,12 +6,12 @@
 import type { TLSSocket } from 'node:tls'
 import type { MuxSession } from './session.ts'
 
-/** Two 32-bit numbers that only the ends of the session know. A request carries both, and its reply the first. */
+/** Identifies a session by two 32-bit numbers that only its two ends know. A fence request carries both, and its reply the first. */
 export type SessionKey = readonly [number, number]
 
-/** A client may not have noticed that a session has closed, so the server replies for this much longer. */
+/** How long the server still answers fence requests for a closed session. The client may not have noticed the close. */
 const closedMs = 60_000
-/** Each fences one session of this process, and returns the id of its last stream. */
+/** Fence functions by session key. Each fences one session of this process, and returns the id of the last stream that it accepted. */
 const fences = new Map<string, () => number>()
 
 export function sessionKeyOf(socket: TLSSocket): SessionKey {
@@ -19,11 +19,11 @@ export function sessionKeyOf(socket: TLSSocket): SessionKey {
   return [bytes.readUInt32BE(0), bytes.readUInt32BE(4)]
 }
 
-/** Makes a server's session known by its key. */
+/** Registers a server-side session under its key, so that a client can fence it. */
 export function allowFencing(session: MuxSession, socket: TLSSocket): void {
   const key = sessionKeyOf(socket)
   fences.set(key.join(), () => {
-    // Also on the session itself, in case it recovers and the other one fails.
+    // Send the reply on the fenced session too, in case that session recovers and the other one fails.
     if (!session.isFenced) session.sendFence(key[0], session.lastAcceptedId)
     session.isFenced = true
     return session.lastAcceptedId
@@ -36,7 +36,7 @@ function rememberClosed(name: string, lastAcceptedId: number): void {
   setTimeout(() => fences.delete(name), closedMs).unref()
 }
 
-/** Handles a client's request. A session of another process gets no reply. */
+/** Answers a client's fence request. If the key names no session of this process, no reply is sent. */
 export function answerFence(via: MuxSession, key: SessionKey): void {
   const lastAcceptedId = fences.get(key.join())?.()
   if (lastAcceptedId !== undefined) via.sendFence(key[0], lastAcceptedId)

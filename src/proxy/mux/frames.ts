@@ -17,7 +17,6 @@ export const goAway = { normal: 0, protocolError: 1, internalError: 2 } as const
 /** The initial window of each stream in both directions. The protocol fixes this value. */
 export const initialWindow = 256 * 1024
 
-/** Writes a header at `at`. */
 export function writeHeader(into: Buffer, at: number, type: number, flags: number, streamId: number, length: number): void {
   into[at] = 0
   into[at + 1] = type

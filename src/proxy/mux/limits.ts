@@ -8,13 +8,13 @@ export interface MuxLimits {
   maxStreams: number
   /** Writers have to wait while more bytes than this are unsent. */
   maxUnsentBytes: number
-  /** A batch of this size is sent without waiting for the end of the turn. */
+  /** A batch of this size is sent without waiting for the end of the event loop turn. */
   flushBytes: number
-  /** A ping is sent when nothing was received for this time ... */
+  /** A ping is sent when nothing was received for this time. */
   pingAfterMs: number
-  /** ... or for this time, while requests to the same address wait for a response. */
+  /** Replaces `pingAfterMs` while requests to the same address wait for a response. */
   awaitedPingAfterMs: number
-  /** ... or for this time, while the session has no stream. */
+  /** Replaces `pingAfterMs` while the session has no stream. */
   unusedPingAfterMs: number
   /** A stream that has sent nothing for this time gives back the window that it was granted beyond the initial one. */
   idleWindowMs: number

@@ -6,9 +6,9 @@ import { MuxSession } from './session.ts'
 import type { MuxStream } from './stream.ts'
 
 export interface MuxHandler {
-  /** Returning undefined refuses the stream. */
+  /** Serves a new stream. Returning undefined refuses the stream. */
   serve(stream: MuxStream): ServedConnection | undefined
-  /** `fault` says how the client violated the protocol or a limit; empty after an ordinary end. */
+  /** Called when the session has closed. `fault` says how the client violated the protocol or a limit; it is empty after an ordinary end. */
   closed(fault: string): void
   outageToleranceMs: () => number | undefined
   /** Each stream is a TCP connection. */

@@ -35,8 +35,9 @@ export type MuxFault = 'protocol' | 'window exceeded' | 'flood' | 'silent' | ''
 
 const maxStreamId = 0xffff_fffd
 /**
- * Values of pings: `timed` measures the link, `goAway` follows a go-away. Two pongs answer no ping, so other implementations ignore them: `progress`
- * acknowledges data, and one with a stream id gives back as much of that stream's window as its value says.
+ * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Two kinds of pong answer no ping, so other
+ * implementations ignore them: a `progress` pong acknowledges data, and a pong with a stream id returns as many bytes of that stream's
+ * window as its value says.
  */
 const pingValue = { timed: 0, goAway: 1, progress: 3 } as const
 /** Window updates below this size count as idle frames. */
@@ -49,9 +50,9 @@ export class MuxSession implements Watched {
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
-  /** Gets the two numbers of a fence frame. Without it, such a frame violates the protocol. */
+  /** Called with the two numbers of a fence frame. If it is unset, such a frame violates the protocol. */
   onFence: ((first: number, second: number) => void) | undefined
-  /** Server only: the highest id of an accepted stream. Once the session is fenced, further streams are ignored. */
+  /** Server only: the highest id of an accepted stream. Once the session is fenced (fence.ts), further streams are ignored. */
   lastAcceptedId = 0
   isFenced = false
   /** Both sides know of the go-away: no further streams are opened. */
@@ -74,7 +75,10 @@ export class MuxSession implements Watched {
   private endsCurrent = false
   /** Frames sent while the other side reads nothing. */
   private unsentReplies = 0
-  /** Ends of streams that were sent: in all, before the outstanding ping, and before the last one that was answered. */
+  /**
+   * Numbers of FIN flags sent: in total, before the outstanding ping, and before the last answered ping. The last of these are known to
+   * have arrived.
+   */
   private sentEnds = 0
   private sentEndsAtPing = 0
   private deliveredEnds = 0
@@ -142,7 +146,7 @@ export class MuxSession implements Watched {
     return stream
   }
 
-  /** Opens a movable stream of another session again on this one. False if this session accepts no more. */
+  /** Moves a stream that was not accepted yet from another session to this one. Returns false if this session accepts no more streams. */
   adopt(stream: MuxStream): boolean {
     if (!this.canOpen) return false
     const id = this.nextId
@@ -195,7 +199,7 @@ export class MuxSession implements Watched {
     this.control(frame.window, this.flagsOf(stream) | flag.fin, stream.id, 0)
   }
 
-  /** No reset is sent if the other side does not know the stream yet. */
+  /** Resets a stream. No frame is sent if the other side does not know the stream yet. */
   reset(stream: MuxStream): void {
     if ((stream.firstFlags & flag.syn) === 0) this.control(frame.window, flag.rst, stream.id, 0)
   }
@@ -229,7 +233,10 @@ export class MuxSession implements Watched {
     }
   }
 
-  /** The last bytes of a closed stream may still be queued on a slow link, and closing the socket could discard them. */
+  /**
+   * True while a stream is open or its end is not known to have arrived. The last bytes of a closed stream may still be queued on a slow
+   * link, and closing the socket could discard them.
+   */
   private get hasInFlight(): boolean {
     return this.streams.size > 0 || this.deliveredEnds < this.sentEnds
   }
@@ -336,7 +343,7 @@ export class MuxSession implements Watched {
     this.endsCurrent = (flags & flag.fin) !== 0
     if (stream === undefined) return
     if (!stream.window.reserve(length)) return this.fail('window exceeded')
-    // Data after the end of the stream.
+    // The other side must not send data after it has ended the stream.
     if (length > 0 && stream.remoteEnded) return this.fail('protocol')
     if (resets) return stream.resetByPeer()
     this.current = stream

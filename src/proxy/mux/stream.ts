@@ -10,7 +10,7 @@ import { StreamWindow } from '../link/stream-window.ts'
 import { flag, initialWindow } from './frames.ts'
 import type { MuxSession } from './session.ts'
 
-/** More than the buffers of a reader that stalls at once. */
+/** A stream that has written more than this is a bulk transfer. It is more than a reader that stalls at once can buffer. */
 const bulkBytes = 4 * initialWindow
 
 export class MuxStream extends EventEmitter implements ByteStream {
@@ -19,7 +19,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
   readonly copies = true
   readonly coalesces = true
   window: StreamWindow
-  /** It stands for a TCP connection: the bytes that arrived before a reset are still delivered. */
+  /** The stream carries a TCP connection, so the bytes that arrived before a reset are still delivered. */
   lingers = false
   wasReset = false
   destroyed = false
@@ -32,10 +32,13 @@ export class MuxStream extends EventEmitter implements ByteStream {
   firstFlags: number
   private sendWindow = initialWindow
   private writtenAtSweep = 0
-  /** Bytes that wait for a window: at most what was written before the writer learned that it has to wait. */
+  /** Bytes that wait for a send window. They are limited to what was written before `write` returned false. */
   private readonly unsent = new ByteQueue()
   private readonly received = new ByteQueue(queuedBlockBytes)
-  /** A copy of all that was written, while the stream is movable. No window update arrives in that time, which bounds it. */
+  /**
+   * A copy of everything written while the stream can still move to another session. The initial window bounds it, because no window update
+   * arrives in that time.
+   */
   private replay: ByteQueue | undefined
   private onAccepted: (() => void) | undefined
   /** A reset is delivered only after the next `resume`, because the stream has no consumer yet. */
@@ -69,8 +72,9 @@ export class MuxStream extends EventEmitter implements ByteStream {
   }
 
   /**
-   * Bytes beyond the window have to be copied, which costs as much CPU as their encryption, so the writer waits until a whole read of a socket fits.
-   * A bulk transfer on a long link does not, because the unused part of its window would leave the link idle.
+   * True if the writer may continue. Bytes beyond the window have to be copied, which costs as much CPU as their encryption, so the writer
+   * waits until a whole socket read fits. A bulk transfer on a link with a long round trip does not wait, because the unused part of its
+   * window would leave the link idle.
    */
   private get hasRoom(): boolean {
     if (this.sendWindow >= readBuffer.length) return true
@@ -122,7 +126,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     return this
   }
 
-  /** Does nothing: frames of one turn are sent together anyway. */
+  /** Does nothing, because the frames of one turn of the event loop are sent together anyway. */
   cork(): void {}
 
   uncork(): void {}
@@ -157,7 +161,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     return this.replay !== undefined && !this.destroyed
   }
 
-  /** Sends everything again on another session. */
+  /** Moves the stream to another session, and resends everything that was written. */
   moveTo(session: MuxSession, id: number): void {
     this.session.forget(this)
     this.session = session
@@ -172,7 +176,6 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.extendSendWindow(initialWindow)
   }
 
-  /** Handles received bytes. */
   receive(chunk: Buffer, from: number, to: number): void {
     const bytes = slice(chunk, from, to)
     if (this.paused || this.resuming || this.received.length > 0) return this.received.push(bytes)
@@ -236,7 +239,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.window.close(this.received.length)
     this.ended = this.finSent = true
     this.unsent.clear()
-    // The writer may read only after it has written everything.
+    // Unblock the app: it may start to read only after it has written everything.
     if (this.lingers && this.writableNeedDrain) this.emit('drain')
   }
 

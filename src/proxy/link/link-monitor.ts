@@ -5,10 +5,10 @@
 import type { Clock } from '../../lib/clock.ts'
 
 export interface LinkTransport {
-  /** Bytes that the socket has accepted, and bytes that wait for it. */
+  /** Byte counts of the connection: `written` were accepted by the socket, `pending` wait for it. */
   readonly writer: { readonly written: number; readonly pending: number }
   ping(): void
-  /** Sends any frame that needs no reply. A sender whose ping is queued behind its own data learns from it that the data arrives. */
+  /** Sends a frame that needs no reply. It shows a sender whose ping is queued behind its own data that the data is arriving. */
   acknowledge(): void
   /** Called with each measurement. */
   measured(): void
@@ -18,27 +18,39 @@ export const linkLimits = {
   /** A ping is overdue after `overdueMs` plus `overdueRtts` round trips, which allows for one retransmission. */
   overdueMs: 150,
   overdueRtts: 3,
-  /** The RTT in that sum before the first measurement, and the most that queueing may raise it to. */
+  /** Bounds for the RTT in that deadline: the value assumed before the first measurement, and the most that queueing may raise it to. */
   assumedRttMs: 300,
   maxQueuedRttMs: 1000,
   /** A connection is stalled when a ping has been overdue for this time. */
   stalledAfterMs: 2500,
-  /** A connection is congested if a ping takes this much longer than the RTT. That is remembered, because a transfer refills the queue in bursts. */
+  /**
+   * A connection is congested if a ping takes `congestedMs` longer than the RTT. The state lasts for `congestedForMs`, because a transfer
+   * refills the queue in bursts.
+   */
   congestedMs: 1000,
   congestedForMs: 10_000,
   /** The default for the longest network outage that in-flight requests survive. */
   outageToleranceMs: 30_000,
-  /** The default for TCP connections within a cluster, such as database sessions. They last as long as under TCP keep-alive (lib/dial/keep-alive.ts). */
+  /**
+   * The default outage tolerance for TCP connections within a cluster, such as database sessions. They survive as long as they would under
+   * TCP keep-alive (lib/dial/keep-alive.ts).
+   */
   localTcpToleranceMs: 75_000,
   /** The RTT is measured this often while there is little traffic. */
   measureEveryMs: 10_000,
-  /** A measurement that competed with more bytes may include the connection's own queue. */
+  /** If this many bytes were transferred around a ping, its measurement may include the connection's own queue. */
   busyBytes: 64 * 1024,
-  /** Received data is acknowledged after so many bytes, and at most once per RTT, within these bounds. */
+  /**
+   * Received data is acknowledged after `acknowledgeBytes`, and at most once per RTT. That interval is clamped between `acknowledgeMs` and
+   * `maxAcknowledgeMs`.
+   */
   acknowledgeBytes: 16 * 1024,
   acknowledgeMs: 150,
   maxAcknowledgeMs: 300,
-  /** After a longer gap between two checks this process was paused, and could not have received anything. */
+  /**
+   * Most time that one gap between two checks counts as silence. A longer gap means that this process was paused, and could not have
+   * received anything.
+   */
   maxCheckGapMs: 1000,
 }
 
@@ -55,7 +67,7 @@ export class LinkMonitor {
   private readonly transport: LinkTransport
   private previousSampleMs = 0
   private unloadedSampleMs = Infinity
-  /** When the last ping was sent, and `transferred` then and at the ping before. */
+  /** Time of the last ping, and the value of `transferred` at that ping and at the one before. */
   private pingedAtMs: number
   private bytesAtPing = 0
   private bytesAtPreviousPing = 0
@@ -66,7 +78,7 @@ export class LinkMonitor {
   private silentMs = 0
   private unansweredMs = 0
   private checkedAtMs: number
-  /** `written` at the last check if the socket was blocked then. */
+  /** The value of `written` at the last check if the socket was blocked then; otherwise Infinity. */
   private blockedAt = Infinity
   private acknowledged = 0
   private acknowledgedAtMs: number
@@ -110,7 +122,7 @@ export class LinkMonitor {
     return this.checkedAtMs < this.congestedUntilMs
   }
 
-  /** It has carried a transfer since the ping before the last. */
+  /** True if the connection has transferred at least `busyBytes` since the ping before the last. */
   get isBusy(): boolean {
     return this.transferred - this.bytesAtPreviousPing >= linkLimits.busyBytes
   }
@@ -138,19 +150,19 @@ export class LinkMonitor {
     this.transport.acknowledge()
   }
 
-  /** Another frame was sent that shows the sender that its data arrives. */
+  /** Restarts the acknowledgement interval. Call it after sending another frame that shows the sender that its data is arriving. */
   postponeAcknowledgement(): void {
     this.acknowledgedAtMs = this.clock.monotonicMs()
   }
 
-  /** Does nothing while a ping is outstanding. */
+  /** Sends a ping, unless one is outstanding. */
   ping(): void {
     if (this.isPinging) return
     this.expectPong()
     this.transport.ping()
   }
 
-  /** Times another frame that the other side answers at once. */
+  /** Starts a measurement. Call it directly to time a frame other than a ping that the other side answers at once. */
   expectPong(): void {
     this.isPinging = true
     this.pingedAtMs = this.clock.monotonicMs()
@@ -158,7 +170,7 @@ export class LinkMonitor {
     this.bytesAtPing = this.transferred
   }
 
-  /** Returns false if no ping was outstanding. */
+  /** Completes the measurement when the answer arrives. Returns false if no ping was outstanding. */
   pong(): boolean {
     if (!this.isPinging) return false
     this.isPinging = false
@@ -171,7 +183,7 @@ export class LinkMonitor {
     return true
   }
 
-  /** The last measurement met no queue, so it may also raise the RTT. */
+  /** Sets the RTT from a measurement that met no queue. Only such a measurement may raise the RTT. */
   confirm(rttMs = this.sampleMs): void {
     this.rttMs = rttMs
     this.unloadedSampleMs = this.sampleMs

@@ -1,7 +1,7 @@
 /**
- * The receive window of one stream. It is reopened only for bytes that the reader has consumed, so it bounds what the stream can buffer. On a
- * long link it follows the bandwidth-delay product (BDP): the rate at which the reader consumes, times the RTT. All growth beyond the initial
- * size comes out of one budget for the process.
+ * The receive window of one stream. It is reopened only for bytes that the reader has consumed, so it bounds what the stream can buffer. On
+ * a long link (one with a high RTT) it follows the bandwidth-delay product (BDP): the rate at which the reader consumes, times the RTT. All
+ * growth beyond the initial size comes out of one budget for the process.
  */
 import type { Timer } from '../../lib/clock.ts'
 import type { WindowTuner } from './window-tuner.ts'
@@ -9,13 +9,13 @@ import type { WindowTuner } from './window-tuner.ts'
 export const windowLimits = {
   maxBytes: 32 * 1024 * 1024,
   budgetBytes: 128 * 1024 * 1024,
-  /** One stream may take this share of what the others have left, so that readers which stall leave some for later streams. */
+  /** One stream may take this fraction of the budget that the others have left, so that stalled readers leave some for later streams. */
   budgetShare: 1 / 4,
-  /** On a long link, an update is due for each such share of a window. */
+  /** On a long link, a window update is due whenever this fraction of the window was consumed. */
   updateShare: 1 / 4,
-  /** On a long link, the time is read after so many consumed bytes. */
+  /** On a long link, the clock is sampled whenever this many bytes were consumed. */
   sampleBytes: 16 * 1024,
-  /** The part of a window that may not be in flight: it waits for the next sample, or is too small for the sender's next read. */
+  /** Added to the window for bytes that cannot be in flight: they wait for the next sample, or are too few for the sender's next read. */
   slackBytes: 36 * 1024,
 }
 
@@ -34,7 +34,7 @@ const gain = { min: 1.5, max: 4, fall: 0.6, rise: 1.4, recovery: 2.75 } as const
 const saturation = { queued: 1.08, gap: 0.4, steady: 0.12, rounds: 5 } as const
 
 interface Measurement {
-  /** Of the current round: its start, the bytes consumed, and the longest time between two samples. */
+  /** The current round trip: when it began, the bytes consumed in it, and the longest time between two samples. */
   sinceMs: number
   bytes: number
   gapMs: number
@@ -48,7 +48,7 @@ interface Measurement {
 export class StreamWindow {
   /** Bytes that the other side may still send. */
   private available: number
-  /** `available`, plus the bytes that were received and for which no update was sent. */
+  /** Current size of the window: `available`, plus the received bytes for which no update was sent. */
   private size: number
   private target: number
   /** Consumed bytes for which no update was sent. */
@@ -58,7 +58,7 @@ export class StreamWindow {
   private readonly tuner: WindowTuner
   private readonly streamId: number
   private isOpen = true
-  /** Exists once the stream has been measured. */
+  /** Measurements of the stream. Undefined until the tuner first watches it. */
   private round: Measurement | undefined
   private gapTimer: Timer | undefined
 
@@ -96,7 +96,7 @@ export class StreamWindow {
     }
     if (tuner.isProbingRtt) return
     const isFirst = round === undefined
-    // The first update of a lone stream does not count for the pace, which would delay a body of little more than one window.
+    // The first update of a lone stream bypasses the pacing, which would delay a body of little more than one window.
     if (!tuner.isLongLink || (isFirst && tuner.watchedCount === 1)) this.update()
     else if (isFirst || pending >= this.updateBytes) tuner.requestUpdate(nowMs)
   }
@@ -120,7 +120,10 @@ export class StreamWindow {
     return this.target
   }
 
-  /** Reopens the window for the consumed bytes, and moves its size towards the target. A grant cannot be revoked, so it shrinks by withholding. */
+  /**
+   * Reopens the window for the consumed bytes, and moves its size towards the target. Granted bytes cannot be revoked, so the window
+   * shrinks by granting fewer bytes than were consumed.
+   */
   update(): void {
     if (!this.isOpen) return
     const left = windowLimits.budgetBytes - windowBudget.used + this.size - this.initial
@@ -133,7 +136,7 @@ export class StreamWindow {
     if (increment > 0) this.tuner.announce(this.streamId, increment)
   }
 
-  /** The sender is idle and gives up so much of the window. False if it does not have that much to give. */
+  /** Shrinks the window by `length` bytes that an idle sender has returned. False if the sender does not have that many to return. */
   giveBack(length: number): boolean {
     if (length > this.available || length > this.size - this.initial) return false
     this.available -= length
@@ -144,7 +147,10 @@ export class StreamWindow {
     return true
   }
 
-  /** Sends no more updates. The budget gets back all but the part of `buffered` bytes that the initial size does not cover. May be called again. */
+  /**
+   * Stops sending updates and returns the window's growth to the budget, except as far as `buffered` bytes exceed the initial size. May be
+   * called again.
+   */
   close(buffered = 0): void {
     this.isOpen = false
     if (this.round === undefined) return

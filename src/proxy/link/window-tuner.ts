@@ -6,24 +6,26 @@ import type { Timer } from '../../lib/clock.ts'
 import { linkLimits, type LinkMonitor } from './link-monitor.ts'
 import type { StreamWindow } from './stream-window.ts'
 
-/** The RTT from which windows are tuned. Below it, an initial window carries about 1 Gbit/s. */
+/** From this RTT on, a link counts as long and its windows are tuned. At this RTT, an initial window carries about 1 Gbit/s. */
 const longLinkMs = 2
-/** A new stream starts with the size that another one had within this time. */
+/** A new stream starts with the window size that another stream reached within this time. */
 const recentMs = 5000
 /**
- * During a transfer, a longer path looks like a queue. If measurements exceed the known RTT by `marginMs` and a factor, window updates pause for one
- * round trip: that empties the queue, and the next measurement shows the path alone. `staleFactor` applies once the RTT is `everyMs` old.
+ * During a transfer, a route that has become longer cannot be told from a queue. If measurements exceed the known RTT times `factor` plus
+ * `marginMs`, window updates pause for one round trip. That empties the queue, so the next measurement shows the route alone. `staleFactor`
+ * replaces `factor` once the RTT is `everyMs` old.
  */
 const drain = { everyMs: 60_000, marginMs: 20, factor: 16, staleFactor: 2 } as const
 /**
- * The updates of all streams are sent together, about this often per round trip. TCP's acknowledgements of them queue behind the download. From nine
- * delayed ones in a round trip, CUBIC (HyStart) ends this side's slow start at about 20 packets, and a later upload takes seconds to fill the link.
+ * The updates of all streams are sent together, about this often per round trip. More would harm uploads: the TCP acknowledgements of the
+ * updates queue behind the download, and from nine delayed ones in a round trip, CUBIC (HyStart) ends this side's slow start at about 20
+ * packets. A later upload then takes seconds to fill the link.
  */
 const updatesPerRtt = 4
 
 export class WindowTuner {
   readonly link: LinkMonitor
-  /** The part of the budget that the windows of this connection have. */
+  /** Bytes of the process-wide window budget that the windows of this connection use. */
   grownBytes = 0
   isLongLink = false
   isProbingRtt = false
@@ -32,10 +34,13 @@ export class WindowTuner {
   private readonly windows = new Set<StreamWindow>()
   private lastTarget = 0
   private lastTargetAtMs = 0
-  /** Since the last measurement. */
+  /** Batches of window updates sent since the last measurement. */
   private updates = 0
   private updatedAtMs = -Infinity
-  /** The received bytes at which the next update is due whatever the pace. A larger one would release a burst that overflows the link's queue. */
+  /**
+   * When `link.received` reaches this value, the next update is sent regardless of pacing. A larger update would release a burst that
+   * overflows the link's queue.
+   */
   private dueAtBytes = 0
   private updateTimer: Timer | undefined
   private readonly sendUpdate: (streamId: number, increment: number) => void
@@ -53,7 +58,7 @@ export class WindowTuner {
     return this.windows.size
   }
 
-  /** Returns true if this starts to measure the window. */
+  /** Starts to measure a window. Returns false if it is already measured, or if the link needs no tuning. */
   watch(window: StreamWindow): boolean {
     if (!(this.isLongLink || this.isProbingRtt) || this.windows.has(window)) return false
     this.windows.add(window)
@@ -71,7 +76,7 @@ export class WindowTuner {
     this.sendUpdate(streamId, increment)
   }
 
-  /** Updates all measured windows as soon as the pace allows. */
+  /** Updates all measured windows as soon as pacing allows. */
   requestUpdate(nowMs: number): void {
     // While the pong is late, the interval doubles: the queue has grown, and the round trip with it.
     const extraUpdates = Math.max(0, this.updates - updatesPerRtt)
@@ -90,7 +95,7 @@ export class WindowTuner {
     this.isProbingRtt = this.needsDrain(nowMs)
     if (this.isProbingRtt) this.drainedAtMs = nowMs
     this.isLongLink = link.rttMs >= longLinkMs
-    // Before the updates, so that the pong is not queued behind the data that they release.
+    // Ping before sending the updates, so that the pong is not queued behind the data that they release.
     if (this.windows.size > 0 || this.isProbingRtt) link.ping()
     this.updates = 0
     this.countUpdate()

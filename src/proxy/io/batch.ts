@@ -5,7 +5,7 @@
  */
 import { view } from '../../lib/node-internals/read-buffer.ts'
 
-/** `large`: the largest `flushBytes` of any protocol, plus room for the frames that exceed it in one turn. */
+/** Buffer sizes. `large` is the largest `flushBytes` of any protocol, plus room for the frames that exceed it in one turn. */
 const sizes = { small: 4 * 1024, large: 272 * 1024 } as const
 /** Most free buffers kept for reuse. */
 const maxFree = { small: 512, large: 32 } as const
@@ -45,7 +45,7 @@ export class Batch {
     return large
   }
 
-  /** Returns it to the pool once nothing reads from it. */
+  /** Returns the batch to the pool. Call it only once nothing reads from the batch any more. */
   giveBack(): void {
     this.length = 0
     if (this.bytes.length === sizes.large) {

@@ -43,7 +43,7 @@ export class ByteQueue {
     return block === undefined ? none : block.subarray(this.taken, this.blocks.length === 1 ? this.filled : block.length)
   }
 
-  /** Removes so many bytes from the front, at most the length of `first()`. */
+  /** Removes `length` bytes from the front. `length` must not exceed that of `first()`. */
   drop(length: number): void {
     this.length -= length
     this.taken += length

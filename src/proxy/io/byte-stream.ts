@@ -7,9 +7,9 @@ export interface ByteStream {
   readonly destroyed: boolean
   /** `write` copies its bytes before it returns, so they may be in the shared read buffer (read-buffer.ts). */
   readonly copies?: boolean
-  /** It also joins the writes of one turn of the event loop. */
+  /** The stream joins the writes of one turn of the event loop by itself. */
   readonly coalesces?: boolean
-  /** The other side has reset it, possibly after its end. A socket reports that as an error of the next write. */
+  /** The other side has reset the stream, possibly after ending it. A socket reports that as an error of the next write instead. */
   readonly wasReset?: boolean
   /** The other side has closed both directions. Only a connection in memory can tell this from a half-close. */
   readonly isPeerClosed?: boolean
@@ -27,9 +27,9 @@ export interface ByteStream {
   isPaused(): boolean
   pause(): unknown
   resume(): unknown
-  /** Returning false means to wait for `drain`. Text is latin1. */
+  /** Writes latin1 text. If it returns false, the caller must wait for `drain`. */
   write(data: string, encoding: 'latin1'): boolean
-  /** `written` is called once the bytes are no longer read. Streams with `copies` do not call it. */
+  /** Writes bytes. `written` is called once their buffer may be reused. Streams with `copies` do not call it. */
   write(data: Buffer, written?: (error?: Error | null) => void): boolean
   /** Half-closes the stream. `done` is called once everything was sent. */
   end(done?: () => void): unknown

@@ -6,7 +6,7 @@ import type { ByteStream } from './byte-stream.ts'
 import { cutConnection } from './retire.ts'
 import type { ServedConnection } from './served-connection.ts'
 
-/** `expose` has exposed paths and health ports, and is not shown in the metric. */
+/** A door is the direction of a listener. `expose` covers exposed paths and health ports, and is not shown in the metric. */
 const allDoors = ['inbound', 'outbound', 'gateway', 'expose'] as const
 export type Door = (typeof allDoors)[number]
 
@@ -23,10 +23,16 @@ const newDoor = (): DoorState => ({ groups: new Set(), size: 0, isDraining: fals
 
 export class ConnectionSet<S extends ByteStream = ByteStream> {
   readonly #door: DoorState
-  /** The value is undefined until the protocol is known, and if the owner drains the connection itself. */
+  /**
+   * Each open socket with the object that serves it. The value is undefined until the protocol is known, and if the owner drains the
+   * connection itself.
+   */
   readonly #open = new Map<S, ServedConnection | undefined>()
 
-  /** Without `door`, no drain waits for the set. Use `ConnectionRegistry.group`, unless another group has the same connections. */
+  /**
+   * A set created without `door` is not awaited by any drain. Use `ConnectionRegistry.group` instead, unless another group has the same
+   * connections.
+   */
   constructor(door = newDoor()) {
     this.#door = door
   }
@@ -39,7 +45,7 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
     return this.#door.isDraining
   }
 
-  /** Adds a connection until it closes, or sets what serves it. It is drained at once if a drain has begun. */
+  /** Tracks a connection until it closes, or sets the object that serves it. The connection is drained at once if a drain has begun. */
   add(socket: S, served?: ServedConnection): void {
     if (!this.#open.has(socket)) {
       if (socket.destroyed) return
@@ -73,7 +79,10 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
     for (const served of this.#open.values()) served?.drain()
   }
 
-  /** Closes all connections at once. `isUnframed` applies to those whose protocol does not say. */
+  /**
+   * Closes all connections at once; unframed ones with a reset (see `cutConnection`). `isUnframed` is the default for connections whose
+   * protocol does not say.
+   */
   cut(isUnframed = false): void {
     for (const [socket, served] of this.#open) cutConnection(socket, served?.isUnframed ?? isUnframed)
   }
@@ -83,7 +92,7 @@ export class ConnectionRegistry {
   readonly #doors: Record<Door, DoorState> = { inbound: newDoor(), outbound: newDoor(), gateway: newDoor(), expose: newDoor() }
   readonly #gauges: Map<Door, () => number> | undefined
 
-  /** `gauges` gets a reader for each door that the proxy has. */
+  /** For each door that the proxy has, a function that counts its open connections is added to `gauges`. */
   constructor(gauges?: Map<Door, () => number>) {
     this.#gauges = gauges
   }

@@ -1,8 +1,11 @@
-/** The CPU time for one kind of a sidecar's connections in a shared process. Reads do not wait behind handshakes. */
+/**
+ * Schedules the CPU time for one kind of a sidecar's connections in a shared process. Reads and handshakes have separate schedulers, so
+ * that reads do not wait behind handshakes.
+ */
 import { gateReads } from '../../lib/node-internals/read-gate.ts'
 import { FairScheduler } from '../../lib/time/fair-scheduler.ts'
 
-/** Most of a handshake happens inside OpenSSL, where it cannot be timed. */
+/** Assumed cost of a TLS handshake. Most of it happens inside OpenSSL, where it cannot be timed. */
 const handshakeMs = 5
 
 export class CpuBudget {
@@ -19,7 +22,7 @@ export class CpuBudget {
   }
 }
 
-/** Without a share, the task runs at once. */
+/** Runs `task` when the CPU budget allows it, or at once if there is no budget. */
 export function inTurn(share: CpuBudget | undefined, task: () => unknown): void {
   if (share) void share.awaitTurn().then(task)
   else task()

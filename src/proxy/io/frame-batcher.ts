@@ -10,7 +10,7 @@ import { afterRead } from '../../lib/node-internals/read-buffer.ts'
 import { Batch } from './batch.ts'
 
 export interface BatchLimits {
-  /** Writers have to wait while more than this is unsent. */
+  /** Writers have to wait while more bytes than this are unsent. */
   maxUnsentBytes: number
   /** A batch of this size is written without waiting for the end of the turn. */
   flushBytes: number
@@ -27,7 +27,7 @@ export class FrameBatcher {
   congested = false
   /** Bytes that the connection has not written yet. */
   pending = 0
-  /** Bytes that it has written. */
+  /** Bytes that the connection has written. */
   written = 0
   /** The connection was half-closed: nothing more may be written. */
   protected ending = false
@@ -41,7 +41,7 @@ export class FrameBatcher {
   private batch: Batch | undefined
   private writing: Batch | undefined
   private scheduled = false
-  /** Of the current batch: its messages, the number of them one turn ago, and the turns that it has waited. */
+  /** State of the current batch: its number of messages now and one turn ago, and the turns that it has waited. */
   private messages = 0
   private messagesBefore = 0
   private turns = 0
@@ -68,7 +68,7 @@ export class FrameBatcher {
     this.flush()
   }
 
-  /** Returns a batch with room for so many contiguous bytes, or an empty one. */
+  /** Returns a batch with room for `bytes` contiguous bytes, or an empty batch if none is that large. */
   protected batchFor(bytes: number): Batch {
     let batch = (this.batch ??= Batch.take())
     if (batch.room < bytes) batch = this.batch = batch.enlarged()
@@ -92,7 +92,10 @@ export class FrameBatcher {
     }
   }
 
-  /** A TLS write completes at the end of the turn. Messages that arrive until then could have shared its batch, and are counted with it. */
+  /**
+   * Writes a batch right after the read that caused it. It is not counted here: a TLS write completes at the end of the turn, and messages
+   * that arrive until then could have shared the batch, so they are counted with it.
+   */
   private readonly flushAlone = (): void => {
     this.scheduled = false
     this.flush()

@@ -4,9 +4,12 @@ import { resetStream } from './reset-stream.ts'
 import type { ServedConnection } from './served-connection.ts'
 
 export const retireLimits = {
-  /** For HTTP connections without a request, and for unfinished handshakes. */
+  /** Grace period for HTTP connections without a request, and for unfinished handshakes. */
   connectionMs: 10_000,
-  /** For in-flight requests, streams and TCP connections, which look idle while they await a response. The same as Envoy's drain time. */
+  /**
+   * Grace period for in-flight requests, streams and TCP connections, which look idle while they await a response. It equals Envoy's drain
+   * time.
+   */
   requestsMs: 600_000,
 }
 

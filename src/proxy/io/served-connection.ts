@@ -1,11 +1,14 @@
 /** Controls a connection that is being served, without knowing its protocol. */
 export interface ServedConnection {
-  /** Only the end of the connection marks the end of what the client is receiving. */
+  /**
+   * True if only the end of the connection marks the end of the data that the client is receiving. Such a connection must be aborted with a
+   * reset.
+   */
   readonly isUnframed?: boolean
-  /** After a change of the plan: authorizes open requests and tunnels again, and closes those that are no longer allowed. */
+  /** Authorizes open requests and tunnels again, and closes those that are no longer allowed. Called when the plan has changed. */
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */
   drain(): void
-  /** Closes a drained connection once it has no request. For protocols in which an idle client is not told of a drain. */
+  /** Closes a drained connection once it has no request. Needed for protocols that cannot tell an idle client of a drain. */
   closeWhenIdle?(): void
 }

@@ -36,5 +36,5 @@ export class TimerWheel {
   }
 }
 
-/** The default. Holds no timer while there are no entries. */
+/** The default timer wheel. It holds no timer while it has no entries. */
 export const sharedTimers = new TimerWheel()

@@ -33,7 +33,7 @@ class BlockWrites {
 
   readonly written = (error?: Error | null): void => {
     this.pending -= 1
-    // After an error, the system may still read from the block: never reuse it.
+    // After an error, the kernel may still read from the block, so it is never reused.
     if (error) this.pending = Infinity
     if (this.pending > 0) return
     this.owner.detach(this)
@@ -55,7 +55,7 @@ export class WriteCoalescer {
     this.minBytes = minBytes
   }
 
-  /** Returning false means to wait for `drain`. */
+  /** Writes a piece of the body. If it returns false, the caller must wait for `drain`. */
   write(bytes: Buffer): boolean {
     const { stream } = this
     if (stream.coalesces === true) return stream.write(bytes)

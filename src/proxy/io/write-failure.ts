@@ -17,7 +17,7 @@ export function readAfterFailedWrite(socket: Socket, onFailure?: (error: NodeJS.
   const { _write: write, _writev: writev } = writes
   let failed = false
   let done: Done = () => {}
-  // Shared by all writes, because Node runs one at a time.
+  // All writes share this callback, because Node runs one write at a time.
   const settled: Done = error => {
     if (!error || socket.destroyed) return done(error)
     failed = true

@@ -1,4 +1,4 @@
-/** A connection from the app: a raw socket while it carries HTTP/1.1, and otherwise one of Node's. */
+/** A connection from the app. It is a `RawSocket` while it carries HTTP/1.1, and otherwise a Node socket. */
 import type { Socket } from 'node:net'
 import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
@@ -10,7 +10,7 @@ export interface ClientSocket extends ByteStream, Pick<Socket, 'bytesRead' | 'by
   setKeepAlive(enable: boolean, idleMs?: number): unknown
 }
 
-/** Only the result may be read and written from now on. */
+/** Converts a client socket to a Node socket. From then on, the caller must read and write only the result. */
 export function toNodeSocket(socket: ClientSocket): Socket {
   return socket instanceof RawSocket ? socket.release() : (socket as Socket)
 }

@@ -66,7 +66,7 @@ function close(fd: number): void {
   try {
     closeSync(fd)
   } catch {
-    // Not an open descriptor.
+    // The descriptor was not open.
   }
 }
 

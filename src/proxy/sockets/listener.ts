@@ -30,11 +30,14 @@ export type ListenerOptions = Accepting & {
   logger: Logger
   /** The listening sockets of the proxy. */
   sockets?: ListeningSockets
-  /** The proxy can do without the port, so only the first failure is logged, as a warning. */
+  /** Only the first failure is logged, as a warning. Set it if the proxy can do without the port. */
   logsOnce?: boolean
-  /** The proxy is also ready without the port. The first failure is logged at this level. */
+  /** If set, the proxy is ready even without the port, and the first failure is logged at this level. */
   optional?: 'warn' | 'debug'
-  /** The address may be a name that only others can resolve. The proxy is ready without the port, which is bound if the name resolves later. */
+  /**
+   * The address may be a name that only other hosts can resolve. The proxy is then ready without the port, which is bound if the name
+   * resolves later.
+   */
   mayNotResolve?: boolean
   /** Called for each failed attempt, with the IP address if there was one. Returning false stops the retries. */
   onFailure?: (code: string, ip: string | undefined) => boolean
@@ -85,7 +88,7 @@ export class Listener {
     return this.#server?.listening === true
   }
 
-  /** Bound, or only waiting for a name that may not resolve. */
+  /** True if the port is bound, or only waits for a name that may not resolve. */
   get isReady(): boolean {
     return this.listening || this.#isUnresolved
   }

@@ -30,31 +30,37 @@ export interface BindAddress {
 export interface SocketSource {
   /** The socket of that name, in a form that `server.listen` accepts. Undefined if this process has to bind it itself. */
   claim(name: string): Promise<unknown>
-  /** Does not claim the socket. Calls `probe` if the source lacks it, while no other worker can bind it. */
+  /**
+   * Returns the state of a port without claiming its socket. If the source lacks the socket, it calls `probe` while no other worker can
+   * bind the port.
+   */
   stateOf?(name: string, probe: () => Promise<PortState>): Promise<PortState>
   /** Called after this process has bound a socket, which may then be shared with other processes, or has failed to. */
   bound?(name: string, server: Server): void
   failed?(name: string): void
   /** Called with all open sockets whenever they change. */
   changed?(open: readonly OpenSocket[]): void
-  /** Set if another process serves and sends the metrics, those of all workers together. Called with each plan; in a shared process with a proxy id, and finally without settings. */
+  /**
+   * Set if another process serves and sends the metrics of all workers together. Called with the settings of each plan. In a shared
+   * process, `scope` is the proxy id, and a last call without settings follows when that sidecar ends.
+   */
   outlets?(settings: OutletSettings | undefined, scope?: string): void
-  /** Set in a worker. */
+  /** The channel to the other workers. Set only in a worker. */
   readonly siblings?: Siblings
-  /** Set in a worker. */
+  /** Passes connections to the first worker. Set only in a worker. */
   readonly firstWorker?: FirstWorker | undefined
   /** Called when the proxy is ready. Sockets that were not claimed are no longer needed. */
   settled(): void
   /** Other processes accept on the same sockets, so this one does not delete their files. */
   readonly shared: boolean
-  /** This process replaces another one, which serves until this one is ready. */
+  /** This process is the successor in a hot restart. Its predecessor serves until this one is ready. */
   readonly succeeds: boolean
 }
 
 /** Moves connections to the first worker of a mesh gateway, which has the reverse sessions. */
 export interface FirstWorker {
   readonly isThisProcess: boolean
-  /** Closes the socket in this process. */
+  /** Sends the socket to the first worker, and closes it in this process. */
   pass(socket: Socket, state: PassedState): void
   onConnection?: (socket: Socket, state: PassedState) => void
 }
@@ -67,7 +73,7 @@ export interface PassedState {
   hello: string
 }
 
-/** `inherited`: from a predecessor. `taken`: by an unrelated listener. */
+/** State of a port: `inherited` from a predecessor, `available` to bind, or `taken` by an unrelated listener. */
 export type PortState = 'inherited' | 'available' | 'taken'
 
 /** Returns false to refuse a connection that the named socket has accepted. */
@@ -94,7 +100,7 @@ export interface BindFailure {
 
 interface OwnedSocket {
   name: string
-  /** Its socket file. The inode shows whether the file is still the one that this process created or took over. */
+  /** The file of a unix socket. The inode shows whether the file is still the one that this process created or took over. */
   file: { path: string; ino: bigint } | undefined
 }
 
@@ -206,12 +212,12 @@ export class ListeningSockets {
 
 export const adminSocket = 'admin'
 
-/** The next step after ENAMETOOLONG. The temporary name of `bind` takes 10 bytes. */
+/** The advice in an ENAMETOOLONG error. The directory must leave 10 bytes for the temporary name that `bind` uses. */
 export const shortenPath = `register a path of at most ${maxSocketPathBytes} bytes, in a directory of at most ${maxSocketPathBytes - 10}`
 
 /** Makes `server` listen on an inherited socket. False if it is not a listening socket, or is bound to another address. */
 function adopt(server: Server, claimed: unknown, at: BindAddress): boolean {
-  // Node reports an invalid descriptor by an event too.
+  // Node also reports an invalid descriptor as an `error` event.
   server.on('error', () => {})
   try {
     server.listen(claimed)

@@ -22,9 +22,12 @@ const logEveryMs = 60_000
 
 export interface HeaderOptions {
   timeoutMs: number
-  /** For a port that the cluster itself dials, too, possibly from the load balancers' network. */
+  /**
+   * Accepts connections without a header too. Set it for a port that the cluster itself also dials, possibly from the load balancers'
+   * network.
+   */
   isOptional: boolean
-  /** The socket is as if just accepted, with the bytes after the header unread. */
+  /** Called to serve the connection. The socket is as if just accepted, and the bytes after the header are still unread. */
   proceed(): void
   refuse(): void
 }
@@ -45,11 +48,11 @@ export class LoadBalancers {
     }
   }
 
-  /** Proceeds at once unless the connection comes from a load balancer. */
+  /** Reads the PROXY protocol header if the connection comes from a load balancer. Any other connection proceeds at once. */
   readHeader(socket: Socket, options: HeaderOptions): void {
     if (!this.isConfigured) return options.proceed()
     const from = socket.remoteAddress
-    // Already reset, as HAProxy's health checks are right after their header.
+    // The connection was already reset, as HAProxy's health checks are right after their header.
     if (from === undefined) return void socket.destroy()
     if (!this.#networks.check(from, isIP(from) === 6 ? 'ipv6' : 'ipv4')) return options.proceed()
     let bytes = Buffer.alloc(0)
@@ -80,7 +83,10 @@ export class LoadBalancers {
     socket.on('readable', onReadable).on('end', onEnd).on('close', stop)
   }
 
-  /** Explains the refusal that follows if the first bytes of TLS or HTTP are a header instead. */
+  /**
+   * Logs a warning if the first bytes of a TLS or HTTP connection are a PROXY protocol header, to explain why the connection is then
+   * refused.
+   */
   diagnose(socket: Socket, first: Buffer): void {
     if (typeof parseProxyHeader(first) === 'object' && socket.remoteAddress !== undefined) this.#log('unexpected', socket)
   }

@@ -5,7 +5,7 @@ const signature1 = Buffer.from('PROXY ')
 const signature2 = Buffer.from('\r\n\r\n\0\r\nQUIT\n')
 /** The specification's limit for version 1. */
 const maxLineBytes = 107
-/** Version 2 allows 64 KiB; this is room for TLVs with a client's certificate chain. */
+/** Longest accepted header of version 2. The specification allows 64 KiB; this leaves room for TLVs with a client's certificate chain. */
 export const maxHeaderBytes = 16_384
 /** Bytes of both addresses and ports, by family: unspecified, IPv4, IPv6, unix. */
 const addressBytes = [0, 12, 36, 216]
@@ -13,7 +13,7 @@ const addressBytes = [0, 12, 36, 216]
 /** `client` is undefined for the load balancer's own connections, and for clients that did not come over TCP. */
 export type ProxyHeader = { length: number; client: AddressInfo | undefined } | 'more' | 'absent' | 'malformed' | 'too-long'
 
-/** Expects all bytes received so far. */
+/** Parses the header at the start of `bytes`, which must hold everything received so far. */
 export function parseProxyHeader(bytes: Buffer): ProxyHeader {
   const signature = bytes[0] === signature1[0] ? signature1 : signature2
   const known = Math.min(bytes.length, signature.length)
@@ -47,7 +47,7 @@ function version2(bytes: Buffer): ProxyHeader {
   return { length, client: clientAt(source, bytes.readUInt16BE(family === 1 ? 24 : 48)) }
 }
 
-/** In the notation of Node's sockets. */
+/** Returns the address in the notation of Node's sockets. */
 function clientAt(address: string, port: number): AddressInfo {
   if (isIP(address) === 4) return { address, port, family: 'IPv4' }
   return { address: new SocketAddress({ address, family: 'ipv6' }).address, port, family: 'IPv6' }

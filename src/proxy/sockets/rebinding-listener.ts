@@ -1,4 +1,4 @@
-/** Keeps one listener at the address that the plan has now. Open connections stay when it moves. */
+/** Keeps one listener open at the address of the current plan. Open connections stay when the address changes. */
 import type { ListenAddress, Listener } from './listener.ts'
 
 export class RebindingListener {
@@ -10,7 +10,7 @@ export class RebindingListener {
     this.#open = open
   }
 
-  /** Undefined while it has no address. */
+  /** The listener, or undefined while there is no address. */
   get current(): Listener | undefined {
     return this.#listener
   }

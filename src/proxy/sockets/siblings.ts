@@ -4,7 +4,7 @@ export type Terms = [name: string, perSecond: number, burst: number]
 
 export interface UsageReport {
   pid: number
-  /** `spent` since the last report. */
+  /** One entry for each quota: its limits, the amount spent since the last report, and the number in flight. */
   accounts: [terms: Terms, spent: number, active: number][]
 }
 

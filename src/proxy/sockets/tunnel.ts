@@ -14,8 +14,8 @@ import { readAfterFailedWrite } from '../io/write-failure.ts'
 import { MuxStream } from '../mux/stream.ts'
 
 /**
- * A reset discards what the system has not sent yet. A tunnel that lingers sends it once nothing was written for `quietMs`, at the latest
- * `limitMs` after a side broke.
+ * Timing of the reset in a tunnel with `lingers`. A reset discards what the kernel has not sent yet, so it is delayed until nothing was
+ * written for `quietMs`, but at most for `limitMs` after a side broke.
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
 /** A shorter piece of a multiplexed TCP connection is most likely a whole message, so it does not wait for others. */
@@ -26,15 +26,15 @@ export interface Tunnel {
   readonly closed: boolean
   /** Closes both sides at once. */
   destroy(): void
-  /** Closes it once nothing has passed for `quietMs`, at the latest after `limitMs`. */
+  /** Closes the tunnel once it has been idle for `quietMs`, at the latest after `limitMs`. */
   drain(quietMs: number, limitMs: number): void
 }
 
-/** Counts bytes that were read from one side, and returns how long that side is not read. */
+/** Limits bandwidth. Called with the number of bytes read from one side; returns for how many milliseconds that side must be paused. */
 export type Pace = (bytes: number, isFromLeft: boolean, nowMs: number) => number
 
 export interface TunnelOptions {
-  /** Closed after this time without a byte in either direction. */
+  /** The tunnel is closed after this time without a byte in either direction. */
   idleMs: number
   /** When a side breaks, its last bytes, such as an error message, are passed on before the other side is reset. */
   lingers?: boolean
@@ -101,14 +101,14 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     const stop = (lingers: boolean) => {
       if (!lingers || other.destroyed || side === survivor) return close(side)
       survivor = other
-      // Its bytes are discarded: it may read only after it has written everything.
+      // Keep reading the surviving side and discard its bytes: its app may start to read only after it has written everything.
       other.resume()
       drain(linger.quietMs, linger.limitMs)
     }
     const broke = () => stop(options.lingers === true)
     if (options.lingers === true && side instanceof Socket) {
       forwardEnd(side, other, () => {
-        // Its last bytes may still have to be read.
+        // The last bytes of this side may still have to be read, so restart the idle time.
         lastMs = performance.now()
         broke()
       })
@@ -139,14 +139,14 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
 
 /**
  * Half-closes `other` when `side` ends, unless the end was a reset. libuv reports a reset that arrives together with data as an ordinary
- * end; an empty write shows the difference. `writeFailed` is called when `side` takes no more bytes. It is still read then.
+ * end; an empty write shows the difference. `writeFailed` is called when `side` accepts no more bytes. `side` is still read after that.
  */
 function forwardEnd(side: Socket, other: ByteStream, writeFailed: () => void): void {
   let wasReset = false
   let isProbing = false
   readAfterFailedWrite(side, ({ code }) => {
     wasReset = code !== 'EPIPE'
-    // It has closed in order, which is no fault as long as nothing more is sent to it.
+    // The side has closed normally, which is no fault as long as nothing more is sent to it.
     if (isProbing && !wasReset) other.once('data', writeFailed)
     else writeFailed()
   })

@@ -1,6 +1,6 @@
 /**
- * The keys that a proxy loads for the jwt-providers of its plan, from URIs and files. Keys are used only while the provider names the
- * place that they came from. The code that loads them is imported with the first such provider.
+ * Loads the keys for the jwt-providers of a proxy's plan, from URIs and files. Keys are used only while their provider still names the URI
+ * or file that they came from. The loading code is imported when the first such provider appears.
  */
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -17,7 +17,7 @@ const notRead: readonly Key[] = []
 
 export interface ProviderKeysOptions {
   logger: Logger
-  /** Called when `loaded` has changed by itself, not by `update`. */
+  /** Called when a fetch has changed `loaded`. Not called for changes that `update` makes. */
   onChange: () => void
   clock?: Clock
 }
@@ -37,18 +37,24 @@ export class ProviderKeys {
     this.#options = { clock: systemClock, ...options }
   }
 
-  /** By provider. An element is replaced when its keys change. */
+  /** The loaded keys by provider name. An entry is replaced when its keys change. */
   get loaded(): ReadonlyMap<string, LoadedKeys> {
     return this.#loaded
   }
 
-  /** Names each provider whose source has not answered yet, unless starts do not wait for it. */
+  /**
+   * Describes each provider whose key source has not answered yet. Asynchronous sources are left out, because a starting proxy does not
+   * wait for them.
+   */
   get missing(): string[] {
     const awaited = [...this.#followed].filter(([name, { source }]) => !source.remote?.isAsync && this.#loaded.get(name)?.keys === notRead)
     return awaited.map(([name]) => `the keys of the jwt-provider ${name}`)
   }
 
-  /** Follows the sources of these providers, and no others. New sources are first read when `canFetch` has resolved. */
+  /**
+   * Loads and refreshes the keys of these providers, and stops doing so for all others. New sources are first read when `canFetch` has
+   * resolved.
+   */
   update(providers: ReadonlyMap<string, JwtProviderResource>, canFetch?: Promise<unknown>): void {
     for (const [name, { source, refresher }] of this.#followed) {
       const next = providers.get(name)?.keySource
@@ -68,7 +74,10 @@ export class ProviderKeys {
     }
   }
 
-  /** Resolves when each source that a start waits for was tried once, or after `startWaitMs`. Undefined if there is no such source. */
+  /**
+   * Resolves when each key source that a starting proxy waits for was tried once, or after `startWaitMs`. Undefined if there is no such
+   * source.
+   */
   firstAttempts(): Promise<void> | undefined {
     const attempts = [...this.#followed.values()].flatMap(each => (each.source.remote?.isAsync ? [] : (each.firstAttempt ?? [])))
     if (attempts.length === 0) return undefined

@@ -60,7 +60,7 @@ async function bodyOf(response: IncomingMessage): Promise<Buffer> {
   return readLimited(response, maxKeySetBytes, { tooLarge })
 }
 
-/** Read for each fetch, so that a renewed file takes effect. */
+/** Reads the CA certificates. It is called for each fetch, so that a renewed file takes effect. */
 async function readCa({ file, variable, pem }: TrustedCa): Promise<string> {
   const text = file ? (await readSmallFile(file)).toString() : variable ? process.env[variable] : pem
   if (!text?.includes('-----BEGIN ')) throw new MeshError('invalid', 'TrustedCA has no certificate in PEM')
